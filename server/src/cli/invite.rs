@@ -131,7 +131,7 @@ fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
 }
 
 /// Draws a QR code with block characters. `None` if the text is too long for one.
-fn qr_code(text: &str) -> Option<String> {
+pub(super) fn qr_code(text: &str) -> Option<String> {
     // A screen has no dirt, and the lowest level of error correction needs the fewest lines.
     let code = QrCode::with_error_correction_level(text, EcLevel::L).ok()?;
     let mut image = code.render::<Dense1x2>();
@@ -201,7 +201,7 @@ async fn revoke(node_options: &NodeOptions, format: Format, invitation: String) 
 }
 
 /// The date, hour and minute of a time in the form of XEP-0082.
-fn minute(time: &str) -> String {
+pub(super) fn minute(time: &str) -> String {
     time.get(.."2000-01-01T00:00".len()).unwrap_or(time).replace('T', " ")
 }
 

@@ -28,6 +28,7 @@ pub mod queues;
 mod reference;
 mod reload;
 mod report;
+mod reset_link;
 mod restore;
 mod room;
 mod route;
@@ -38,6 +39,7 @@ mod signals;
 mod stats;
 mod table;
 mod user;
+mod web_console;
 mod webhook;
 
 use std::path::PathBuf;
@@ -94,6 +96,8 @@ enum Command {
     /// Try the rules that filter messages
     #[command(subcommand)]
     Filter(filter::FilterCommand),
+    /// Print a link that logs one browser in to the web console, within 15 minutes
+    Console(web_console::ConsoleArgs),
     /// Create, list and revoke the keys of the HTTP API
     #[command(subcommand)]
     ApiKey(api_key::ApiKeyCommand),
@@ -247,6 +251,7 @@ impl Cli {
             Command::Group(command) => group::group(command)?,
             Command::Ban(command) => ban::ban(command)?,
             Command::Filter(command) => filter::filter(&command)?,
+            Command::Console(args) => web_console::console(&args)?,
             Command::ApiKey(command) => api_key::api_key(command)?,
             Command::Events(args) => events::events(args)?,
             Command::Webhook(command) => webhook::webhook(command)?,

@@ -31,6 +31,8 @@ pub(super) enum UserCommand {
     Add(Secret),
     /// Set the password of an account, and revoke the login tokens of its devices
     Passwd(NewPassword),
+    /// Create a link with which the user sets a new password, once
+    ResetLink(super::reset_link::ResetLinkArgs),
     /// List all accounts: a table on a terminal, otherwise one address per line
     List(UserListArgs),
     /// Show the state of an account, and how much data it has
@@ -179,6 +181,7 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
             }
             print_line(format_args!("{}: deleted", account.jid))?;
         }
+        UserCommand::ResetLink(args) => super::reset_link::create(args).await?,
         UserCommand::Devices(args) => super::devices::list(args).await?,
         UserCommand::Revoke(args) => super::devices::revoke(args).await?,
         UserCommand::Disable(account) => set_disabled(account, true).await?,

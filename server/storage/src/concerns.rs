@@ -15,6 +15,7 @@ pub(crate) mod api_keys;
 pub(crate) mod archive;
 pub(crate) mod bans;
 pub(crate) mod block_lists;
+pub(crate) mod console;
 pub(crate) mod conversations;
 pub(crate) mod documents;
 pub(crate) mod events;
@@ -22,6 +23,7 @@ pub(crate) mod groups;
 pub(crate) mod imports;
 pub(crate) mod inbox;
 pub(crate) mod invitations;
+pub(crate) mod last_backup;
 pub(crate) mod logins;
 pub(crate) mod logouts;
 pub(crate) mod messages;
@@ -32,6 +34,7 @@ pub(crate) mod private;
 pub(crate) mod pubsub;
 pub(crate) mod push;
 pub(crate) mod reports;
+pub(crate) mod reset_links;
 pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
@@ -250,6 +253,9 @@ concerns! {
         { 470 ListWebhooks, 471 GetWebhookSecrets }
     reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }
     block_lists since 5 { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
+    last_backup since 5 { 525 RecordBackup } { 525 GetLastBackup }
+    reset_links since 5 { 520 PutResetLink, 521 UseResetLink } { 520 GetResetLink }
+    console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -227,6 +227,12 @@ impl Storage {
         self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
     }
 
+    /// Whether all nodes run a release that stores links that reset passwords.
+    #[must_use]
+    pub fn has_reset_links(&self) -> bool {
+        self.engine.has_version(Query::from(crate::GetResetLink { hash: [0; 32] }).since())
+    }
+
     /// Whether all nodes run a release that stores owed push notifications and the followers of rooms.
     #[must_use]
     pub fn has_push_ledgers(&self) -> bool {

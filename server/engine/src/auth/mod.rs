@@ -89,6 +89,18 @@ pub async fn set_password(
     Ok(is_set)
 }
 
+/// Ends all sessions of `user` after a link has reset the password, also those of clients without a token: whoever knew the old
+/// password may be logged in. Returns the number of sessions that have ended.
+pub async fn end_sessions_after_reset(node: &NodeContext, user: &BareJid) -> usize {
+    let of_devices = Box::pin(devices::end_sessions(node, user, None, None)).await;
+    let others =
+        ending::end_account(node, user, Ending::Administrator, Some("the password was changed")).await;
+    if others.unanswered > 0 {
+        tracing::warn!(jid = %user, sessions = others.unanswered, "sessions with the old password are not known to have ended");
+    }
+    of_devices.sessions + others.sessions
+}
+
 /// Disables the account of `user`: its sessions end on all nodes, and nobody can log in until it is enabled again. Returns the
 /// number of sessions that have ended, or `None` if there is no such account.
 ///

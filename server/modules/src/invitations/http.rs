@@ -1,5 +1,5 @@
 //! Answers requests for `/invite/TOKEN`. `GET` and `HEAD` change nothing, so the link preview of a chat app does not use the
-//! invitation. `POST` creates the account, for clients without XEP-0445.
+//! invitation. `POST` creates the account or resets its password, for clients without XEP-0445.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -18,11 +19,13 @@ use tokio::time::timeout;
 use althing_base::metrics::Registration;
 use althing_engine::core::context::NodeContext;
 use althing_proto::sasl::Secret;
-use althing_storage::{InvitationPurpose, InvitationRefusal};
+use althing_storage::InvitationRefusal;
 
-use super::page::{self, Correction, LandingPage, MIN_PASSWORD_CHARS, Notice, Platform};
-use super::registration::{Preauth, counted_as, register};
-use super::{InvitationError, Links, Token, find_open};
+use super::language::Language;
+use super::page::{self, Frame, LandingPage, MIN_PASSWORD_CHARS, Notice, Platform, ResetPage};
+use super::registration::{Permit, Preauth, counted_as, find_permit, register};
+use super::texts::Text;
+use super::{InvitationError, Links, Token, is_enabled, reset};
 use crate::register::new_address;
 
 /// Maximum size of a submitted form in bytes. The longest name and password fit, with each byte encoded as three.
@@ -39,90 +42,171 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 
 /// Answers a request from `peer` whose path begins with `/invite`.
 pub async fn answer(node: &Arc<NodeContext>, peer: IpAddr, request: Request<Incoming>) -> Response<String> {
-    respond(node, peer, request).await.unwrap_or_else(|error| refusal(&error))
+    let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
+    let language = Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok()));
+    let server = requested_domain(&node.config().xmpp.domains, &request);
+    let mut response = respond(node, peer, language, request)
+        .await
+        .unwrap_or_else(|error| refusal(Frame { language, server: server.as_deref() }, &error));
+    set(&mut response, header::CONTENT_LANGUAGE, language.tag());
+    response
+}
+
+/// The domain of a page that has no open link: the only one, or that which the request names as its host.
+fn requested_domain(domains: &[String], request: &Request<Incoming>) -> Option<String> {
+    if let [only] = domains {
+        return Some(only.clone());
+    }
+    let in_header = || request.headers().get(header::HOST)?.to_str().ok()?.split(':').next();
+    let host = request.uri().host().or_else(in_header)?;
+    let is_host =
+        |domain: &&String| idna::domain_to_ascii(domain).is_ok_and(|name| name.eq_ignore_ascii_case(host));
+    domains.iter().find(is_host).cloned()
 }
 
 async fn respond(
     node: &Arc<NodeContext>,
     peer: IpAddr,
+    language: Language,
     request: Request<Incoming>,
 ) -> Result<Response<String>, InvitationError> {
     let token = Token::in_link(request.uri().path()).ok_or(InvitationRefusal::Unknown)?;
-    let presented = node.now();
-    let invitation = find_open(node, token.hash(), presented).await?;
-    let links = Links::new(&node.config(), &invitation, &token);
+    let (permit, preauth) = find_permit(node, &token).await?;
+    let frame = Frame { language, server: Some(permit.domain()) };
+    let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
+    if !is_read && (request.method() != Method::POST || !permit.sets_password()) {
+        let mut response = html(StatusCode::METHOD_NOT_ALLOWED, frame.notice(Notice::BadRequest));
+        set(
+            &mut response,
+            header::ALLOW,
+            if permit.sets_password() { "GET, HEAD, POST" } else { "GET, HEAD" },
+        );
+        return Ok(response);
+    }
     let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     let platform = Platform::of(agent.unwrap_or_default());
-    let landing = LandingPage { invitation: &invitation, links: &links, platform };
-    let has_form = invitation.purpose != InvitationPurpose::Contact;
-    if request.method() == Method::GET || request.method() == Method::HEAD {
-        let mut response = html(StatusCode::OK, landing.page());
-        // Conversations reads this header when it scans the QR code of the page's URL.
-        set(&mut response, header::LINK, &format!("<{}>; rel=\"alternate\"", links.uri));
-        return Ok(response);
-    }
-    if request.method() != Method::POST || !has_form {
-        let mut response = html(StatusCode::METHOD_NOT_ALLOWED, page::notice(Notice::BadRequest));
-        set(&mut response, header::ALLOW, if has_form { "GET, HEAD, POST" } else { "GET, HEAD" });
-        return Ok(response);
-    }
-    let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
-    let Ok(Ok(body)) =
-        timeout(body_timeout, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await
-    else {
-        return Ok(html(StatusCode::BAD_REQUEST, page::notice(Notice::BadRequest)));
+    let form = match is_read {
+        true => None,
+        false => match Form::read(node, request).await {
+            None => return Ok(html(StatusCode::BAD_REQUEST, frame.notice(Notice::BadRequest))),
+            form => form,
+        },
     };
-    submit(node, peer, Preauth { hash: invitation.hash, presented }, &landing, &body.to_bytes()).await
+    match &permit {
+        Permit::Invitation(invitation) => {
+            let links = Links::new(&node.config(), invitation, &token);
+            let page = LandingPage { frame, invitation, links: &links, platform };
+            match form {
+                Some(form) => create_account(node, peer, preauth, &page, &form).await,
+                None => Ok(opened(page.page(), Some(&links.uri))),
+            }
+        }
+        Permit::Reset(link) => {
+            let links = Links::of_reset(&node.config(), &link.user, &token);
+            let page = ResetPage { frame, link, uri: is_enabled(node).then_some(links.uri.as_str()) };
+            match form {
+                Some(form) => reset_password(node, peer, preauth, &page, &form).await,
+                None => Ok(opened(page.form(None), page.uri)),
+            }
+        }
+    }
+}
+
+/// The page that a link opens.
+fn opened(page: Markup, uri: Option<&str>) -> Response<String> {
+    let mut response = html(StatusCode::OK, page);
+    if let Some(uri) = uri {
+        // Conversations reads this header when it scans the QR code of the page's URL.
+        set(&mut response, header::LINK, &format!("<{uri}>; rel=\"alternate\""));
+    }
+    response
+}
+
+/// A submitted form.
+struct Form(Bytes);
+
+impl Form {
+    /// `None` if the body is too large, or does not arrive in time.
+    async fn read(node: &NodeContext, request: Request<Incoming>) -> Option<Self> {
+        let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
+        let body = timeout(body_timeout, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await;
+        Some(Form(body.ok()?.ok()?.to_bytes()))
+    }
+
+    fn field(&self, wanted: &str) -> String {
+        let found = form_urlencoded::parse(&self.0).find(|(name, _)| name == wanted);
+        found.map(|(_, value)| value.into_owned()).unwrap_or_default()
+    }
+
+    /// The password, or what is wrong with it.
+    fn password(&self) -> Result<Secret, Text> {
+        let (password, repeated) = (self.field("password"), self.field("repeated"));
+        // A mistyped password would use up the link. A program that sends the form need not repeat it.
+        if !repeated.is_empty() && repeated != password {
+            return Err(Text::PasswordsDiffer);
+        }
+        if password.chars().count() < MIN_PASSWORD_CHARS {
+            return Err(Text::PasswordTooShort);
+        }
+        Ok(Secret::new(password))
+    }
 }
 
 /// Creates the account, or shows the form again with what is wrong.
-async fn submit(
+async fn create_account(
     node: &Arc<NodeContext>,
     peer: IpAddr,
     preauth: Preauth,
-    landing: &LandingPage<'_>,
-    form: &[u8],
+    page: &LandingPage<'_>,
+    form: &Form,
 ) -> Result<Response<String>, InvitationError> {
-    let field = |wanted: &str| {
-        let found = form_urlencoded::parse(form).find(|(name, _)| name == wanted);
-        found.map(|(_, value)| value.into_owned()).unwrap_or_default()
-    };
-    let (typed, domain) = (field("username"), &landing.invitation.domain);
+    let (typed, domain) = (form.field("username"), &page.invitation.domain);
     // Keyboards of phones add a space after a word, and some people type the whole address.
     let name = typed.trim();
     let name = name.strip_suffix(&format!("@{domain}")).unwrap_or(name);
-    let again = |status, problem: &str| html(status, landing.form_again(&Correction { name, problem }));
-    let Ok(user) = new_address(name, domain.domain()) else {
-        node.metrics.registration(Registration::Refused);
-        let problem = "choose a user name without spaces and without any of \" & ' / : < > @";
-        return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, problem));
+    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form_again(name, problem));
+    let (user, password) = match (new_address(name, domain.domain()).or(Err(Text::BadName)), form.password())
+    {
+        (Ok(user), Ok(password)) => (user, password),
+        (Err(problem), _) | (_, Err(problem)) => {
+            node.metrics.registration(Registration::Refused);
+            return Ok(again(problem));
+        }
     };
-    // The invitee cannot reset a mistyped password. A program that sends the form need not repeat it.
-    let repeated = field("repeated");
-    if !repeated.is_empty() && repeated != field("password") {
-        node.metrics.registration(Registration::Refused);
-        return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, "the two passwords differ"));
-    }
-    if field("password").chars().count() < MIN_PASSWORD_CHARS {
-        node.metrics.registration(Registration::Refused);
-        let problem = format!("choose a password of at least {MIN_PASSWORD_CHARS} characters");
-        return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, &problem));
-    }
-    let registered = register(node, preauth, &user, Secret::new(field("password")), peer).await;
+    let registered = register(node, preauth, &user, password, peer).await;
     node.metrics.registration(registered.as_ref().map_or_else(counted_as, |()| Registration::Created));
     match registered {
-        Ok(()) => Ok(html(StatusCode::OK, landing.account_created(&user))),
+        Ok(()) => Ok(html(StatusCode::OK, page.account_created(&user))),
         Err(InvitationError::Refused(InvitationRefusal::NameTaken)) => {
-            Ok(again(StatusCode::CONFLICT, "this user name is taken"))
+            Ok(html(StatusCode::CONFLICT, page.form_again(name, Text::NameTaken)))
         }
-        Err(
-            error @ (InvitationError::Password(_) | InvitationError::Refused(InvitationRefusal::OtherName)),
-        ) => Ok(again(StatusCode::UNPROCESSABLE_ENTITY, &error.to_string())),
+        Err(InvitationError::Refused(InvitationRefusal::OtherName)) => Ok(again(Text::OtherName)),
+        Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
         Err(error) => Err(error),
     }
 }
 
-fn refusal(error: &InvitationError) -> Response<String> {
+/// Sets the password, or shows the form again with what is wrong.
+async fn reset_password(
+    node: &Arc<NodeContext>,
+    peer: IpAddr,
+    preauth: Preauth,
+    page: &ResetPage<'_>,
+    form: &Form,
+) -> Result<Response<String>, InvitationError> {
+    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form(Some(problem)));
+    let password = match form.password() {
+        Ok(password) => password,
+        Err(problem) => return Ok(again(problem)),
+    };
+    match reset::set_password(node, preauth, &page.link.user, password, peer).await {
+        Ok(()) => Ok(html(StatusCode::OK, page.password_set())),
+        Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
+        Err(error) => Err(error),
+    }
+}
+
+fn refusal(frame: Frame<'_>, error: &InvitationError) -> Response<String> {
     let (status, notice) = match error {
         InvitationError::Refused(InvitationRefusal::Expired) => (StatusCode::GONE, Notice::Expired),
         InvitationError::Refused(InvitationRefusal::Used) => (StatusCode::GONE, Notice::Used),
@@ -134,7 +218,7 @@ fn refusal(error: &InvitationError) -> Response<String> {
             (StatusCode::SERVICE_UNAVAILABLE, Notice::Unavailable)
         }
     };
-    html(status, page::notice(notice))
+    html(status, frame.notice(notice))
 }
 
 /// The URL contains the token, so it must not reach caches, search engines or the sites that the page links to.
@@ -148,6 +232,7 @@ fn html(status: StatusCode, page: Markup) -> Response<String> {
         (header::CONTENT_SECURITY_POLICY, POLICY.as_str()),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
+        (header::VARY, "Accept-Language, User-Agent"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (HeaderName::from_static("x-robots-tag"), "noindex"),
     ] {

@@ -81,15 +81,23 @@ impl Links {
             (InvitationPurpose::ContactOrAccount, Some(contact)) => {
                 format!("{}?roster;preauth={token};ibr=y", uri_of(contact))
             }
-            _ => {
-                let target = invitation.user.as_ref().unwrap_or(&invitation.domain);
-                format!("{}?register;preauth={token}", uri_of(target))
-            }
+            _ => registration_uri(invitation.user.as_ref().unwrap_or(&invitation.domain), token),
         };
-        let page =
-            config.invitation_url(invitation.domain.as_str()).map(|url| format!("{url}/invite/{token}"));
-        Links { uri, page }
+        Links { uri, page: page_url(config, invitation.domain.as_str(), token) }
     }
+
+    /// The links that reset the password of `user`.
+    pub(super) fn of_reset(config: &Config, user: &BareJid, Token(token): &Token) -> Self {
+        Links { uri: registration_uri(user, token), page: page_url(config, user.domain().as_str(), token) }
+    }
+}
+
+fn registration_uri(target: &BareJid, token: &str) -> String {
+    format!("{}?register;preauth={token}", uri_of(target))
+}
+
+fn page_url(config: &Config, domain: &str, token: &str) -> Option<String> {
+    config.invitation_url(domain).map(|url| format!("{url}/invite/{token}"))
 }
 
 /// The URI of an address (RFC 5122 §2.2). It consists of ASCII characters.

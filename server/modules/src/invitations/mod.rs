@@ -7,15 +7,20 @@
 //! | `commands.rs`     | the ad-hoc commands with which users invite                      |
 //! | `registration.rs` | creates the account of an invitee (XEP-0445)                     |
 //! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
+//! | `reset.rs`        | links that reset the password of an existing account             |
 //! | `http.rs`         | answers requests for the page of an invitation, and its form     |
 //! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
+//! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
 
 mod commands;
 mod http;
+mod language;
 mod link;
 mod page;
 pub(super) mod registration;
+mod reset;
 pub(super) mod subscription;
+mod texts;
 
 use std::time::Duration;
 
@@ -31,7 +36,9 @@ use althing_storage::{
 use super::{Module, Spec};
 pub use http::answer;
 pub use link::{ID_BYTES, Links, Token, id_of};
+pub use page::qr_code;
 pub use registration::Preauth;
+pub use reset::create_reset_link;
 
 /// The module.
 pub(super) const MODULE: Invitations = Invitations;

@@ -1,4 +1,4 @@
-//! PURE. The HTML of an invitation (XEP-0401 §5.2). Its readers may never have heard of XMPP.
+//! PURE. The HTML of an invitation (XEP-0401 §5.2) and of a link that resets a password. Its readers may never have heard of XMPP.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use qrcode::QrCode;
@@ -7,9 +7,11 @@ use time::OffsetDateTime;
 
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{Invitation, InvitationPurpose};
+use althing_storage::{Invitation, InvitationPurpose, ResetLink};
 
 use super::Links;
+use super::language::Language;
+use super::texts::Text;
 
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -45,7 +47,8 @@ impl Platform {
 /// A recommended client.
 struct App {
     name: &'static str,
-    devices: &'static str,
+    /// Names it and its devices.
+    caption: Text,
     platforms: &'static [Platform],
     sources: &'static [Source],
 }
@@ -59,7 +62,7 @@ struct Source {
 const APPS: &[App] = &[
     App {
         name: "Conversations",
-        devices: "Android",
+        caption: Text::ForAndroid,
         platforms: &[Platform::Android],
         sources: &[
             Source {
@@ -71,68 +74,171 @@ const APPS: &[App] = &[
     },
     App {
         name: "Monal",
-        devices: "iPhone, iPad and Mac",
+        caption: Text::ForApple,
         platforms: &[Platform::Ios, Platform::Mac],
         sources: &[
             Source { name: "App Store", url: "https://apps.apple.com/app/id317711500" },
-            Source { name: "Website", url: "https://monal-im.org/" },
+            Source { name: "monal-im.org", url: "https://monal-im.org/" },
         ],
     },
     App {
         name: "Gajim",
-        devices: "Windows and Linux",
+        caption: Text::ForDesktop,
         platforms: &[Platform::Desktop],
-        sources: &[Source { name: "Download", url: "https://gajim.org/download/" }],
+        sources: &[Source { name: "gajim.org", url: "https://gajim.org/download/" }],
     },
 ];
 
+/// The parts that all pages share, for one visitor.
+#[derive(Clone, Copy)]
+pub(super) struct Frame<'a> {
+    pub(super) language: Language,
+    /// The name of the server: the domain that the page is about, if it is known.
+    pub(super) server: Option<&'a str>,
+}
+
+/// Why the visitor gets no form.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Notice {
+    Unknown,
+    Expired,
+    Used,
+    Unavailable,
+    BadRequest,
+}
+
+impl Frame<'_> {
+    /// The page that explains why the visitor gets no form, and what to do.
+    pub(super) fn notice(self, notice: Notice) -> Markup {
+        let (title, advice) = match notice {
+            Notice::Unknown => (Text::Unknown, Text::UnknownAdvice),
+            Notice::Expired => (Text::Expired, Text::ExpiredAdvice),
+            Notice::Used => (Text::Used, Text::UsedAdvice),
+            Notice::Unavailable => (Text::Unavailable, Text::UnavailableAdvice),
+            Notice::BadRequest => (Text::BadRequest, Text::BadRequestAdvice),
+        };
+        self.document(&self.text(title), &self.text(advice), &html! {})
+    }
+
+    fn text(self, text: Text) -> Markup {
+        self.language.fill(text, &[])
+    }
+
+    /// A text with one placeholder.
+    fn text_with(self, text: Text, name: &str, value: Markup) -> Markup {
+        self.language.fill(text, &[(name, value)])
+    }
+
+    /// A text whose placeholder is a name or an address in bold.
+    fn text_about(self, text: Text, name: &str, value: &str) -> Markup {
+        self.text_with(text, name, html! { b { (value) } })
+    }
+
+    fn problem(self, problem: Text) -> Markup {
+        html! {
+            p class="problem" role="alert" { (self.text_with(problem, "count", html! { (MIN_PASSWORD_CHARS) })) }
+        }
+    }
+
+    fn password_fields(self) -> Markup {
+        html! {
+            label for="password" { (self.text(Text::Password)) }
+            input id="password" name="password" type="password" required minlength=(MIN_PASSWORD_CHARS)
+                autocomplete="new-password";
+            p class="hint" { (self.text_with(Text::PasswordHint, "count", html! { (MIN_PASSWORD_CHARS) })) }
+            label for="repeated" { (self.text(Text::RepeatPassword)) }
+            input id="repeated" name="repeated" type="password" required autocomplete="new-password";
+        }
+    }
+
+    /// Offers a client's link beside a form.
+    fn app_hint(self, uri: &str) -> Markup {
+        self.text_with(Text::IfAppAccepts, "link", html! { a href=(uri) { (self.text(Text::OpenThisLink)) } })
+    }
+
+    /// Says until when the link works.
+    fn footer(self, expires: Timestamp) -> Markup {
+        let nanos = i128::from(expires.as_millis()) * 1_000_000;
+        let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(nanos) else { return html! {} };
+        let mut months = Text::Months.translation(self.language).split(' ');
+        let month = months.nth(usize::from(u8::from(at.month())) - 1).unwrap_or_default();
+        let values = [
+            ("day", html! { (at.day()) }),
+            ("month", html! { (month) }),
+            ("year", html! { (at.year()) }),
+            ("time", html! { (format!("{:02}:{:02}", at.hour(), at.minute())) }),
+        ];
+        html! { footer { (self.language.fill(Text::WorksUntil, &values)) } }
+    }
+
+    /// `title` has no elements.
+    fn document(self, title: &Markup, lead: &Markup, content: &Markup) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang=(self.language.tag()) {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    title { (title) @if let Some(server) = self.server { " · " (server) } }
+                    // Without an icon, browsers request one.
+                    link rel="icon" href="data:,";
+                    style { (PreEscaped(STYLE)) }
+                }
+                body {
+                    main {
+                        header {
+                            div class="logo" aria-hidden="true" { i {} i {} i {} }
+                            @if let Some(server) = self.server { p class="server" { (server) } }
+                            h1 { (title) }
+                            p { (lead) }
+                        }
+                        (content)
+                    }
+                }
+            }
+        }
+    }
+}
+
 /// An open invitation, for one visitor.
 pub(super) struct LandingPage<'a> {
+    pub(super) frame: Frame<'a>,
     pub(super) invitation: &'a Invitation,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
 }
 
-/// A form that the visitor has to correct.
-pub(super) struct Correction<'a> {
-    /// The submitted user name.
-    pub(super) name: &'a str,
-    /// The problem, in lower case.
-    pub(super) problem: &'a str,
-}
-
 impl LandingPage<'_> {
     /// The page that the link opens.
     pub(super) fn page(&self) -> Markup {
-        let Invitation { purpose, domain, user, expires, .. } = self.invitation;
-        let inviter = self.invitation.inviter();
+        let Invitation { purpose, domain, user, contact, expires, .. } = self.invitation;
+        let (frame, inviter) = (self.frame, self.invitation.inviter());
         let title = match inviter.and_then(|inviter| inviter.node()) {
-            Some(name) => format!("{} invites you to chat", name.as_str()),
-            None => "You are invited to chat".to_owned(),
+            Some(name) => frame.text_with(Text::InvitedBy, "name", html! { (name.as_str()) }),
+            None => frame.text(Text::Invited),
         };
         let is_phone = matches!(self.platform, Platform::Android | Platform::Ios);
         let lead = html! {
             @if *purpose == InvitationPurpose::Contact {
-                "Add " b { (inviter.unwrap_or(domain).as_str()) } " to your contacts. You need an XMPP account, on any server."
+                (frame.text_about(Text::AddContact, "contact", inviter.unwrap_or(domain).as_str()))
             } @else {
                 @if let Some(user) = user {
-                    "The account " b { (user.as_str()) } " is waiting for you"
+                    (frame.text_about(Text::AccountWaits, "user", user.as_str()))
                 } @else {
-                    "Get your own account on " b { (domain.as_str()) }
+                    (frame.text_about(Text::GetAccount, "domain", domain.as_str()))
                 }
-                @if let Some(contact) = &self.invitation.contact {
-                    ", with " b { (contact.as_str()) } " as your first contact"
+                @if let Some(contact) = contact {
+                    " " (frame.text_about(Text::FirstContact, "contact", contact.as_str()))
                 }
-                "."
             }
         };
         let content = html! {
             @if let Some(code) = self.links.page.as_deref().filter(|_| !is_phone).and_then(qr_code) {
                 section class="scan" {
-                    div class="code" role="img" aria-label="QR code of this page" { (code) }
+                    div class="code" role="img" aria-label=(frame.text(Text::QrCode)) { (code) }
                     div {
-                        h2 { "Continue on your phone" }
-                        p { "Scan this code with its camera, or follow the steps below on this device." }
+                        h2 { (frame.text(Text::ContinueOnPhone)) }
+                        p { (frame.text(Text::ScanCode)) }
                     }
                 }
             }
@@ -143,47 +249,44 @@ impl LandingPage<'_> {
                 (self.install_step())
                 (self.accept_step())
             }
-            footer { "This link works once, until " (date(*expires)) "." }
+            (frame.footer(*expires))
         };
-        document(&title, &lead, &content)
+        frame.document(&title, &lead, &content)
     }
 
-    /// The form alone, with what is wrong.
-    pub(super) fn form_again(&self, correction: &Correction<'_>) -> Markup {
-        let lead = html! { "Your account on " b { (self.invitation.domain.as_str()) } " was not created." };
-        let content = html! {
-            section {
-                p class="problem" role="alert" { (correction.problem) "." }
-                (self.form(correction.name))
-            }
-        };
-        document("Please try again", &lead, &content)
+    /// The form alone, with the submitted user name and what is wrong.
+    pub(super) fn form_again(&self, name: &str, problem: Text) -> Markup {
+        let frame = self.frame;
+        let lead = frame.text_about(Text::NotCreated, "domain", self.invitation.domain.as_str());
+        let content = html! { section { (frame.problem(problem)) (self.form(name)) } };
+        frame.document(&frame.text(Text::TryAgain), &lead, &content)
     }
 
     /// The page after the form has created the account.
     pub(super) fn account_created(&self, user: &BareJid) -> Markup {
-        let lead = html! { "Write down your address and your password." };
+        let frame = self.frame;
         let content = html! {
             (self.install_step())
             section {
-                h2 { span class="step" { "2" } "Log in" }
-                p { "In the app, choose to use an existing account. Enter your password and this address:" }
+                h2 { span class="step" { "2" } (frame.text(Text::LogIn)) }
+                p { (frame.text(Text::UseExistingAccount)) }
                 p class="address" { (user.as_str()) }
             }
         };
-        document("Your account is ready", &lead, &content)
+        frame.document(&frame.text(Text::AccountReady), &frame.text(Text::WriteDown), &content)
     }
 
     fn accept_step(&self) -> Markup {
+        let frame = self.frame;
         html! {
             section {
-                h2 { span class="step" { "2" } "Come back and accept" }
-                a class="button main" href=(self.links.uri) { "Open in the app" }
+                h2 { span class="step" { "2" } (frame.text(Text::ComeBack)) }
+                a class="button main" href=(self.links.uri) { (frame.text(Text::OpenInApp)) }
                 @if self.invitation.purpose == InvitationPurpose::Contact {
-                    p class="hint" { "If nothing happens, add the address above in your app." }
+                    p class="hint" { (frame.text(Text::AddByHand)) }
                 } @else {
                     details {
-                        summary { "Nothing happens? Sign up here" }
+                        summary { (frame.text(Text::SignUpHere)) }
                         (self.form(""))
                     }
                 }
@@ -193,134 +296,107 @@ impl LandingPage<'_> {
 
     /// The page that follows the form recommends a client.
     fn sign_up_step(&self) -> Markup {
+        let frame = self.frame;
         html! {
             section {
-                h2 { "Create your account" }
+                h2 { (frame.text(Text::CreateYourAccount)) }
                 (self.form(""))
-                p class="hint" {
-                    "The next page helps you to install an app. If yours accepts invitations, "
-                    a href=(self.links.uri) { "open this one in the app" } " instead."
-                }
+                p class="hint" { (frame.text(Text::AppComesNext)) " " (frame.app_hint(&self.links.uri)) }
             }
         }
     }
 
     fn install_step(&self) -> Markup {
+        let frame = self.frame;
         let (own, others): (Vec<&App>, Vec<&App>) =
             APPS.iter().partition(|app| app.platforms.contains(&self.platform));
+        let list = html! { a href="https://xmpp.org/software/" { (frame.text(Text::XmppApp)) } };
         html! {
             section {
-                h2 { span class="step" { "1" } "Install a chat app" }
-                @for app in own { (offer(app)) }
+                h2 { span class="step" { "1" } (frame.text(Text::InstallApp)) }
+                @for app in own { (self.offer(app)) }
                 details {
-                    summary { "Apps for other devices" }
-                    @for app in others { (offer(app)) }
-                    p class="hint" { "Any other " a href="https://xmpp.org/software/" { "XMPP app" } " works too." }
+                    summary { (frame.text(Text::OtherDevices)) }
+                    @for app in others { (self.offer(app)) }
+                    p class="hint" { (frame.text_with(Text::OtherApps, "link", list)) }
+                }
+            }
+        }
+    }
+
+    fn offer(&self, app: &App) -> Markup {
+        html! {
+            div class="app" {
+                p { (self.frame.text_about(app.caption, "app", app.name)) }
+                div class="sources" {
+                    @for source in app.sources { a class="button" href=(source.url) { (source.name) } }
                 }
             }
         }
     }
 
     fn form(&self, typed: &str) -> Markup {
+        let (frame, domain) = (self.frame, html! { (self.invitation.domain.as_str()) });
         let prescribed = self.invitation.user.as_ref().and_then(|user| user.node()).map(|name| name.as_str());
         html! {
             form method="post" {
-                label for="username" { "User name" }
+                label for="username" { (frame.text(Text::UserName)) }
                 input id="username" name="username" value=(prescribed.unwrap_or(typed)) readonly[prescribed.is_some()]
                     required autocomplete="username" autocapitalize="none" spellcheck="false";
-                p class="hint" { "Your address is this name with @" (self.invitation.domain.as_str()) "." }
-                label for="password" { "Password" }
-                input id="password" name="password" type="password" required minlength=(MIN_PASSWORD_CHARS)
-                    autocomplete="new-password";
-                p class="hint" { "At least " (MIN_PASSWORD_CHARS) " characters." }
-                label for="repeated" { "Repeat the password" }
-                input id="repeated" name="repeated" type="password" required autocomplete="new-password";
-                button class="button main" { "Create account" }
+                p class="hint" { (frame.text_with(Text::AddressHint, "domain", domain)) }
+                (frame.password_fields())
+                button class="button main" { (frame.text(Text::CreateAccount)) }
             }
         }
     }
 }
 
-/// Why the visitor gets no invitation.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Notice {
-    Unknown,
-    Expired,
-    Used,
-    Unavailable,
-    BadRequest,
+/// An open link that resets a password, for one visitor.
+pub(super) struct ResetPage<'a> {
+    pub(super) frame: Frame<'a>,
+    pub(super) link: &'a ResetLink,
+    /// The `xmpp:` URI, if clients can use it.
+    pub(super) uri: Option<&'a str>,
 }
 
-/// The page that explains why the visitor gets no invitation, and what to do.
-pub(super) fn notice(notice: Notice) -> Markup {
-    let (title, text) = match notice {
-        Notice::Unknown => (
-            "This invitation is not valid",
-            "Check that the link is complete. If it is, ask the person who invited you for a new one.",
-        ),
-        Notice::Expired => ("This invitation has expired", "Ask the person who invited you for a new one."),
-        Notice::Used => (
-            "This invitation was already used",
-            "If that was you, open your chat app and log in. If not, ask the person who invited you for a new one.",
-        ),
-        Notice::Unavailable => {
-            ("The server cannot answer now", "Please open the link again in a few minutes.")
-        }
-        Notice::BadRequest => ("The server cannot read this request", "Please open the link again."),
-    };
-    document(title, &html! { (text) }, &html! {})
-}
-
-fn document(title: &str, lead: &Markup, content: &Markup) -> Markup {
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) }
-                // Without an icon, browsers request one.
-                link rel="icon" href="data:,";
-                style { (PreEscaped(STYLE)) }
-            }
-            body {
-                main {
-                    header {
-                        div class="logo" aria-hidden="true" { i {} i {} i {} }
-                        h1 { (title) }
-                        p { (lead) }
-                    }
-                    (content)
+impl ResetPage<'_> {
+    /// The form, with what was wrong with the last attempt.
+    pub(super) fn form(&self, problem: Option<Text>) -> Markup {
+        let frame = self.frame;
+        let content = html! {
+            section {
+                @if let Some(problem) = problem { (frame.problem(problem)) }
+                form method="post" {
+                    // A password manager stores the new password under this name.
+                    label for="username" { (frame.text(Text::YourAddress)) }
+                    input id="username" value=(self.link.user.as_str()) readonly autocomplete="username";
+                    (frame.password_fields())
+                    button class="button main" { (frame.text(Text::SetPassword)) }
                 }
+                @if let Some(uri) = self.uri { p class="hint" { (frame.app_hint(uri)) } }
             }
-        }
+            (frame.footer(self.link.expires))
+        };
+        frame.document(&frame.text(Text::ChoosePassword), &frame.text(Text::DevicesLogOut), &content)
     }
-}
 
-fn offer(app: &App) -> Markup {
-    html! {
-        div class="app" {
-            p { b { (app.name) } " for " (app.devices) }
-            div class="sources" {
-                @for source in app.sources { a class="button" href=(source.url) { (source.name) } }
+    /// The page after the form has set the password.
+    pub(super) fn password_set(&self) -> Markup {
+        let frame = self.frame;
+        let content = html! {
+            section {
+                h2 { (frame.text(Text::YourAddress)) }
+                p class="address" { (self.link.user.as_str()) }
             }
-        }
+        };
+        frame.document(&frame.text(Text::PasswordChanged), &frame.text(Text::EnterNewPassword), &content)
     }
 }
 
 /// The QR code of `text` as SVG. `None` if the text is too long for one.
-fn qr_code(text: &str) -> Option<Markup> {
+#[must_use]
+pub fn qr_code(text: &str) -> Option<Markup> {
     let image = QrCode::new(text).ok()?.render::<svg::Color<'_>>().module_dimensions(1, 1).build();
     // HTML has no XML declaration.
     Some(PreEscaped(image.get(image.find("<svg")?..)?.to_owned()))
-}
-
-/// A time such as `2 January 2027, 09:30 UTC`.
-fn date(time: Timestamp) -> String {
-    match OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.as_millis()) * 1_000_000) {
-        Ok(at) => {
-            format!("{} {} {}, {:02}:{:02} UTC", at.day(), at.month(), at.year(), at.hour(), at.minute())
-        }
-        Err(_) => time.to_xep0082(),
-    }
 }

@@ -9,64 +9,115 @@ use althing_engine::auth::{CreateError, derive};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing;
 use althing_proto::jid::{BareJid, DomainRef};
-use althing_proto::sasl::Secret;
+use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::time::Timestamp;
 use althing_storage::{
     Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal, RegisterInvitee,
+    ResetLink,
 };
 
-use super::{InvitationError, Token, find_open, id_of, is_privileged, is_reserved};
+use super::{InvitationError, Token, find_open, id_of, is_privileged, is_reserved, reset};
 use crate::groups;
 use crate::roster::changed_effects;
 
-/// An invitation that a client has presented, and that was open then.
+/// A token that a client has presented, and that was open then.
 #[derive(Debug, Clone, Copy)]
 pub struct Preauth {
     pub(super) hash: InvitationHash,
     pub(super) presented: Timestamp,
+    /// Whether it resets a password, and creates no account.
+    pub(crate) is_reset: bool,
 }
 
-/// §4: checks that `token` permits an account on `domain`. This does not use the invitation.
+/// What an open token permits.
+pub(super) enum Permit {
+    Invitation(Box<Invitation>),
+    Reset(ResetLink),
+}
+
+impl Permit {
+    pub(super) fn domain(&self) -> &str {
+        match self {
+            Permit::Invitation(invitation) => invitation.domain.as_str(),
+            Permit::Reset(link) => link.user.domain().as_str(),
+        }
+    }
+
+    /// Whether its holder chooses a password, for a new account or an existing one.
+    pub(super) fn sets_password(&self) -> bool {
+        match self {
+            Permit::Invitation(invitation) => invitation.purpose != InvitationPurpose::Contact,
+            Permit::Reset(_) => true,
+        }
+    }
+}
+
+/// Finds the open invitation or reset link that has `token`. This does not use it.
+pub(super) async fn find_permit(
+    node: &NodeContext,
+    token: &Token,
+) -> Result<(Permit, Preauth), InvitationError> {
+    let (hash, presented) = (token.hash(), node.now());
+    let permit = match find_open(node, hash, presented).await {
+        Err(InvitationError::Refused(InvitationRefusal::Unknown)) => {
+            Permit::Reset(reset::find_open(node, hash, presented).await?)
+        }
+        found => Permit::Invitation(Box::new(found?)),
+    };
+    let is_reset = matches!(permit, Permit::Reset(_));
+    Ok((permit, Preauth { hash, presented, is_reset }))
+}
+
+/// §4: checks that `token` permits a registration on `domain`.
 pub(crate) async fn present(
     node: &NodeContext,
     token: &str,
     domain: &DomainRef,
 ) -> Result<Preauth, InvitationError> {
-    let hash = Token::parse(token).ok_or(InvitationRefusal::Unknown)?.hash();
-    let presented = node.now();
-    let invitation = find_open(node, hash, presented).await?;
-    if invitation.purpose == InvitationPurpose::Contact || invitation.domain.as_str() != domain.as_str() {
+    let token = Token::parse(token).ok_or(InvitationRefusal::Unknown)?;
+    let (permit, preauth) = find_permit(node, &token).await?;
+    if !permit.sets_password() || permit.domain() != domain.as_str() {
         return Err(InvitationRefusal::Unsuitable.into());
     }
-    Ok(Preauth { hash, presented })
+    Ok(preauth)
 }
 
-/// Creates the account `user`, and uses the invitation if this succeeds.
+/// Creates the account `user` or resets its password, and uses the token if this succeeds.
 pub(crate) async fn register(
     node: &Arc<NodeContext>,
-    Preauth { hash, presented }: Preauth,
+    preauth: Preauth,
     user: &BareJid,
     password: Secret,
     peer: IpAddr,
 ) -> Result<(), InvitationError> {
+    let Preauth { hash, presented, is_reset } = preauth;
+    if is_reset {
+        return reset::set_password(node, preauth, user, password, peer).await;
+    }
     let invitation = find_open(node, hash, presented).await?;
     invitation.check_account(user, presented)?;
     // Before the expensive part, so that one invitation cannot make the server derive keys again and again.
     if is_taken(node, &invitation, user).await? {
         return Err(InvitationRefusal::NameTaken.into());
     }
-    let credentials = derive(node, password).await.map_err(|error| match error {
-        CreateError::Password(error) => InvitationError::Password(error),
-        _ => InvitationError::Unavailable,
-    })?;
-    let account = Account { credentials, created: node.now() };
+    let account = Account { credentials: derive_keys(node, password).await?, created: node.now() };
     let change =
         RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
     let node = Arc::clone(node);
     // The task continues if a browser closes its connection.
     let task = tokio::spawn(async move { commit(&node, change, &invitation, peer).await });
     task.await.unwrap_or(Err(InvitationError::Unavailable))
+}
+
+pub(super) async fn derive_keys(
+    node: &Arc<NodeContext>,
+    password: Secret,
+) -> Result<Credentials, InvitationError> {
+    derive(node, password).await.map_err(|error| match error {
+        CreateError::Password(error) => InvitationError::Password(error),
+        _ => InvitationError::Unavailable,
+    })
 }
 
 /// Whether the invitee cannot have this name. That of an administrator gives control over all accounts, so only an invitation

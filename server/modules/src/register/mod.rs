@@ -194,7 +194,9 @@ async fn answer(
             (stanza.error(error), counted)
         }
     };
-    node.metrics.registration(counted);
+    if !preauth.as_ref().is_some_and(|preauth| preauth.is_reset) {
+        node.metrics.registration(counted);
+    }
     answer
 }
 

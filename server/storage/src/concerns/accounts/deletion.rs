@@ -17,6 +17,7 @@ use crate::concerns::groups;
 use crate::concerns::invitations::end_invitation;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
+use crate::concerns::reset_links::end_reset_link;
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
 use crate::concerns::uploads::UPLOADS;
@@ -198,6 +199,7 @@ fn end_relation(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<boo
         return Ok(true);
     }
     Ok(end_invitation(rows, key)?
+        || end_reset_link(rows, key)?
         || groups::end_with(rows, user, key)?
         || memberships::end_with(rows, user, key)?
         || rooms::end_membership(rows, user, key)?)

@@ -1,0 +1,105 @@
+//! PURE. Chooses the language of a page, and fills the placeholders of its texts.
+
+use maud::{Markup, PreEscaped, Render as _};
+
+use super::texts::Text;
+
+/// A language in which the pages exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Language {
+    English,
+    German,
+    French,
+    Spanish,
+}
+
+impl Language {
+    pub(super) const ALL: [Language; 4] =
+        [Language::English, Language::German, Language::French, Language::Spanish];
+
+    /// The language tag (RFC 5646).
+    pub(super) fn tag(self) -> &'static str {
+        match self {
+            Language::English => "en",
+            Language::German => "de",
+            Language::French => "fr",
+            Language::Spanish => "es",
+        }
+    }
+
+    /// The language with the highest weight in the lines of the header `Accept-Language` (RFC 9110 §12.5.4), or else English.
+    /// Of equal ones the first wins. Regions and malformed entries are ignored.
+    pub(super) fn preferred<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
+        let (mut best, mut best_weight) = (Language::English, 0.0);
+        for (language, weight) in lines.flat_map(|line| line.split(',')).filter_map(parse_entry) {
+            if weight > best_weight {
+                (best, best_weight) = (language, weight);
+            }
+        }
+        best
+    }
+
+    /// A text in which each `{name}` is replaced by its value. Placeholders within values stay as they are.
+    pub(super) fn fill(self, text: Text, values: &[(&str, Markup)]) -> Markup {
+        let (mut filled, mut rest) = (String::new(), text.translation(self));
+        while let Some((before, after)) = rest.split_once('{')
+            && let Some((name, after)) = after.split_once('}')
+        {
+            before.render_to(&mut filled);
+            let value = values.iter().find(|(known, _)| *known == name);
+            debug_assert!(value.is_some(), "{text:?} needs {name}");
+            filled.extend(value.map(|(_, value)| value.0.as_str()));
+            rest = after;
+        }
+        rest.render_to(&mut filled);
+        PreEscaped(filled)
+    }
+}
+
+/// Reads an entry such as `de-CH;q=0.8`. `None` if the pages do not have its language.
+fn parse_entry(entry: &str) -> Option<(Language, f32)> {
+    let (range, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
+    let weight = weight.trim().strip_prefix(['q', 'Q'])?.strip_prefix('=')?.parse::<f32>().ok()?;
+    let language = match range.trim().split('-').next()? {
+        "*" => Language::English,
+        tag => Language::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))?,
+    };
+    (0.0..=1.0).contains(&weight).then_some((language, weight))
+}
+
+#[cfg(test)]
+mod tests {
+    use maud::html;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn the_language_with_the_highest_weight_is_chosen() {
+        for (header, tag) in [
+            ("", "en"),
+            ("de-CH,de;q=0.9,en;q=0.8", "de"),
+            ("ja, ES-419 ; Q=0.5, en;q=0.4", "es"),
+            ("en;q=0.2,fr;q=0.7,de;q=0.7", "fr"),
+            ("de;q=0", "en"),
+            ("*,fr;q=0.5", "en"),
+            ("den,de;q=NaN,es;q=2,es;x,fr;q=0.001", "fr"),
+        ] {
+            assert_eq!(Language::preferred([header].into_iter()).tag(), tag, "{header}");
+        }
+    }
+
+    #[test]
+    fn a_value_stays_text() {
+        let filled = Language::English.fill(Text::InvitedBy, &[("name", html! { "<{name}>" })]);
+        assert_eq!(filled.0, "&lt;{name}&gt; invites you to chat");
+    }
+
+    proptest! {
+        #[test]
+        fn no_later_entry_beats_a_first_one_with_full_weight(rest in "(de|en|q=|[-;,.* 019]|.)*") {
+            let header = format!("fr,{rest}");
+            prop_assert_eq!(Language::preferred([header.as_str()].into_iter()), Language::French);
+        }
+    }
+}

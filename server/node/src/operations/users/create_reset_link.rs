@@ -1,0 +1,99 @@
+//! Creates a link that resets a password.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::CreateError;
+use althing_engine::auth::sources::source_of;
+use althing_modules::invitations::{InvitationError, create_reset_link};
+use althing_storage::GetAccountStatus;
+
+use super::no_account;
+use crate::operations::values::Time;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// The time for which a link is valid by default, in seconds.
+const DEFAULT_VALID_S: u64 = 24 * 60 * 60;
+
+/// The longest time for which a link can be valid, in seconds.
+const MAX_VALID_S: u64 = 7 * DEFAULT_VALID_S;
+
+/// Create a link that resets a password
+///
+/// With the link, one person sets a new password for the user. That makes the user's tokens void, and ends all sessions. Until
+/// then, the old password works. Only this answer has the link. A newer link, or another change of the password, makes it void.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateResetLink {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// The seconds for which it is valid, up to 7 days. The default is one day.
+    pub valid_s: Option<u64>,
+}
+
+/// A link that resets a password, in at least one of two forms. Both are secret.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ResetLink {
+    /// The address of the account.
+    pub user: String,
+    /// The URL of its web page. Null if browsers cannot reach the server.
+    pub url: Option<String>,
+    /// Its `xmpp:` URI, which clients open. Null without `invitations.enabled`.
+    pub uri: Option<String>,
+    /// When it expires.
+    #[schemars(with = "Time")]
+    pub expires: String,
+}
+
+impl Operation for CreateResetLink {
+    type Output = ResetLink;
+
+    const SPEC: Spec = Spec {
+        name: "create_reset_link",
+        method: Method::Post,
+        path: "/v1/users/{user}/reset-link",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "valid_s": 3600}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<ResetLink, Error> {
+        let (node, user) = (call.node, call.account(&self.user)?);
+        let valid_s = self.valid_s.unwrap_or(DEFAULT_VALID_S);
+        if !(1..=MAX_VALID_S).contains(&valid_s) {
+            return Err(Error::invalid("a link can be valid for 1s to 7d"));
+        }
+        if source_of(node, &user).is_some() {
+            return Err(CreateError::HasSource.into());
+        }
+        if !node.storage.has_reset_links() {
+            return Err(Error::unavailable("reset links begin when all nodes run this release"));
+        }
+        let status = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        if status.ok_or_else(|| no_account(&user))?.disabled.is_some() {
+            return Err(Error::conflict(format!("the account {user} is disabled")));
+        }
+        let is_for_clients = node.config().invitations.enabled;
+        if !is_for_clients && node.config().invitation_url(user.domain().as_str()).is_none() {
+            return Err(Error::conflict(
+                "nobody could open the link: set invitations.url or listen.web_tls for browsers, or \
+                 invitations.enabled for clients",
+            ));
+        }
+        let expires = node.now().after(Duration::from_secs(valid_s));
+        let links = create_reset_link(node, &user, expires).await.map_err(|error| match error {
+            InvitationError::Storage(error) => error.into(),
+            error => Error::unavailable(error),
+        })?;
+        tracing::info!(jid = %user, "reset link created by {}", call.caller.role);
+        Ok(ResetLink {
+            user: user.into_inner(),
+            url: links.page,
+            uri: is_for_clients.then_some(links.uri),
+            expires: expires.to_xep0082(),
+        })
+    }
+}

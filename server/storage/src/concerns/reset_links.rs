@@ -1,0 +1,234 @@
+//! Links with which a user sets a new password. As for an invitation, the store has only the hash of the token.
+//!
+//! An account has at most one link, so old ones need no sweep. The link has the stamp of the password that it replaces, so any
+//! other change of the password makes it void. Backups leave the links out: a restore would make used ones valid again.
+
+use althing_cluster::disk::SpaceLevel;
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::{Credentials, PasswordStamp};
+use althing_proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::{ACCOUNTS, Account, DISABLED, SetCredentials};
+use super::invitations::InvitationHash;
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::keyspace::Keyspace;
+use crate::outcomes::InvitationRefusal;
+
+/// `?` hash: the [`ResetLink`].
+const LINKS: Keyspace = Keyspace::of_ids(b'?').with_private_keys();
+/// `;` user: the hash of the user's link.
+const BY_USER: Keyspace = Keyspace::of_users(b';').with_private_keys();
+pub(crate) const ROWS: &[Keyspace] = &[LINKS, BY_USER];
+
+/// A link that resets a password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResetLink {
+    /// The account.
+    pub user: BareJid,
+    /// The time at which it expires.
+    pub expires: Timestamp,
+    /// The stamp of the password that it replaces; `None` if the account had none.
+    stamp: Option<PasswordStamp>,
+    is_used: bool,
+}
+
+impl ResetLink {
+    /// Checks that the link can still be used at `now`.
+    ///
+    /// # Errors
+    /// It was used, or has expired.
+    pub fn check_open(&self, now: Timestamp) -> Result<(), InvitationRefusal> {
+        match self.is_used {
+            true => Err(InvitationRefusal::Used),
+            false if self.expires <= now => Err(InvitationRefusal::Expired),
+            false => Ok(()),
+        }
+    }
+}
+
+fn link_key(hash: &InvitationHash) -> Vec<u8> {
+    [&[LINKS.kind()][..], hash].concat()
+}
+
+/// The link with this hash, unless its account is disabled or has got a password by other means.
+fn find(
+    hash: &InvitationHash,
+    get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+) -> Result<Option<ResetLink>, Fault> {
+    let key = link_key(hash);
+    let Some(value) = get(&key)? else { return Ok(None) };
+    let link: ResetLink = decode(&key, &value)?;
+    let key = ACCOUNTS.of(&link.user);
+    let (account, disabled) = (get(&key)?, get(&DISABLED.of(&link.user))?);
+    let (Some(account), None) = (account, disabled) else { return Ok(None) };
+    let Account { credentials, .. } = decode(&key, &account)?;
+    let is_unchanged = link.stamp.map_or(credentials.is_empty(), |stamp| credentials.has_stamp(stamp));
+    Ok((link.is_used || is_unchanged).then_some(link))
+}
+
+/// Deletes the link that a row of a user refers to. Returns whether the row is of this kind.
+pub(crate) fn end_reset_link(rows: &mut Tx<'_, '_>, key: &[u8]) -> Result<bool, Fault> {
+    if !BY_USER.has(key) {
+        return Ok(false);
+    }
+    if let Some(hash) = rows.read::<InvitationHash>(key)? {
+        rows.remove(link_key(&hash));
+    }
+    Ok(true)
+}
+
+/// Stores a link in place of the user's older one. Returns `false` if there is no such account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutResetLink {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+    /// The account.
+    pub user: BareJid,
+    /// The time at which it expires.
+    pub expires: Timestamp,
+}
+
+impl Apply for PutResetLink {
+    type Outcome = bool;
+
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let PutResetLink { hash, user, expires } = self;
+        let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&user))? else { return Ok(false) };
+        let key = BY_USER.of(&user);
+        end_reset_link(rows, &key)?;
+        rows.put(key, &hash)?;
+        let link = ResetLink { user, expires, stamp: account.credentials.stamp(), is_used: false };
+        rows.put(link_key(&hash), &link)?;
+        Ok(true)
+    }
+}
+
+/// Uses a link to replace the credentials of its account. Returns `false` and changes nothing if the link is not open.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseResetLink {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+    /// The time at which the client has presented the token. A later expiry does not count (XEP-0445 §4).
+    pub presented: Timestamp,
+    /// The new credentials.
+    pub credentials: Credentials,
+}
+
+impl Apply for UseResetLink {
+    type Outcome = bool;
+
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let UseResetLink { hash, presented, credentials } = self;
+        let found = find(&hash, |key| rows.get(key))?;
+        let Some(link) = found.filter(|link| link.check_open(presented).is_ok()) else { return Ok(false) };
+        let user = link.user.clone();
+        rows.put(link_key(&hash), &ResetLink { is_used: true, ..link })?;
+        SetCredentials { user, credentials }.apply(rows)
+    }
+}
+
+/// A link, even if it was used or has expired. `None` if it is void, or its account is disabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetResetLink {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+}
+
+impl Lookup for GetResetLink {
+    type Answer = Option<ResetLink>;
+
+    fn read(&self, rows: &Rows) -> Result<Option<ResetLink>, Fault> {
+        find(&self.hash, |key| rows.get(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::sasl::ScramKeys;
+
+    use super::*;
+    use crate::conformance::{account, jid, on_every_backend, with_users};
+    use crate::tagged::assert_golden;
+    use crate::{Answer, Command, CreateAccount, DeleteAccount, GetAccount, Query, SetDisabled, Storage};
+
+    fn juliet() -> BareJid {
+        jid("juliet@example.com")
+    }
+
+    /// Gives Juliet a link that is valid until 100.
+    async fn put(storage: &Storage, seed: u8) -> bool {
+        let expires = Timestamp::from_millis(100);
+        storage.run(PutResetLink { hash: [seed; 32], user: juliet(), expires }).await.unwrap()
+    }
+
+    async fn reset(storage: &Storage, seed: u8, presented: u64) -> bool {
+        let (presented, credentials) = (Timestamp::from_millis(presented), account(seed + 50).credentials);
+        storage.run(UseResetLink { hash: [seed; 32], presented, credentials }).await.unwrap()
+    }
+
+    on_every_backend!(the_newest_link_sets_one_password, a_link_ends_with_the_password_and_with_the_account);
+
+    async fn the_newest_link_sets_one_password(storage: Storage) {
+        with_users(&storage).await;
+        assert!(put(&storage, 1).await && put(&storage, 2).await);
+        assert!(!reset(&storage, 1, 1).await, "it was replaced");
+        assert!(!reset(&storage, 2, 100).await, "it has expired");
+        assert!(reset(&storage, 2, 99).await);
+        let stored = storage.ask(GetAccount { user: juliet() }).await.unwrap().unwrap();
+        assert_eq!(stored.credentials, account(52).credentials);
+        assert!(!reset(&storage, 2, 99).await);
+        let link = storage.ask(GetResetLink { hash: [2; 32] }).await.unwrap().unwrap();
+        assert_eq!(link.check_open(Timestamp::from_millis(1)), Err(InvitationRefusal::Used));
+    }
+
+    async fn a_link_ends_with_the_password_and_with_the_account(storage: Storage) {
+        let without_password = Account { credentials: Credentials::default(), ..account(1) };
+        let create = CreateAccount { user: juliet(), account: without_password };
+        assert!(!put(&storage, 1).await);
+        storage.run(create.clone()).await.unwrap();
+        put(&storage, 1).await;
+        storage.run(DeleteAccount { user: juliet() }).await.unwrap();
+        storage.run(create).await.unwrap();
+        assert!(!reset(&storage, 1, 1).await, "the name has a new owner");
+        for seed in [2, 3] {
+            put(&storage, seed).await;
+            let credentials = account(seed).credentials;
+            storage.run(SetCredentials { user: juliet(), credentials }).await.unwrap();
+            assert!(!reset(&storage, seed, 1).await);
+        }
+        put(&storage, 4).await;
+        for since in [Some(Timestamp::from_millis(1)), None] {
+            storage.run(SetDisabled { user: juliet(), since }).await.unwrap();
+            assert_eq!(reset(&storage, 4, 1).await, since.is_none());
+        }
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let hex = |text: &str| -> &'static str {
+            let text = text.replace("KEYS", "fb0010010101020103").replace("STAMP", &"03".repeat(16));
+            text.replace("HASH", &"01".repeat(32)).replace(' ', "").leak()
+        };
+        let (hash, time) = ([1; 32], Timestamp::from_millis(4));
+        let keys = || ScramKeys { iterations: 4096, salt: vec![1], stored_key: vec![2], server_key: vec![3] };
+        let credentials = Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
+        let commands: [(&str, Command); 2] = [
+            (hex("0208 HASH 036a4064 04"), PutResetLink { hash, user: jid("j@d"), expires: time }.into()),
+            (hex("0209 HASH 04 KEYS KEYS KEYS"), UseResetLink { hash, presented: time, credentials }.into()),
+        ];
+        assert_golden!(Command, commands);
+        assert_golden!(Query, [(hex("0208 HASH"), Query::from(GetResetLink { hash }))]);
+        let stamp = Some(PasswordStamp([3; 16]));
+        let link = ResetLink { user: jid("j@d"), expires: time, stamp, is_used: true };
+        assert_golden!(Answer, [(hex("0208 01 036a4064 04 01STAMP 01"), Answer::GetResetLink(Some(link)))]);
+    }
+}

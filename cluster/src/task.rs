@@ -564,6 +564,17 @@ cluster_tasks! {
         sessions: Vec<BindIndex>,
     } -> Vec<(BindIndex, String, String)>, since 5, Aside;
 
+    /// Requests the node's recent samples for the charts of the console. The reply is in the server's own encoding.
+    180 ReadHistory {} -> Bytes, since 5, Aside;
+
+    /// Has the node drain itself for a user of the console. The reply says what the drain waits for, or why it is refused.
+    181 DrainFor {
+        /// The user's name in the audit log.
+        name: String,
+        /// Whether it is one of `xmpp.admins`, and not an operator.
+        is_administrator: bool,
+    } -> Result<Option<String>, String>, since 5, Aside;
+
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {

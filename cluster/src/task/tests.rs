@@ -105,6 +105,8 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("005f07", EndBackup { id: 7 }.into()),
         ("0066043c612f3e", SendToServer { batch: xml() }.into()),
         ("0067", ListServerLinks {}.into()),
+        ("00b4", ReadHistory {}.into()),
+        ("00b5016101", DrainFor { name: "a".to_owned(), is_administrator: true }.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
         (
             "006a01610162",
@@ -204,6 +206,8 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("006e", TaskReply::ReportReachability(())),
         ("00870007", TaskReply::ReloadBans(Ok(7))),
         ("00a5", TaskReply::ReloadWebhooks(())),
+        ("00b40161", TaskReply::ReadHistory(Bytes::from_static(b"a"))),
+        ("00b50000", TaskReply::DrainFor(Ok(None))),
         ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
         ("008d00", TaskReply::EndRevokedSession(SessionFound::Done)),
         ("0091", TaskReply::ForwardBoshRequest(())),

@@ -9,7 +9,9 @@ pub mod cluster;
 pub mod database;
 pub mod drain;
 pub mod events;
+pub mod history;
 pub mod identity;
+mod memory_limit;
 pub mod missing_keys;
 pub mod operations;
 mod parts;
@@ -267,6 +269,8 @@ impl Node {
             tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
         }
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        tasks.push(actix_rt::spawn(backup::last::follow(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(history::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(events::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(webhooks::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));

@@ -168,6 +168,7 @@ pub(super) fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(super::operations::audit::Audit::default());
     context.add_state(super::events::KnownEnd::default());
     context.add_state(super::webhooks::Webhooks::default());
+    context.add_state(super::history::History::default());
     super::api::add_state(context);
     Ok(())
 }

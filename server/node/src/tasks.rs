@@ -230,6 +230,15 @@ impl NodeExecutor {
                 let taken = senders::submit(node, wire::decode(&task.batch).map_err(malformed)?);
                 return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::SendToServer(taken.await)) })));
             }
+            ClusterTask::ReadHistory(_) => {
+                let samples = wire::encode(&super::history::of_node(node));
+                TaskReply::ReadHistory(
+                    samples.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
+                )
+            }
+            ClusterTask::DrainFor(task) => {
+                TaskReply::DrainFor(Box::pin(super::operations::server::drain_for(node, task)).await)
+            }
             ClusterTask::ListServerLinks(_) => {
                 let links = wire::encode(&super::admin::servers::NodeLinks::of(node));
                 TaskReply::ListServerLinks(

@@ -34,6 +34,7 @@ pub const CODE: &[&str] = &[
     "server/modules/src/",
     "server/net/src/",
     "server/node/src/",
+    "server/console/src/",
     "server/moving/src/",
     "server/src/",
 ];

@@ -40,6 +40,18 @@ impl StoredMessageMetrics {
         self.wait.observe(wait.as_secs_f64());
     }
 
+    /// The number of times that [`record_wait`](Self::record_wait) has recorded.
+    #[must_use]
+    pub fn wait_count(&self) -> u64 {
+        self.wait.get_sample_count()
+    }
+
+    /// The sum of these times, in seconds.
+    #[must_use]
+    pub fn wait_seconds(&self) -> f64 {
+        self.wait.get_sample_sum()
+    }
+
     /// Counts messages that have been received and are no longer pending in the store.
     pub fn add_received(&self, count: u64) {
         self.received.inc_by(count);

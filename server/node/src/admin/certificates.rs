@@ -67,7 +67,7 @@ fn names(config: &Config) -> Vec<String> {
 }
 
 /// Describes the certificates. It works without the store too.
-pub(super) async fn report(node: &NodeContext) -> CertificatesReport {
+pub async fn report(node: &NodeContext) -> CertificatesReport {
     let (config, mut rows) = (Arc::clone(&node.config()), Rows::default());
     let problem = match config.acme.enabled {
         true => rows.refresh(node).await.err().map(|error| error.to_string()),

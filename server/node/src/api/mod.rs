@@ -7,7 +7,7 @@ mod responses;
 mod routes;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,13 +33,33 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits for its operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Answers the requests below `/console`.
+#[derive(Default)]
+struct Console(OnceLock<Box<ConsoleHandler>>);
+
+type ConsoleHandler = dyn Fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer + Send + Sync;
+
+/// Lets `handler` answer the requests below `/console`. The console is a crate above this one.
+pub fn serve_console(
+    node: &NodeContext,
+    handler: impl Fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer + Send + Sync + 'static,
+) {
+    node.state::<Console>().0.get_or_init(|| Box::new(handler));
+}
+
 /// Adds the runtime state of the API to a node.
 pub(crate) fn add_state(context: &mut NodeContext) {
     context.add_state(admission::Keys::default());
+    context.add_state(Console::default());
     context.add_state(ApiHandler(answer));
 }
 
 fn answer(node: Arc<NodeContext>, client: IpAddr, request: Request<Incoming>) -> ApiAnswer {
+    if request.uri().path().split('/').nth(1) == Some("console")
+        && let Some(console) = node.state::<Console>().0.get()
+    {
+        return console(Arc::clone(&node), client, request);
+    }
     Box::pin(async move {
         if request.uri().path() == openapi::PATH && request.method() == hyper::Method::GET {
             return responses::json(StatusCode::OK, Bytes::from_static(openapi::text().as_bytes()));
@@ -94,7 +114,11 @@ async fn answer_operation(
     Ok(responses::json(status, performed.json.into()))
 }
 
-async fn read_body(body: Incoming) -> Result<Bytes, Error> {
+/// Reads the body of a request.
+///
+/// # Errors
+/// It is too large or too slow.
+pub async fn read_body(body: Incoming) -> Result<Bytes, Error> {
     let too_large = || Error::new(ErrorKind::TooLarge, format!("a body has at most {MAX_BODY_BYTES} bytes"));
     if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
         return Err(too_large());

@@ -9,6 +9,7 @@ pub mod archives;
 pub(crate) mod audit;
 mod call;
 mod caller;
+pub mod console;
 pub mod contacts;
 mod definition;
 mod error;
@@ -70,6 +71,7 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "webhooks", entries: webhooks::TABLE },
     Subject { name: "server", entries: server::TABLE },
     Subject { name: "keys", entries: keys::TABLE },
+    Subject { name: "console", entries: console::TABLE },
 ];
 
 /// All operations, without their subjects.

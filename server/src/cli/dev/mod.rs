@@ -16,6 +16,7 @@ use clap::Args;
 use althing_base::config::Hidden;
 use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::{Answer, Request};
+use althing_node::operations::console::CreateConsoleLink;
 use althing_proto::sasl::Secret;
 
 use super::account_access::AccountAccess;
@@ -191,6 +192,9 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be made")?;
     }
     introduce(args, nodes)?;
+    if let Some(link) = console_link(nodes).await {
+        print_line(format_args!("console: {link}"))?;
+    }
     if nodes.len() > 1 {
         print_line(format_args!("leaders: {}", leaders(nodes).await?))?;
     }
@@ -212,6 +216,13 @@ async fn init_cluster(nodes: &[NodeFiles]) -> Infallible {
         }
     }
     std::future::pending().await
+}
+
+/// A link into the console. `None` without the port of the API or the admin socket, and while a node runs an older release.
+async fn console_link(nodes: &[NodeFiles]) -> Option<String> {
+    let first = nodes.first().filter(|first| !first.config.listen.api.is_empty())?;
+    let mut client = AdminClient::connect(&first.config.node.data_dir).await.ok()??;
+    client.run::<CreateConsoleLink>(serde_json::json!({})).await.ok().map(|link| link.url)
 }
 
 /// The leaders of the Raft groups, as the first node sees them.

@@ -84,6 +84,7 @@ admins = [{admin}]
 [listen]
 web_tls = ["[::]:443"]     # pictures and files, invitations, WebSocket
 http = "127.0.0.1:5280"    # metrics and health checks, which have no login
+api = ["127.0.0.1:5285"]   # the web console and the HTTP API, for this machine only
 
 {certificates}
 # An account that keeps sending more is slowed down. `althing stats --top` shows it.

@@ -1,16 +1,23 @@
 //! Prepares this node for its stop.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use althing_cluster::cluster::{Cluster, GroupNumbers};
 use althing_cluster::controller::{MemberReply, MemberRequest};
 use althing_cluster::lease::LeaseState;
+use althing_cluster::task::{DrainFor, TaskReply};
+use althing_engine::core::context::NodeContext;
 
 use super::cluster::progress;
 use crate::drain::DrainStage;
 use crate::operations::values::Progress;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Caller, Error, ErrorKind, Method, Operation, Operations, Role, Scope, Spec};
+
+/// How long another node may take to answer a request to drain itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Drain the node that gets this request
 ///
@@ -37,6 +44,7 @@ impl Operation for DrainNode {
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         let (node, members) = (call.node, &call.operations.members);
         let (cluster, drain) = (members.cluster.as_deref(), &members.drain);
+        let defer = |reply| progress(reply).inspect(|_| node.metrics.upkeep.drain_deferrals.inc());
         if drain.stage() == DrainStage::Serving {
             let reply = match cluster {
                 Some(cluster) => cluster.request(MemberRequest::Leave(node.links.incarnation())).await,
@@ -45,7 +53,7 @@ impl Operation for DrainNode {
             match reply {
                 // Nodes of an older release know no permissions, so this node decides by what it sees itself.
                 MemberReply::TooOld(_) if cluster.is_some_and(is_last_of_majority) => {
-                    return progress(MemberReply::Wait(
+                    return defer(MemberReply::Wait(
                         "a replica that is down: the others are no majority without this node".to_owned(),
                     ));
                 }
@@ -54,11 +62,11 @@ impl Operation for DrainNode {
                 MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => {
                     if cluster.is_some_and(|cluster| !cluster.may_stop_alone()) {
                         let what = "a majority: the other replicas may need this node to form one again";
-                        return progress(MemberReply::Wait(what.to_owned()));
+                        return defer(MemberReply::Wait(what.to_owned()));
                     }
                     drain.begin(false);
                 }
-                other => return progress(other),
+                other => return defer(other),
             }
             tracing::info!("drain begun by {}", call.caller.role);
         }
@@ -74,6 +82,33 @@ impl Operation for DrainNode {
     fn is_pending(progress: &Progress) -> bool {
         progress.waiting_for.is_some()
     }
+}
+
+/// Performs [`DrainNode`] on the member with this id.
+///
+/// # Errors
+/// Those of the operation, or the member does not answer.
+pub async fn drain_member(node: &NodeContext, caller: &Caller, id: &str) -> Result<Progress, Error> {
+    caller.need(Scope::All)?;
+    let member = u64::from_str_radix(id, 16)
+        .map_err(|_| Error::invalid(format!("\"{id}\" is not the id of a node")))?;
+    if node.node_id == member.into() {
+        return Operations::of(node)?.run(caller, DrainNode {}).await;
+    }
+    let task = DrainFor { name: caller.name.clone(), is_administrator: caller.role == Role::Administrator };
+    match node.links.ask(member.into(), task.into(), ANSWER_TIMEOUT).await {
+        Ok(TaskReply::DrainFor(result)) => Ok(Progress { waiting_for: result.map_err(Error::conflict)? }),
+        _ => Err(Error::unavailable("that node does not answer: run `althing drain` there")),
+    }
+}
+
+/// Answers [`drain_member`] of another node.
+pub(crate) async fn drain_for(node: &NodeContext, task: DrainFor) -> Result<Option<String>, String> {
+    let role = if task.is_administrator { Role::Administrator } else { Role::Operator };
+    let caller = Caller { role, name: task.name, ..Caller::operator() };
+    let operations = Operations::of(node).map_err(|error| error.detail)?;
+    let progress = operations.run(&caller, DrainNode {}).await.map_err(|error| error.detail)?;
+    Ok(progress.waiting_for)
 }
 
 fn is_last_of_majority(cluster: &Cluster) -> bool {

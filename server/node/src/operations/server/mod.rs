@@ -20,7 +20,8 @@ use crate::admin::status::ClusterStatus;
 
 pub use add_ban::{AddBan, AddedBan};
 pub use bans::ListedBan;
-pub use drain::DrainNode;
+pub(crate) use drain::drain_for;
+pub use drain::{DrainNode, drain_member};
 pub use get_cluster::GetCluster;
 pub use list_bans::ListBans;
 pub(crate) use list_servers::NodeLinks;

@@ -1,0 +1,131 @@
+
+// The behaviour of the console: dialogs, forms, parts that refresh, and charts.
+(() => {
+  "use strict";
+  const REFRESH_MS = 5000;
+  const CHART_HEIGHT = 180;
+  const root = document.documentElement;
+  const all = (selector, within = document) => [...within.querySelectorAll(selector)];
+  const parse = (text) => new DOMParser().parseFromString(text, "text/html");
+  const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const charts = new Map();
+
+  if (localStorage.theme) root.dataset.theme = localStorage.theme;
+
+  function showCommand(form) {
+    for (const place of all("var[data-field]", form)) {
+      const name = place.dataset.field;
+      const value = new FormData(form).getAll(name).join(",");
+      const isChoice = form.elements.namedItem(name) instanceof HTMLSelectElement;
+      place.textContent = value ? quote(value) : isChoice ? "" : name.toUpperCase();
+    }
+  }
+
+  function drawChart(place) {
+    const data = JSON.parse(document.getElementById(place.dataset.chart).dataset.series);
+    if (charts.has(place)) return charts.get(place).setData(data);
+    const axis = { stroke: () => getComputedStyle(place).color, grid: { stroke: "#8882", width: 1 }, ticks: { show: false } };
+    const size = () => ({ width: place.clientWidth, height: CHART_HEIGHT });
+    const options = {
+      ...size(),
+      axes: [{ ...axis, space: 80 }, axis],
+      scales: { y: { range: (_chart, _min, max) => [0, Math.max(1, (max ?? 0) * 1.1)] } },
+      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2 }],
+    };
+    const chart = new uPlot(options, data, place);
+    new ResizeObserver(() => chart.setSize(size())).observe(place);
+    charts.set(place, chart);
+  }
+
+  function prepare() {
+    for (const time of all("time[datetime]")) {
+      time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+    }
+    all("form").forEach(showCommand);
+    all("[data-chart]").forEach(drawChart);
+  }
+
+  async function refresh() {
+    if (!document.hidden && document.querySelector("[data-live]")) {
+      const response = await fetch(location.href, { signal: AbortSignal.timeout(3 * REFRESH_MS) }).catch(() => null);
+      if (response?.redirected) return location.assign(response.url);
+      const text = response?.ok ? await response.text().catch(() => null) : null;
+      document.getElementById("stale").hidden = text !== null;
+      const page = parse(text ?? "");
+      for (const part of all("[data-live]")) {
+        const fresh = page.getElementById(part.id);
+        // A part that is in use keeps its dialog and the focus of the keyboard.
+        if (fresh && !part.querySelector("dialog[open], :focus-visible")) part.replaceWith(fresh);
+      }
+      prepare();
+    }
+    setTimeout(refresh, REFRESH_MS);
+  }
+
+  function showError(form, notice) {
+    if (!notice) {
+      notice = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert" });
+      notice.textContent = "The server has not answered. The change may or may not be made.";
+    }
+    form.querySelector(".notice.bad")?.remove();
+    form.prepend(notice);
+  }
+
+  // A form that fails stays open with its input.
+  async function send(form, button) {
+    const body = new URLSearchParams(new FormData(form, button));
+    form.dataset.busy = "";
+    button?.setAttribute("aria-busy", "true");
+    try {
+      const response = await fetch(form.getAttribute("action"), { method: "POST", body });
+      if (response.redirected) return location.assign(response.url);
+      const page = parse(await response.text());
+      if (!response.ok) return showError(form, page.querySelector(".notice.bad"));
+      document.title = page.title;
+      document.querySelector("main").replaceWith(page.querySelector("main"));
+      document.querySelector("main").focus();
+      prepare();
+    } catch {
+      showError(form, null);
+    } finally {
+      delete form.dataset.busy;
+      button?.removeAttribute("aria-busy");
+    }
+  }
+
+  document.addEventListener("submit", (event) => {
+    const form = event.target;
+    if (form.getAttribute("method") !== "post" || form.closest(".bare")) return;
+    event.preventDefault();
+    if (!("busy" in form.dataset)) send(form, event.submitter);
+  });
+
+  document.addEventListener("input", ({ target }) => target.form && showCommand(target.form));
+
+  document.addEventListener("click", ({ target }) => {
+    const button = target.closest("button");
+    if (button?.matches("[aria-haspopup=dialog]")) {
+      button.nextElementSibling.showModal();
+    } else if (button?.matches(".cancel")) {
+      button.closest("dialog").close();
+    } else if (button?.matches(".menu")) {
+      button.setAttribute("aria-expanded", button.getAttribute("aria-expanded") !== "true");
+    } else if (button?.matches(".theme")) {
+      root.dataset.theme = localStorage.theme = getComputedStyle(root).colorScheme === "dark" ? "light" : "dark";
+      charts.forEach((chart) => chart.redraw(false, true));
+    } else if (button?.matches(".copy")) {
+      const text = button.previousElementSibling;
+      getSelection().selectAllChildren(text);
+      navigator.clipboard?.writeText(text.textContent).then(() => (button.textContent = "Copied"));
+    }
+  });
+
+  document.addEventListener("DOMContentLoaded", () => {
+    // The notice of a change is shown once.
+    const address = new URL(location.href);
+    ["done", "seal"].forEach((name) => address.searchParams.delete(name));
+    history.replaceState(null, "", address);
+    prepare();
+    setTimeout(refresh, REFRESH_MS);
+  });
+})();

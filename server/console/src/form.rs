@@ -1,0 +1,127 @@
+//! Forms: their token, the equivalent command, and the question before what cannot be undone.
+
+use maud::{Markup, html};
+
+use crate::visit::Visit;
+
+/// A form that changes something. The role that only reads does not see it.
+#[derive(Default)]
+pub(crate) struct Form {
+    action: &'static str,
+    label: String,
+    hidden: Vec<(&'static str, String)>,
+    fields: Markup,
+    command: String,
+    question: Option<String>,
+}
+
+impl Form {
+    /// A form for the route `action`, whose button has this label.
+    pub(crate) fn new(action: &'static str, label: impl AsRef<str>) -> Self {
+        Form { action, label: label.as_ref().to_owned(), ..Form::default() }
+    }
+
+    pub(crate) fn hidden(mut self, name: &'static str, value: impl AsRef<str>) -> Self {
+        self.hidden.push((name, value.as_ref().to_owned()));
+        self
+    }
+
+    pub(crate) fn fields(self, fields: Markup) -> Self {
+        Form { fields, ..self }
+    }
+
+    /// Sets the command that does the same. `{name}` stands for the value of a field, which is quoted for a shell.
+    pub(crate) fn command(self, command: impl AsRef<str>) -> Self {
+        Form { command: command.as_ref().to_owned(), ..self }
+    }
+
+    /// Marks a change that cannot be undone, and asks this first.
+    pub(crate) fn confirm(self, question: impl AsRef<str>) -> Self {
+        Form { question: Some(question.as_ref().to_owned()), ..self }
+    }
+
+    /// A button that opens the form.
+    pub(crate) fn dialog(&self, visit: &Visit) -> Markup {
+        html! {
+            @if visit.may_change() {
+                button.quiet.danger[self.question.is_some()] type="button" aria-haspopup="dialog" { (self.label) }
+                dialog aria-label=(self.label) { article { h2 { (self.label) } (self.render(visit, true)) } }
+            }
+        }
+    }
+
+    /// The form as a part of the page.
+    pub(crate) fn inline(&self, visit: &Visit) -> Markup {
+        html! { @if visit.may_change() { (self.render(visit, false)) } }
+    }
+
+    /// A button that acts at once, unless there is a question.
+    pub(crate) fn button(&self, visit: &Visit) -> Markup {
+        if self.question.is_some() || !visit.may_change() {
+            return self.dialog(visit);
+        }
+        let command = self.hidden.iter().fold(self.command.clone(), |command, (name, value)| {
+            command.replace(&format!("{{{name}}}"), &quote(value))
+        });
+        html! {
+            form method="post" action=(self.action) {
+                (self.hidden_fields(visit))
+                button.quiet type="submit" title=(command) { (self.label) }
+            }
+        }
+    }
+
+    fn hidden_fields(&self, visit: &Visit) -> Markup {
+        html! {
+            input type="hidden" name="token" value=(visit.session.token());
+            @for (name, value) in &self.hidden { input type="hidden" name=(name) value=(value); }
+        }
+    }
+
+    fn render(&self, visit: &Visit, is_dialog: bool) -> Markup {
+        html! {
+            form method="post" action=(self.action) {
+                @if let Some(question) = &self.question { p { (question) } }
+                (self.hidden_fields(visit))
+                (self.fields)
+                @if !self.command.is_empty() {
+                    p.command { span.muted { "As a command" } code { (self.render_command()) } }
+                }
+                div.actions {
+                    @if is_dialog { button.quiet.cancel type="button" { "Cancel" } }
+                    button.danger[self.question.is_some()] type="submit" { (self.label) }
+                }
+            }
+        }
+    }
+
+    fn render_command(&self) -> Markup {
+        let is_name =
+            |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+        let mut parts = self.command.split('{');
+        let first = parts.next().unwrap_or_default();
+        html! {
+            (first)
+            @for part in parts {
+                @if let Some((name, rest)) = part.split_once('}').filter(|(name, _)| is_name(name)) {
+                    @if let Some((_, value)) = self.hidden.iter().find(|(own, _)| *own == name) {
+                        (quote(value))
+                    } @else {
+                        var data-field=(name) { (name.to_uppercase()) }
+                    }
+                    (rest)
+                } @else {
+                    "{" (part)
+                }
+            }
+        }
+    }
+}
+
+/// A value as one word of a POSIX shell. Strangers choose names, and operators paste these commands.
+fn quote(value: &str) -> String {
+    match !value.is_empty() && value.chars().all(|c| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c)) {
+        true => value.to_owned(),
+        false => format!("'{}'", value.replace('\'', "'\\''")),
+    }
+}

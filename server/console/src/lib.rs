@@ -1,0 +1,46 @@
+//! The web console: pages over the operations of a node, at `/console` of the API's port.
+//!
+//! A request passes `router`, which refuses it unless `session` finds a login. Each file in `pages` has a section of the
+//! navigation with its routes.
+
+mod assets;
+mod form;
+mod layout;
+mod login;
+mod pages;
+mod router;
+mod session;
+mod ui;
+mod visit;
+
+use std::sync::Arc;
+
+use althing_engine::core::context::NodeContext;
+
+/// What most pages need.
+mod prelude {
+    pub(crate) use althing_node::operations::Error;
+    pub(crate) use althing_node::operations::values::Limit;
+    pub(crate) use maud::{Markup, html};
+
+    pub(crate) use crate::form::Form;
+    pub(crate) use crate::router::{Section, get, post};
+    pub(crate) use crate::ui::{self, Tone};
+    pub(crate) use crate::visit::{Answer, Reply, Visit, url};
+}
+
+/// The state of the console on one node.
+#[derive(Default)]
+struct Console {
+    sessions: session::KnownSessions,
+    /// Held while `althing check` runs.
+    checking: tokio::sync::Mutex<()>,
+}
+
+/// Serves the console at the ports of the node's API.
+pub fn serve(node: &NodeContext) {
+    let console = Arc::new(Console::default());
+    althing_node::api::serve_console(node, move |node, client, request| {
+        Box::pin(router::answer(Arc::clone(&console), node, client, request))
+    });
+}

@@ -1,0 +1,68 @@
+//! The configuration with which this node runs, without secrets. It cannot be changed here.
+
+use serde_json::Value;
+
+use althing_base::config::{Config, SECTIONS};
+use althing_node::operations::ErrorKind;
+
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "Configuration",
+    path: "/console/configuration",
+    needs_all: false,
+    routes: &[get!("/console/configuration", show)],
+};
+
+async fn show(visit: Visit) -> Answer {
+    // The type of a secret writes "(not shown)".
+    let values = |config: &Config| {
+        serde_json::to_value(config).map_err(|error| Error::new(ErrorKind::Internal, error))
+    };
+    let (own, defaults) = (values(&visit.node.config())?, values(&Config::default())?);
+    let wanted = visit.optional("key").map(|key| key.to_lowercase());
+    let mut rows = Vec::new();
+    for section in SECTIONS {
+        for key in section.keys {
+            let (name, value) = (format!("{}.{}", section.name, key.name), &own[section.name][key.name]);
+            if wanted
+                .as_ref()
+                .map_or(*value != defaults[section.name][key.name], |wanted| name.contains(wanted.as_str()))
+            {
+                rows.push(html! {
+                    td { code { (name) } }
+                    td.value { @if value.is_null() { "not set" } @else { (without_credentials(value).to_string()) } }
+                    td.muted { (ui::prose(&key.text.concat())) }
+                });
+            }
+        }
+    }
+    let title = if wanted.is_some() { "Keys that match" } else { "Keys that differ from their defaults" };
+    let empty = ui::empty("No such key", "Search for a part of its name, such as `limits`.");
+    let body = html! {
+        p.muted { (ui::prose("To change a key, edit the file of each node and run `althing reload`.")) }
+        (ui::search(&visit, "key", "Search all keys"))
+        (ui::card(title, ui::table(&["Key", "Value", "Meaning"], rows, empty)))
+    };
+    Ok(Reply::page(SECTION.title, body))
+}
+
+/// PURE: hides the user, the password and the query of each URL.
+fn without_credentials(value: &Value) -> Value {
+    match value {
+        Value::Array(items) => items.iter().map(without_credentials).collect(),
+        Value::Object(fields) => {
+            fields.iter().map(|(name, value)| (name.clone(), without_credentials(value))).collect()
+        }
+        Value::String(text) => {
+            let Some((scheme, rest)) = text.split_once("://") else { return value.clone() };
+            let rest = rest
+                .split_once('?')
+                .map_or_else(|| rest.to_owned(), |(path, _)| format!("{path}?(not shown)"));
+            let rest =
+                rest.rsplit_once('@').map_or_else(|| rest.clone(), |(_, host)| format!("(not shown)@{host}"));
+            format!("{scheme}://{rest}").into()
+        }
+        _ => value.clone(),
+    }
+}

@@ -1,0 +1,211 @@
+//! Finds the route of a request, and refuses what has no session, no token or no right. Only the login and the assets are public.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use maud::{Markup, html};
+use tracing::{Instrument as _, info_span};
+
+use althing_engine::core::context::NodeContext;
+use althing_node::api::read_body;
+use althing_node::operations::{Error, ErrorKind};
+
+use crate::pages::SECTIONS;
+use crate::visit::{Answer, Fields, Reply, Visit, url};
+use crate::{Console, assets, layout, login, session, ui};
+
+pub(crate) const HOME: &str = "/console";
+
+/// The fields of every response.
+const HEADERS: &[(&str, &str)] = &[
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// An entry of the navigation, with its pages and forms.
+pub(crate) struct Section {
+    pub(crate) title: &'static str,
+    pub(crate) path: &'static str,
+    /// Whether it is closed to the role that only reads.
+    pub(crate) needs_all: bool,
+    pub(crate) routes: &'static [Route],
+}
+
+/// A page or the target of a form. `tests/python/test_console.py` tries each `get!` and `post!` that it finds in the sources.
+pub(crate) struct Route {
+    pub(crate) is_change: bool,
+    pub(crate) path: &'static str,
+    pub(crate) handler: fn(Visit) -> BoxFuture<'static, Answer>,
+}
+
+macro_rules! get {
+    ($path:literal, $handler:path) => {
+        $crate::router::Route { is_change: false, path: $path, handler: |visit| Box::pin($handler(visit)) }
+    };
+}
+
+macro_rules! post {
+    ($path:literal, $handler:path) => {
+        $crate::router::Route { is_change: true, path: $path, handler: |visit| Box::pin($handler(visit)) }
+    };
+}
+
+pub(crate) use {get, post};
+
+pub(crate) async fn answer(
+    console: Arc<Console>,
+    node: Arc<NodeContext>,
+    client: IpAddr,
+    request: Request<Incoming>,
+) -> Response<Bytes> {
+    let answered = Box::pin(dispatch(console, node, client, request)).await;
+    let mut response = answered.unwrap_or_else(|error| {
+        let body = html! { (ui::failure(&error)) p { a href=(HOME) { "Back to the console" } } };
+        page(status_of(&error), layout::bare("That did not work", &body))
+    });
+    for (name, value) in HEADERS {
+        response
+            .headers_mut()
+            .entry(HeaderName::from_static(name))
+            .or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn dispatch(
+    console: Arc<Console>,
+    node: Arc<NodeContext>,
+    client: IpAddr,
+    request: Request<Incoming>,
+) -> Result<Response<Bytes>, Error> {
+    let (head, body) = request.into_parts();
+    let (path, headers) = (head.uri.path().trim_end_matches('/'), &head.headers);
+    let is_change = head.method == Method::POST;
+    let fields = if is_change {
+        let fields = Fields::parse(&read_body(body).await?);
+        if !is_same_origin(headers, head.uri.authority().map(|authority| authority.as_str())) {
+            return Err(Error::new(ErrorKind::Forbidden, "this form comes from another site"));
+        }
+        fields
+    } else if [Method::GET, Method::HEAD].contains(&head.method) {
+        if let Some(response) = assets::answer(path, headers) {
+            return Ok(response);
+        }
+        Fields::parse(head.uri.query().unwrap_or_default().as_bytes())
+    } else {
+        return Err(Error::new(ErrorKind::WrongMethod, "the console has only the methods GET and POST"));
+    };
+    // The browser knows its scheme, also behind a proxy.
+    let is_https = text(headers, "origin").is_some_and(|origin| origin.starts_with("https://"));
+    if path == login::PATH && !is_change {
+        return Ok(page(StatusCode::OK, login::page(fields.get("link"), None)));
+    }
+    if path == login::PATH {
+        return Ok(match login::log_in(&node, client, &fields).await {
+            Ok(secret) => with(redirect(HOME), header::SET_COOKIE, &session::cookie(&secret, is_https)),
+            Err(error) => page(status_of(&error), login::page("", Some(&error))),
+        });
+    }
+    let Some(session) = console.sessions.find(&node, headers, is_change).await? else {
+        return Ok(redirect(login::PATH));
+    };
+    if is_change && !session.has_token(fields.get("token")) {
+        return Err(Error::new(ErrorKind::Forbidden, "this form is out of date: load its page again"));
+    }
+    let visit = Visit { console, node, caller: session.caller(), session, path: HOME, fields };
+    if is_change && path == login::LOGOUT_PATH {
+        login::log_out(&visit).await?;
+        return Ok(with(redirect(login::PATH), header::SET_COOKIE, &session::cookie("", is_https)));
+    }
+    let mut routes =
+        SECTIONS.iter().flat_map(|section| section.routes.iter().map(move |route| (section, route)));
+    let Some((section, route)) = routes.find(|(_, route)| route.path == path && route.is_change == is_change)
+    else {
+        return Ok(show(&visit, "", Err(Error::not_found("the console has no such page"))));
+    };
+    let visit = Visit { path: route.path, ..visit };
+    if (is_change || section.needs_all) && !visit.may_change() {
+        return Ok(show(
+            &visit,
+            section.path,
+            Err(Error::new(ErrorKind::Forbidden, "this session can only read")),
+        ));
+    }
+    // In a task, so that a browser that goes away does not end a form between two of its operations.
+    let task = (route.handler)(visit.clone()).instrument(info_span!("request", by = %visit.caller.name));
+    let answer =
+        tokio::spawn(task).await.unwrap_or_else(|_| Err(Error::unavailable("the request was cut off")));
+    Ok(show(&visit, section.path, answer))
+}
+
+fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {
+    match answer {
+        Ok(Reply::Page { title, actions, body }) => {
+            page(StatusCode::OK, layout::full(visit, section, &title, &actions, &body))
+        }
+        Ok(Reply::Done { location, notice }) => {
+            redirect(&url(&location, &[("done", &notice), ("seal", &visit.session.seal(&notice))]))
+        }
+        Err(error) => {
+            if error.kind == ErrorKind::Internal {
+                tracing::error!(%error, "an operation has failed");
+            }
+            let body = ui::failure(&error);
+            page(
+                status_of(&error),
+                layout::full(visit, section, "That did not work", &Markup::default(), &body),
+            )
+        }
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Whether a form comes from a page of the console. This also protects the login, which has no token yet. A request without
+/// either field is not a browser's.
+fn is_same_origin(headers: &HeaderMap, authority: Option<&str>) -> bool {
+    match (text(headers, "sec-fetch-site"), text(headers, "origin")) {
+        (Some(site), _) => site == "same-origin",
+        (None, Some(origin)) => origin
+            .split_once("://")
+            .is_some_and(|(_, host)| Some(host) == authority.or(text(headers, "host"))),
+        (None, None) => true,
+    }
+}
+
+fn status_of(error: &Error) -> StatusCode {
+    StatusCode::from_u16(error.kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+/// Adds a field to a response.
+pub(crate) fn with(mut response: Response<Bytes>, name: HeaderName, value: &str) -> Response<Bytes> {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+    response
+}
+
+fn page(status: StatusCode, markup: Markup) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(markup.into_string()));
+    *response.status_mut() = status;
+    with(response, header::CONTENT_TYPE, "text/html; charset=utf-8")
+}
+
+fn redirect(location: &str) -> Response<Bytes> {
+    with(page(StatusCode::SEE_OTHER, Markup::default()), header::LOCATION, location)
+}

@@ -1,0 +1,136 @@
+//! The parts of which pages are made. All text is escaped.
+
+use maud::{Markup, html};
+
+use althing_node::operations::Error;
+use althing_proto::time::Timestamp;
+
+use crate::visit::{Visit, url};
+
+/// What a colour says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Good,
+    Warning,
+    Bad,
+    Plain,
+}
+
+impl Tone {
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Tone::Good => "good",
+            Tone::Warning => "warning",
+            Tone::Bad => "bad",
+            Tone::Plain => "plain",
+        }
+    }
+}
+
+pub(crate) fn card(title: impl AsRef<str>, body: Markup) -> Markup {
+    html! { section.card { h2 { (title.as_ref()) } (body) } }
+}
+
+/// A table whose rows are the cells in `rows`, or `empty` without any. A column with an empty head has buttons.
+pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Markup>, empty: Markup) -> Markup {
+    let rows: Vec<Markup> = rows.into_iter().collect();
+    if rows.is_empty() {
+        return empty;
+    }
+    html! {
+        div.table tabindex="0" { table {
+            thead { tr { @for name in head {
+                th scope="col" { @if name.is_empty() { span.unseen { "Actions" } } @else { (name) } }
+            } } }
+            tbody { @for row in &rows { tr { (row) } } }
+        } }
+    }
+}
+
+/// Stands in place of an empty list. The hint says what to do.
+pub(crate) fn empty(title: impl AsRef<str>, hint: impl AsRef<str>) -> Markup {
+    html! { div.empty { strong { (title.as_ref()) } p { (prose(hint.as_ref())) } } }
+}
+
+/// A text in which backticks mark commands and keys.
+pub(crate) fn prose(text: &str) -> Markup {
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+/// Links to the first page of a list, and to the next one, which has the parameter `after`.
+pub(crate) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
+    let fields = visit.fields.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let fields: Vec<_> = fields.filter(|(name, _)| !["after", "done", "seal"].contains(name)).collect();
+    let first = url(visit.path, &fields);
+    html! {
+        div.pager {
+            @if visit.flag("after") { a href=(first) { "First page" } }
+            @if let Some(next) = next { a rel="next" href=(url(&first, &[("after", next)])) { "Next page" } }
+        }
+    }
+}
+
+/// A field that loads the page again with the parameter `name`.
+pub(crate) fn search(visit: &Visit, name: &str, label: &str) -> Markup {
+    html! {
+        form.search method="get" action=(visit.path) {
+            input type="search" name=(name) value=(visit.field(name)) aria-label=(label) placeholder=(label);
+            button.quiet type="submit" { "Search" }
+        }
+    }
+}
+
+pub(crate) fn facts(facts: Vec<(&str, Markup)>) -> Markup {
+    html! { dl.facts { @for (label, value) in facts { dt { (label) } dd { (value) } } } }
+}
+
+pub(crate) fn badge(tone: Tone, text: impl AsRef<str>) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (text.as_ref()) } }
+}
+
+pub(crate) fn notice(tone: Tone, text: impl AsRef<str>) -> Markup {
+    let role = if tone == Tone::Bad { "alert" } else { "status" };
+    html! { p class={ "notice " (tone.class()) } role=(role) { (prose(text.as_ref())) } }
+}
+
+pub(crate) fn failure(error: &Error) -> Markup {
+    notice(Tone::Bad, &error.detail)
+}
+
+/// A time, which the browser shows in its own zone.
+pub(crate) fn time(time: Timestamp) -> Markup {
+    let text = time.to_xep0082();
+    html! { time datetime=(text) title=(text) { (text) } }
+}
+
+/// A key or a link, with a button that copies it.
+pub(crate) fn secret(text: impl AsRef<str>) -> Markup {
+    html! { p.secret { code { (text.as_ref()) } button.quiet.copy type="button" { "Copy" } } }
+}
+
+/// A field that may stay empty.
+pub(crate) fn input(label: &str, name: &str, kind: &str, value: impl AsRef<str>) -> Markup {
+    html! { label { (label) input name=(name) type=(kind) value=(value.as_ref()) autocomplete=(completion(kind)); } }
+}
+
+pub(crate) fn required(label: &str, name: &str, kind: &str) -> Markup {
+    html! { label { (label) input name=(name) type=(kind) required autocomplete=(completion(kind)) autocapitalize="none"; } }
+}
+
+/// Keeps the browser from filling in the administrator's own password.
+fn completion(kind: &str) -> &'static str {
+    if kind == "password" { "new-password" } else { "off" }
+}
+
+pub(crate) fn checkbox(label: &str, name: &str, value: &str, is_checked: bool) -> Markup {
+    html! { label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) } }
+}
+
+/// A choice among pairs of value and label.
+pub(crate) fn select(label: &str, name: &str, options: &[(&str, &str)], selected: &str) -> Markup {
+    html! {
+        label { (label) select name=(name) aria-label=(label) {
+            @for (value, text) in options { option value=(value) selected[*value == selected] { (text) } }
+        } }
+    }
+}

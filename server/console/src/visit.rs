@@ -1,0 +1,138 @@
+//! What a page gets, and what it returns.
+
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maud::Markup;
+use tokio::time::timeout;
+
+use althing_engine::core::context::NodeContext;
+use althing_node::operations::{Caller, Error, ErrorKind, Operation, Operations};
+
+use crate::Console;
+use crate::session::Session;
+
+/// How long a page waits for data.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a form waits for its change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The fields of a query or a form.
+#[derive(Clone)]
+pub(crate) struct Fields(pub(crate) Vec<(String, String)>);
+
+impl Fields {
+    pub(crate) fn parse(text: &[u8]) -> Self {
+        Fields(form_urlencoded::parse(text).into_owned().collect())
+    }
+
+    /// The first value; empty if there is none.
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.0.iter().find(|(own, _)| own == name).map_or("", |(_, value)| value)
+    }
+}
+
+/// A request of someone who is logged in.
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) console: Arc<Console>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) caller: Caller,
+    pub(crate) session: Session,
+    pub(crate) path: &'static str,
+    /// The query of a page, or the body of a form.
+    pub(crate) fields: Fields,
+}
+
+impl Visit {
+    pub(crate) fn may_change(&self) -> bool {
+        !self.session.login.is_read_only
+    }
+
+    /// A field as it was sent; empty if it is absent.
+    pub(crate) fn raw(&self, name: &str) -> String {
+        self.fields.get(name).to_owned()
+    }
+
+    /// A field without the spaces around it.
+    pub(crate) fn field(&self, name: &str) -> String {
+        self.raw(name).trim().to_owned()
+    }
+
+    pub(crate) fn optional(&self, name: &str) -> Option<String> {
+        Some(self.field(name)).filter(|value| !value.is_empty())
+    }
+
+    /// Whether a checkbox is checked.
+    pub(crate) fn flag(&self, name: &str) -> bool {
+        self.optional(name).is_some()
+    }
+
+    /// The values of all checkboxes with this name.
+    pub(crate) fn all(&self, name: &str) -> Vec<String> {
+        self.fields.0.iter().filter(|(own, _)| own == name).map(|(_, value)| value.clone()).collect()
+    }
+
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
+        let parse =
+            |text: String| text.parse().map_err(|_| Error::invalid(format!("{name} must be a whole number")));
+        self.optional(name).map(parse).transpose()
+    }
+
+    /// Performs an operation that reads. It does not wait for a silent node.
+    pub(crate) async fn read<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        let operations = Operations::of(&self.node)?;
+        let late =
+            |_| Error::unavailable("a node or the store does not answer: load the page again in a moment");
+        timeout(READ_TIMEOUT, Box::pin(operations.run(&self.caller, operation))).await.map_err(late)?
+    }
+
+    /// Performs a change. It has a task of its own, so the timeout does not end it between its commit and its notifications.
+    pub(crate) async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        let (operations, caller) = (Operations::of(&self.node)?, self.caller.clone());
+        let task = async move { operations.run(&caller, operation).await };
+        match timeout(CHANGE_TIMEOUT, tokio::spawn(tracing::Instrument::in_current_span(task))).await {
+            Ok(Ok(result)) => result,
+            _ => Err(Error::new(ErrorKind::Unknown, "the change is not done yet, and may still be made")),
+        }
+    }
+}
+
+/// The result of a route.
+pub(crate) type Answer = Result<Reply, Error>;
+
+/// What the browser shows next.
+pub(crate) enum Reply {
+    Page { title: String, actions: Markup, body: Markup },
+    Done { location: String, notice: String },
+}
+
+impl Reply {
+    pub(crate) fn page(title: impl AsRef<str>, body: Markup) -> Self {
+        Reply::Page { title: title.as_ref().to_owned(), actions: Markup::default(), body }
+    }
+
+    /// Adds buttons beside the title of a page.
+    pub(crate) fn actions(self, actions: Markup) -> Self {
+        match self {
+            Reply::Page { title, body, .. } => Reply::Page { title, actions, body },
+            done @ Reply::Done { .. } => done,
+        }
+    }
+
+    /// Leads to a page, which says what was done.
+    pub(crate) fn done(location: impl AsRef<str>, notice: impl AsRef<str>) -> Self {
+        Reply::Done { location: location.as_ref().to_owned(), notice: notice.as_ref().to_owned() }
+    }
+}
+
+/// Appends fields to the query of `path`.
+pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+    match (query.is_empty(), path.contains('?')) {
+        (true, _) => path.to_owned(),
+        (false, true) => format!("{path}&{query}"),
+        (false, false) => format!("{path}?{query}"),
+    }
+}

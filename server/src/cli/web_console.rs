@@ -1,0 +1,33 @@
+//! `althing console`: a link into the web console.
+
+use clap::Args;
+use serde_json::json;
+
+use althing_node::operations::console::{CreateConsoleLink, EndConsoleSessions};
+
+use super::NodeOptions;
+use super::console::print_line;
+
+/// Arguments of `althing console`.
+#[derive(Debug, Args)]
+pub(super) struct ConsoleArgs {
+    /// The browser that opens the link can change nothing
+    #[arg(long)]
+    read_only: bool,
+    /// Print no link, but end all sessions and links of the console
+    #[arg(long, conflicts_with = "read_only")]
+    end_sessions: bool,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+pub(super) fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        let mut node = args.node_options.connect().await?;
+        if args.end_sessions {
+            node.run::<EndConsoleSessions>(json!({})).await?;
+            return Ok(print_line("all sessions of the console have ended")?);
+        }
+        Ok(print_line(node.run::<CreateConsoleLink>(json!({ "read_only": args.read_only })).await?.url)?)
+    })
+}

@@ -1,0 +1,180 @@
+"""The web console at the level of HTTP, on three nodes: logins, what each route refuses, and a frozen node."""
+
+import html
+import json
+import re
+import signal
+import time
+
+import pytest
+
+from harness.api import API, Api
+from harness.console import Console, Visitor, create_link
+from harness.endpoint import Account
+from harness.node import ROOT, SECRET, Cluster, Node
+from harness.wait import until
+
+ADMIN = Account.unique("admin")
+CONFIG = API + f'xmpp.admins = ["{ADMIN.jid}"]\n'
+LOGIN = "/console/login"
+MARKUP = "\"'><script>alert(1)</script>"
+
+SOURCES = "".join(path.read_text() for path in sorted((ROOT / "server/console/src/pages").rglob("*.rs")))
+PAGES, FORMS = (re.findall(rf'\b{macro}!\(\s*"([^"]+)"', SOURCES) for macro in ("get", "post"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("console"), CONFIG) as started:
+        started.nodes[0].add_user(ADMIN)
+        yield started
+
+
+@pytest.fixture
+def node(cluster):
+    return cluster.nodes[0]
+
+
+def is_sent_to_login(page):
+    return (page.status, page.headers["Location"]) == (303, LOGIN)
+
+
+def log_in(node, account):
+    visitor = Visitor(node)
+    assert visitor.post(LOGIN, user=account.jid, password=account.password).status == 303
+    assert account.jid in visitor.get("/console").text
+    return visitor
+
+
+def test_each_route_refuses_a_visitor_without_login(node):
+    assert "/console" in PAGES and "/console/cluster/drain" in FORMS
+    visitor = Visitor(node)
+    # A link is not a session.
+    for visitor.cookie in ("", "althing-console=wrong", f"althing-console={create_link(node)}"):
+        for path in [*PAGES, "/console/unknown", "/console/style.css/../cluster"]:
+            assert is_sent_to_login(visitor.get(path)), path
+        for path in FORMS:
+            assert is_sent_to_login(visitor.post(path)), path
+
+
+def test_each_form_needs_its_token_and_its_origin(node):
+    console, other = Console(node), Console(node)
+    for path in [*FORMS, "/console/logout"]:
+        for token in ("", other.token):
+            refused = console.post(path, token=token)
+            assert refused.status == 403 and "out of date" in refused.text, path
+    for path in [*FORMS, "/console/logout", LOGIN]:
+        for headers in ({"Sec-Fetch-Site": "same-site"}, {"Origin": f"https://{node.address}:{node.web_tls}"}):
+            refused = console.request("POST", path, f"token={console.token}", headers)
+            assert refused.status == 403 and "another site" in refused.text, path
+
+
+def test_the_reading_role_changes_nothing_and_sees_no_form(node):
+    reader = Console(node, read_only=True)
+    for path in FORMS:
+        refused = reader.post(path)
+        assert refused.status == 403 and "can only read" in refused.text, path
+    for path in PAGES:
+        assert re.findall(r'method="post" action="([^"]+)"', reader.get(path).text) == ["/console/logout"], path
+
+
+def test_markup_stays_text_on_each_page(node):
+    console = Console(node)
+    query = dict.fromkeys(["user", "room", "name", "domain", "key", "after", "done", "seal"], MARKUP)
+    for path in PAGES:
+        for page in (console.get(path), console.get(path, **query)):
+            assert page.status < 500 and "<script>" not in page.text, path
+            assert "script-src 'self';" in page.headers["Content-Security-Policy"], path
+    assert "<script>" not in Visitor(node).get(LOGIN, link=MARKUP).text
+    assert "&lt;script&gt;" in console.post("/console/cluster/remove", id=MARKUP).text
+    assert "Call us" not in console.get("/console", done="Call us", seal="x").text
+
+
+def test_a_link_works_once_and_its_session_on_all_nodes_until_the_logout(cluster):
+    link, visitor = create_link(cluster.nodes[0]), Visitor(cluster.nodes[1])
+    assert "Open the console" in visitor.get(LOGIN, link=link).text
+    assert visitor.post(LOGIN, link=link).status == 303
+    assert Visitor(cluster.nodes[2]).post(LOGIN, link=link).status == 403
+    for visitor.node in cluster.nodes:
+        assert visitor.get("/console").status == 200
+    cookie = visitor.cookie
+    assert is_sent_to_login(visitor.post("/console/logout"))
+    visitor.cookie = cookie
+    for visitor.node in cluster.nodes:
+        until(lambda: is_sent_to_login(visitor.get("/console")), "the session has ended")
+
+
+def test_the_cookie_is_for_the_console_only(node):
+    headers = {"Origin": "https://console.example.org", "Sec-Fetch-Site": "same-origin"}
+    cookie = Visitor(node).request("POST", LOGIN, f"link={create_link(node)}", headers).headers["Set-Cookie"]
+    assert cookie.startswith("__Secure-")
+    assert {"Path=/console", "HttpOnly", "SameSite=Strict", "Secure"} <= set(cookie.split("; "))
+
+
+def test_only_an_administrator_logs_in_and_a_new_password_ends_the_session(node):
+    user = node.add_user()
+    for jid, password in (user, (ADMIN.jid, "wrong"), ("", "")):
+        refused = Visitor(node).post(LOGIN, user=jid, password=password)
+        assert refused.status == 403 and "Set-Cookie" not in refused.headers
+    admin = log_in(node, ADMIN)
+    node.run("user", "passwd", ADMIN.jid, "--password-stdin", stdin=ADMIN.password)
+    until(lambda: is_sent_to_login(admin.get("/console")), "the session has ended")
+
+
+def test_a_command_ends_all_sessions(node):
+    console = Console(node)
+    node.run("console", "--end-sessions")
+    until(lambda: is_sent_to_login(console.get("/console")), "the session has ended")
+
+
+def test_wrong_passwords_are_slowed_down(tmp_path):
+    limits = "auth = { wrong_passwords_per_account_burst = 2, wrong_passwords_per_account_per_hour = 1 }"
+    with Node(tmp_path, CONFIG + limits) as own:
+        guess = lambda: Visitor(own).post(LOGIN, user=ADMIN.jid, password="wrong").status  # noqa: E731
+        until(lambda: guess() == 429, "guesses are refused")
+
+
+def test_a_change_is_in_the_audit_log_under_the_name_of_the_administrator(node):
+    node.run("events", "enable", "audit")
+    admin, api = log_in(node, ADMIN), Api(node)
+    done = admin.post("/console/cluster/replicas", replicas="3")
+    assert "replicas is set" in admin.get(done.headers["Location"]).text
+    records = lambda: map(json.dumps, api.get("/v1/events", kinds="audit")["items"])  # noqa: E731
+    until(lambda: any("set_replicas" in record and ADMIN.jid in record for record in records()), "it is recorded")
+
+
+def test_the_configuration_has_no_secret(node):
+    text = Console(node, read_only=True).get("/console/configuration").text
+    assert "components.external" in text and SECRET not in text
+
+
+def test_the_check_logs_in(node):
+    assert "<td>login</td>" in Console(node).post("/console/check", part="login").text
+
+
+def test_the_charts_get_samples(node):
+    console = Console(node)
+    series = lambda: re.search(r'data-series="([^"]+)"', console.get("/console").text)[1]  # noqa: E731
+    until(lambda: json.loads(html.unescape(series()))[0], "there is a sample")
+
+
+def test_no_page_waits_for_a_frozen_node_and_another_node_can_be_drained(tmp_path):
+    with Cluster(tmp_path, API) as own:
+        console, last = Console(own.nodes[0]), own.nodes[2]
+        last.process.send_signal(signal.SIGSTOP)
+        try:
+            for path in ("/console", "/console/cluster", "/console/servers"):
+                began = time.monotonic()
+                assert console.get(path).status == 200 and time.monotonic() - began < 4, path
+            until(lambda: "No replica may fail" in console.get("/console").text, "the overview shows the loss")
+        finally:
+            last.process.send_signal(signal.SIGCONT)
+        until(lambda: "1 replica may fail" in console.get("/console").text, "the node is back")
+        members = Api(own.nodes[0]).get("/v1/cluster")["members"]
+        node_id = next(member["id"] for member in members if member["name"] == "node-2")
+
+        def is_drained():
+            console.post("/console/cluster/drain", id=node_id)
+            return "drain begun by an operator" in last.log
+
+        until(is_drained, "the other node drains itself")

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use althing_node::operations::Error;
 use althing_proto::time::Timestamp;
 
-use crate::visit::{Visit, url};
+use crate::visit::Visit;
 
 /// What a colour says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,19 +55,6 @@ pub(crate) fn empty(title: impl AsRef<str>, hint: impl AsRef<str>) -> Markup {
 /// A text in which backticks mark commands and keys.
 pub(crate) fn prose(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
-}
-
-/// Links to the first page of a list, and to the next one, which has the parameter `after`.
-pub(crate) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
-    let fields = visit.fields.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let fields: Vec<_> = fields.filter(|(name, _)| !["after", "done", "seal"].contains(name)).collect();
-    let first = url(visit.path, &fields);
-    html! {
-        div.pager {
-            @if visit.flag("after") { a href=(first) { "First page" } }
-            @if let Some(next) = next { a rel="next" href=(url(&first, &[("after", next)])) { "Next page" } }
-        }
-    }
 }
 
 /// A field that loads the page again with the parameter `name`.

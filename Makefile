@@ -255,12 +255,18 @@ moving-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the imp
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q -n 2 --dist loadfile
 
-.PHONY: deb dist package-test
+.PHONY: deb dist release package-test release-test
 deb: ## build a Debian package in target/dist; BINARY=FILE packs an existing program
 	deploy/package/build deb
 
 dist: ## build a tarball with a static program in target/dist; BINARY=FILE as above
 	deploy/package/build tar
+
+release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FINGERPRINT
+	deploy/release
+
+release-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## install from the apt repository of a release, in an empty Debian root (root)
+	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/release.py
 
 package-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow docs/install.md with the package on an empty Debian system (root)
 	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/run.py

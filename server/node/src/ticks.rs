@@ -1,5 +1,6 @@
 //! Periodic checks of a running node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tracing::warn;
 use althing_engine::core::context::NodeContext;
 
 use super::admin::Health;
+use super::memory_limit;
 
 /// How often the runtime reports that it is alive (`/livez`).
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -21,6 +23,9 @@ pub(super) async fn tick(health: Arc<Health>, context: Arc<NodeContext>) {
         interval.tick().await;
         health.tick();
         context.metrics.storage_queue(context.storage.engine.queued());
+        // These files are in the memory of the kernel, so reading them does not block.
+        let limit = memory_limit::read(Path::new("/")).unwrap_or(0);
+        context.metrics.upkeep.memory_limit.set(i64::try_from(limit).unwrap_or(i64::MAX));
         if let Ok(bytes) = context.storage.engine.size_on_disk().await {
             context.metrics.storage_size(bytes);
         }

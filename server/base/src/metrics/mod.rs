@@ -24,6 +24,7 @@ mod streams;
 mod table;
 mod turns;
 mod unreadable;
+mod upkeep;
 mod webhooks;
 
 use prometheus::core::Collector;
@@ -63,6 +64,7 @@ pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, DATABASE_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
 pub use unreadable::count_unreadable_xml;
+pub use upkeep::UpkeepMetrics;
 pub use webhooks::WebhookMetrics;
 
 /// The label of logins with an unknown mechanism. With the name that the client has sent, each name would create a series.
@@ -122,6 +124,8 @@ pub struct NodeMetrics {
     pub events: EventMetrics,
     /// Metrics of webhooks.
     pub webhooks: WebhookMetrics,
+    /// Metrics of backups, drains and memory.
+    pub upkeep: UpkeepMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
@@ -217,6 +221,7 @@ impl NodeMetrics {
             operations: OperationMetrics::new(&make)?,
             events: EventMetrics::new(&make)?,
             webhooks: WebhookMetrics::new(&make)?,
+            upkeep: UpkeepMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
             incoming: IncomingMetrics::new(&make)?,

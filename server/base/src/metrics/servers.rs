@@ -1,6 +1,6 @@
 //! Metrics of streams to and from other servers. No label names a domain, because strangers choose domains.
 
-use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Result};
+use prometheus::{Gauge, IntCounterVec, IntGauge, IntGaugeVec, Result};
 
 use super::MetricFactory;
 
@@ -15,6 +15,8 @@ pub struct ServerMetrics {
     pub pairs: IntGauge,
     /// `althing_s2s_outbox_messages`.
     pub outbox_rows: IntGauge,
+    /// `althing_s2s_outbox_usage_ratio`.
+    pub outbox_usage: Gauge,
     /// `althing_s2s_queued_bytes`.
     pub queued_bytes: IntGauge,
     outgoing_stanzas: IntCounterVec,
@@ -27,6 +29,8 @@ impl ServerMetrics {
             attempts: make.counters("althing_s2s_connection_attempts_total")?,
             pairs: make.gauge("althing_s2s_pairs")?,
             outbox_rows: make.gauge("althing_s2s_outbox_messages")?,
+            outbox_usage: make
+                .add(Gauge::with_opts(MetricFactory::opts("althing_s2s_outbox_usage_ratio")?.0)?)?,
             queued_bytes: make.gauge("althing_s2s_queued_bytes")?,
             outgoing_stanzas: make.counters("althing_s2s_outgoing_stanzas_total")?,
         };

@@ -204,6 +204,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Stored stanzas that wait for the other servers of these pairs; read every 10 s.",
     ),
+    gauge(
+        "althing_s2s_outbox_usage_ratio",
+        &[],
+        "Used part of the fullest of these outboxes, by `federation.outbox_messages` or `federation.outbox_mib`. At 1, it refuses messages.",
+    ),
     gauge("althing_s2s_queued_bytes", &[], "Size of the stanzas that wait for these servers in memory only."),
     gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
     gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
@@ -432,6 +437,21 @@ pub const METRICS: &[Metric] = &[
         "althing_messages_settled_total",
         &[],
         "Messages that clients have received and that are therefore no longer pending in the store.",
+    ),
+    gauge(
+        "althing_last_backup_timestamp_seconds",
+        &[],
+        "Time at which `althing backup` last succeeded through any node, in seconds since 1970; read every minute. 0 if none is known.",
+    ),
+    counter(
+        "althing_drain_deferrals_total",
+        &[],
+        "Requests to drain this node that had to wait, because the cluster could not spare it. `althing drain` repeats its request.",
+    ),
+    gauge(
+        "althing_memory_limit_bytes",
+        &[],
+        "Memory of the machine, or the limit of the container or systemd unit if that is lower; read every 5 s. 0 if it is not known.",
     ),
     gauge("althing_storage_queue_commands", &[], "Writes that wait for the store; measured every 5 s."),
     gauge("althing_storage_size_bytes", &[], "Size of the store on the disk; measured every 5 s."),

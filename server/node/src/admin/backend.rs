@@ -147,6 +147,10 @@ impl NodeAdmin {
                     Err(absence) => Answer::BackupFileAbsent { absence },
                 }
             }
+            Request::BackupFinish => {
+                crate::backup::last::record(&self.context).await?;
+                Answer::Done { changed: true }
+            }
             Request::RestoreBegin { id, head } => restore::begin(&self.context, id, &head).await?,
             Request::RestoreFile { file, from, bytes } => {
                 self.restored_file.write(&self.context, file, from, &bytes).await?;

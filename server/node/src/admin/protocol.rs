@@ -156,6 +156,9 @@ pub enum Request {
         /// The position of the first byte.
         from: u64,
     },
+    /// Reports that a backup is written completely: [`Answer::Done`].
+    #[serde(rename = "backup_finish.1")]
+    BackupFinish,
     /// Begins to restore a backup: [`Answer::Done`]. With `changed: false`, the store is not empty yet, and the client sends the
     /// request again.
     #[serde(rename = "restore_begin.1")]

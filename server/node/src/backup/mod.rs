@@ -3,6 +3,7 @@
 //! | file     | content                                                                                    |
 //! |----------|--------------------------------------------------------------------------------------------|
 //! | [`file`] | PURE: the file format: writing, reading and checking                                       |
+//! | `last`   | the time of the last complete backup                                                       |
 //! | [`making`] | backups that a running node is making, one part at a time                                |
 //! | [`source`] | where the rows come from: this node, or a replica if this node has none                  |
 //!
@@ -12,5 +13,6 @@
 //! uploaded files, over its admin socket. The rows say which uploaded files belong to the backup.
 
 pub mod file;
+pub(crate) mod last;
 pub mod making;
 pub mod source;

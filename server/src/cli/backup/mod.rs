@@ -65,7 +65,8 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let mut node = args.node_options.connect().await?;
         if is_output {
-            return copy(&mut node, BufWriter::new(io::stdout()), args).await?.report(args);
+            let copied = copy(&mut node, BufWriter::new(io::stdout()), args).await?;
+            return copied.finish(&mut node, args).await;
         }
         let path = if args.keep.is_some() { target::dated_path(&args.file)? } else { args.file.clone() };
         let file = PartialFile::make(&path, args.replace)?;
@@ -77,7 +78,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         if args.keep.is_some() {
             note(format_args!("written to {}", path.display()));
         }
-        copied.report(args)?;
+        copied.finish(&mut node, args).await?;
         if let Some(keep) = args.keep {
             let deleted = target::delete_old(&args.file, &path, keep.get());
             for old in deleted.context("the backup is complete, but older ones cannot be deleted")? {
@@ -106,7 +107,7 @@ async fn backup_to_bucket(location: &BucketLocation, args: &BackupArgs) -> anyho
     };
     let new = upload.finish().context(NOT_WRITTEN)?;
     note(format_args!("written to {}", location.url(&new.key)));
-    copied.report(args)?;
+    copied.finish(&mut node, args).await?;
     match args.keep {
         Some(keep) => location
             .delete_old(&new, keep.get())
@@ -132,6 +133,15 @@ struct AbsentFiles {
 }
 
 impl Copied {
+    /// Reports the backup to the operator, and to the server if it is complete.
+    async fn finish(&self, node: &mut AdminClient, args: &BackupArgs) -> anyhow::Result<()> {
+        self.report(args)?;
+        if let Err(error) = node.ask(&Request::BackupFinish).await {
+            note(format_args!("the backup is complete, but the server has not recorded its time: {error:#}"));
+        }
+        Ok(())
+    }
+
     /// Says what the backup has and what it does not.
     fn report(&self, args: &BackupArgs) -> anyhow::Result<()> {
         let when = self

@@ -313,9 +313,13 @@ pub async fn supervise(node: Arc<NodeContext>) {
 }
 
 async fn sweep(node: &Arc<NodeContext>) -> Result<(), StorageError> {
-    let mut rows = 0;
+    let limits = sending::outbox_limits(node);
+    let (mut rows, mut fullest) = (0, 0.0_f64);
     for head in list_outboxes(node).await?.iter().filter(|head| host_of(node, &head.pair) == node.node_id) {
         rows += i64::from(head.usage.rows);
+        fullest = fullest
+            .max(f64::from(head.usage.rows) / f64::from(limits.rows))
+            .max(head.usage.bytes as f64 / limits.bytes as f64);
         let mut running = node.state::<Senders>().running.lock();
         start(node, &mut running, &head.pair);
         if let Some(sender) = running.get(&head.pair) {
@@ -324,6 +328,7 @@ async fn sweep(node: &Arc<NodeContext>) -> Result<(), StorageError> {
         }
     }
     node.metrics.servers.outbox_rows.set(rows);
+    node.metrics.servers.outbox_usage.set(fullest);
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use althing_cluster::disk::SpaceLevel;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx};
 use crate::keyspace::Keyspace;
 
 /// `_`: the time. A restore keeps it, so that the alert fires if the new server gets no backups.

@@ -51,10 +51,11 @@ test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, 
 test-federation: $(ALTHING) ## test federation while nodes crash (several minutes)
 	@tests/steps federation='$(CARGO) test --workspace --no-fail-fast --test federation -- ::slow_ --test-threads 1'
 
-test-postgres: $(ALTHING) ## run the wire scripts, the tests of servers and a short fault test on PostgreSQL
+test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests of servers and a short fault test on PostgreSQL
 	@ALTHING_TEST_STORE=postgres tests/steps \
 		wire='$(CARGO) test --workspace --test wire' \
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
+		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
 verify: lints tidy ## check format, lints, project rules and dependencies; changes nothing

@@ -209,6 +209,13 @@ def test_a_text_in_a_room_names_its_absent_members(cluster, api):
     reader = Reader(api, kinds="message.undelivered")
     author, present, asleep, absent = (new_user(api) for _ in range(4))
     room = new_room(api, [author.jid, present.jid, asleep.jid, absent.jid, "somebody@elsewhere.test"])
+    api.put(f"/v1/rooms/{room}/members/{author.jid}", {"affiliation": "owner"})
+    owner = online(cluster.nodes[0], author)
+    owner.send(
+        f"<iq to='{room}' type='set' id='1'><query xmlns='http://jabber.org/protocol/muc#admin'>"
+        "<item affiliation='member' jid='invented@localhost'/></query></iq>"
+    )
+    until(lambda: "invented@localhost" in str(api.get(f"/v1/rooms/{room}/members")))
     client, phone = online(cluster.nodes[0], present), online(cluster.nodes[1], asleep, ENABLE)
     enter(client, room, "present")
     enter(phone, room, "asleep")
@@ -217,6 +224,15 @@ def test_a_text_in_a_room_names_its_absent_members(cluster, api):
     id = send(api, author.jid, room, "anybody?")
     event = reader.until("message.undelivered", room=room, id=id, body="anybody?")
     assert sorted(event["data"]["users"]) == sorted([asleep.jid, absent.jid]) and event["apikey"] == "shop"
+
+
+def test_json_that_is_too_deep_for_a_reader_is_only_in_the_xml(cluster, api):
+    reader, (ann, ben) = Reader(api), (new_user(api) for _ in range(2))
+    client = online(cluster.nodes[0], ann)
+    for depth in (32, 33):
+        client.send(chat(ben.jid, str(depth), f"<json xmlns='urn:xmpp:json:0'>{'[' * depth}{']' * depth}</json>"))
+    usual, deep = (reader.until("message.stored", body=body, to=ben.jid)["data"] for body in ("32", "33"))
+    assert usual["json"] and not deep.get("json") and "[" * 33 in deep["xml"]
 
 
 def test_a_key_sees_only_its_domains_and_scopes(cluster, api):

@@ -16,6 +16,7 @@ from harness.api import API, Api
 from harness.client import Client, register, session
 from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, SECRET, Node, free_address
+from harness.postgres import store_config
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, PING, SM, bind2, chat, name, outcome, resume
 
@@ -94,7 +95,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     config = API + f"xmpp.domains = {json.dumps([DOMAIN, PUPILS, TEACHERS])}"
-    with Node(tmp_path_factory.mktemp("filters"), config) as started:
+    with store_config() as store, Node(tmp_path_factory.mktemp("filters"), store + config) as started:
         (started.directory / "filter.secret").write_text(f"whsec_{base64.b64encode(KEY).decode()}\n")
         yield started
 

@@ -8,6 +8,7 @@ from harness import xmpp
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster, Node
+from harness.postgres import store_config
 from harness.xmpp import name
 
 GATEWAY, PLAIN, OTHER = f"gateway.{DOMAIN}", f"irc.{DOMAIN}", f"other.{DOMAIN}"
@@ -107,7 +108,8 @@ def cluster(tmp_path_factory):
         xmpp = {{ domains = ["{DOMAIN}", "{OTHER}"], admins = ["{ADMIN.jid}"] }}
         upload.url = "https://{{address}}:5281"
         """
-    with Cluster(tmp_path_factory.mktemp("privileges"), config + components(ALL)) as started:
+    directory = tmp_path_factory.mktemp("privileges")
+    with store_config() as store, Cluster(directory, store + config + components(ALL)) as started:
         started.nodes[0].add_user(ADMIN)
         yield started
 

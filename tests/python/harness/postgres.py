@@ -1,15 +1,18 @@
 """A server of PostgreSQL. The script tests/postgres runs it."""
 
+import contextlib
 import os
 import pathlib
 import subprocess
+from collections.abc import Iterator
 from typing import Self
 
-from .node import ROOT
+from .node import ROOT, free_address
 
 LAUNCHER = ROOT / "tests/postgres"
 PORT = 5432
 SUPERUSER = "althing"
+STORE = os.environ.get("ALTHING_TEST_STORE", "embedded")
 
 
 def is_installed() -> bool:
@@ -73,3 +76,14 @@ class Postgres:
 
     def __exit__(self, *_: object) -> None:
         self._guard.communicate()
+
+
+@contextlib.contextmanager
+def store_config(kind: str = STORE) -> Iterator[str]:
+    """The keys that give a node this kind of store. A database runs until the block ends."""
+    if kind == "embedded":
+        yield ""
+        return
+    with Postgres(free_address(), "fsync = off") as database:
+        database.sql("CREATE DATABASE chat")
+        yield f'storage = {{ backend = "postgres", url = "{database.url("chat")}" }}\n'

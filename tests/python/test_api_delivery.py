@@ -1,6 +1,7 @@
 """The search for users, what waits for a user, and the counters of filters, by the HTTP API."""
 
 import json
+from contextlib import closing
 
 import pytest
 
@@ -43,7 +44,7 @@ def test_users_are_found_by_the_start_of_their_names(node):
 
 def test_waiting_messages_are_shown_without_their_texts(node):
     api, sender, receiver = Api(node), node.add_user("sender"), node.add_user("receiver")
-    with session(node, sender, xmpp.bind2()) as client:
+    with closing(session(node, sender, xmpp.bind2())) as client:
         client.chat(receiver.jid, "a private matter", "casino")
         delivery = lambda: api.get(f"/v1/users/{receiver.jid}/delivery")
         until(lambda: delivery()["waiting"] == 1, "the message waits")
@@ -57,13 +58,13 @@ def test_waiting_messages_are_shown_without_their_texts(node):
 
 def test_a_failing_push_service_is_shown_without_its_node(node):
     api, sender, sleeper = Api(node), node.add_user("waker"), node.add_user("sleeper")
-    with session(node, sleeper, xmpp.bind2()) as client:
+    with closing(session(node, sleeper, xmpp.bind2())) as client:
         enable = f"<enable xmlns='urn:xmpp:push:0' jid='gateway.{DOMAIN}' node='the-token'/>"
         assert xmpp.outcome(client.ask("set", enable)) == "result"
     until(lambda: api.get(f"/v1/users/{sleeper.jid}")["sessions"] == 0, "the user is offline")
     push = lambda: api.get(f"/v1/users/{sleeper.jid}/delivery")["push"]
     assert [(item["service"], item["failing_since"]) for item in push()] == [(f"gateway.{DOMAIN}", None)]
-    with session(node, sender, xmpp.bind2()) as client:
+    with closing(session(node, sender, xmpp.bind2())) as client:
         client.chat(sleeper.jid, "wake up")
         until(lambda: push()[0]["failures"] > 0, "the notification fails")
     assert push()[0]["retry_at"] and "the-token" not in json.dumps(push())

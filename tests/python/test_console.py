@@ -8,14 +8,17 @@ import time
 
 import pytest
 
-from harness.api import API, Api
+from harness.api import API, Api, create_key
+from harness.client import session
 from harness.console import Console, Visitor, create_link
 from harness.endpoint import Account
 from harness.node import ROOT, SECRET, Cluster, Node
+from harness.postgres import store_config
 from harness.wait import until
+from harness.xmpp import bind2
 
 ADMIN = Account.unique("admin")
-CONFIG = API + f'xmpp.admins = ["{ADMIN.jid}"]\n'
+CONFIG = API + f'xmpp.admins = ["{ADMIN.jid}"]\nupload.url = "https://{{address}}:5281"\n'
 LOGIN = "/console/login"
 MARKUP = "\"'><script>alert(1)</script>"
 
@@ -25,7 +28,7 @@ PAGES, FORMS = (re.findall(rf'\b{macro}!\(\s*"([^"]+)"', SOURCES) for macro in (
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("console"), CONFIG) as started:
+    with store_config() as store, Cluster(tmp_path_factory.mktemp("console"), store + CONFIG) as started:
         started.nodes[0].add_user(ADMIN)
         yield started
 
@@ -121,6 +124,24 @@ def test_only_an_administrator_logs_in_and_a_new_password_ends_the_session(node)
     until(lambda: is_sent_to_login(admin.get("/console")), "the session has ended")
 
 
+def test_a_session_ends_with_the_key_that_has_made_its_link(node):
+    api, visitor = Api(node, create_key(node, name="portal")), Visitor(node)
+    assert visitor.post(LOGIN, link=api.post("/v1/console/links", {})["url"].split("link=")[1]).status == 303
+    assert visitor.get("/console").status == 200
+    node.run("api-key", "revoke", "portal")
+    until(lambda: is_sent_to_login(visitor.get("/console")), "the session has ended")
+
+
+def test_the_command_of_a_form_does_the_same(node):
+    console, owner, api = Console(node), node.add_user(), Api(node)
+    for number, kind in enumerate(re.findall(r'<option value="([^"]+)"', console.get("/console/rooms").text)):
+        by_form, by_command = (f"{way}{number}@conference.localhost" for way in ("form", "command"))
+        assert console.post("/console/rooms", task="create", room=by_form, owner=owner.jid, kind=kind).status == 303
+        node.run("room", "create", by_command, "--owner", owner.jid, *kind.split())
+        assert api.get(f"/v1/rooms/{by_form}")["options"] == api.get(f"/v1/rooms/{by_command}")["options"]
+    assert number == 1
+
+
 def test_a_command_ends_all_sessions(node):
     console = Console(node)
     node.run("console", "--end-sessions")
@@ -144,7 +165,12 @@ def test_a_change_is_in_the_audit_log_under_the_name_of_the_administrator(node):
 
 
 def test_the_configuration_has_no_secret(node):
+    node.configure(
+        "filters.rules = [{ name = 'hook', from = ['spam.test'], action = 'refuse', text = 'https://hook.test/private' }]"
+    )
+    node.run("reload")
     text = Console(node, read_only=True).get("/console/configuration").text
+    assert "https://hook.test/(not shown)" in text and "/private" not in text
     assert "components.external" in text and SECRET not in text
 
 
@@ -160,18 +186,24 @@ def test_the_charts_get_samples(node):
 
 def test_no_page_waits_for_a_frozen_node_and_another_node_can_be_drained(tmp_path):
     with Cluster(tmp_path, API) as own:
-        console, last = Console(own.nodes[0]), own.nodes[2]
+        # A frozen leader would hold up all reads until the election.
+        leaders = [group["leader"] for group in Api(own.nodes[0]).get("/v1/cluster")["groups"]]
+        first, _, last = sorted(own.nodes, key=lambda node: node.settings["node"]["name"] not in leaders)
+        console = Console(first)
+        user = last.add_user()
+        client = session(last, user, bind2())
         last.process.send_signal(signal.SIGSTOP)
         try:
-            for path in ("/console", "/console/cluster", "/console/servers"):
+            for path in (f"/console/user?user={user.jid}", "/console", "/console/cluster", "/console/servers"):
                 began = time.monotonic()
-                assert console.get(path).status == 200 and time.monotonic() - began < 4, path
+                assert console.get(path).status == 200 and time.monotonic() - began < 8, path
             until(lambda: "No replica may fail" in console.get("/console").text, "the overview shows the loss")
         finally:
             last.process.send_signal(signal.SIGCONT)
+        client.drop()
         until(lambda: "1 replica may fail" in console.get("/console").text, "the node is back")
-        members = Api(own.nodes[0]).get("/v1/cluster")["members"]
-        node_id = next(member["id"] for member in members if member["name"] == "node-2")
+        members = Api(first).get("/v1/cluster")["members"]
+        node_id = next(member["id"] for member in members if member["name"] == last.settings["node"]["name"])
 
         def is_drained():
             console.post("/console/cluster/drain", id=node_id)

@@ -17,7 +17,8 @@
       const name = place.dataset.field;
       const value = new FormData(form).getAll(name).join(",");
       const isChoice = form.elements.namedItem(name) instanceof HTMLSelectElement;
-      place.textContent = value ? quote(value) : isChoice ? "" : name.toUpperCase();
+      place.textContent = isChoice ? value : value ? quote(value) : name.toUpperCase();
+      place.closest(".option")?.toggleAttribute("hidden", !value);
     }
   }
 
@@ -30,7 +31,7 @@
       ...size(),
       axes: [{ ...axis, space: 80 }, axis],
       scales: { y: { range: (_chart, _min, max) => [0, Math.max(1, (max ?? 0) * 1.1)] } },
-      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2 }],
+      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2, spanGaps: true }],
     };
     const chart = new uPlot(options, data, place);
     new ResizeObserver(() => chart.setSize(size())).observe(place);
@@ -40,6 +41,11 @@
   function prepare() {
     for (const time of all("time[datetime]")) {
       time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+    }
+    // On a phone, each cell stands beside the name of its column.
+    for (const cell of all(".table td")) {
+      const head = cell.closest("table").tHead.rows[0].cells[cell.cellIndex];
+      if (!head.firstElementChild) cell.dataset.column = head.textContent;
     }
     all("form").forEach(showCommand);
     all("[data-chart]").forEach(drawChart);

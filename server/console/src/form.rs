@@ -12,6 +12,7 @@ pub(crate) struct Form {
     hidden: Vec<(&'static str, String)>,
     fields: Markup,
     command: String,
+    options: Vec<&'static str>,
     question: Option<String>,
 }
 
@@ -33,6 +34,11 @@ impl Form {
     /// Sets the command that does the same. `{name}` stands for the value of a field, which is quoted for a shell.
     pub(crate) fn command(self, command: impl AsRef<str>) -> Self {
         Form { command: command.as_ref().to_owned(), ..self }
+    }
+
+    /// Sets further parts of the command. Each is shown only while its field has a value.
+    pub(crate) fn options(self, options: &[&'static str]) -> Self {
+        Form { options: options.to_vec(), ..self }
     }
 
     /// Marks a change that cannot be undone, and asks this first.
@@ -85,7 +91,10 @@ impl Form {
                 (self.hidden_fields(visit))
                 (self.fields)
                 @if !self.command.is_empty() {
-                    p.command { span.muted { "As a command" } code { (self.render_command()) } }
+                    p.command { span.muted { "As a command" } code {
+                        (self.render_command(&self.command))
+                        @for option in &self.options { span.option { " " (self.render_command(option)) } }
+                    } }
                 }
                 div.actions {
                     @if is_dialog { button.quiet.cancel type="button" { "Cancel" } }
@@ -95,10 +104,10 @@ impl Form {
         }
     }
 
-    fn render_command(&self) -> Markup {
+    fn render_command(&self, command: &str) -> Markup {
         let is_name =
             |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-        let mut parts = self.command.split('{');
+        let mut parts = command.split('{');
         let first = parts.next().unwrap_or_default();
         html! {
             (first)
@@ -118,10 +127,11 @@ impl Form {
     }
 }
 
-/// A value as one word of a POSIX shell. Strangers choose names, and operators paste these commands.
+/// A value as one word of a POSIX shell, which is no option. Strangers choose names, and operators paste these commands.
 fn quote(value: &str) -> String {
+    let end_of_options = if value.starts_with('-') { "-- " } else { "" };
     match !value.is_empty() && value.chars().all(|c| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c)) {
-        true => value.to_owned(),
-        false => format!("'{}'", value.replace('\'', "'\\''")),
+        true => format!("{end_of_options}{value}"),
+        false => format!("{end_of_options}'{}'", value.replace('\'', "'\\''")),
     }
 }

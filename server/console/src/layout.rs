@@ -61,7 +61,7 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, 
                     form.actions method="post" action=(LOGOUT_PATH) {
                         input type="hidden" name="token" value=(visit.session.token());
                         button.quiet type="submit" { "Log out" }
-                        button.quiet.theme type="button" { "Light/dark" }
+                        button.quiet.theme type="button" { "Theme" }
                     }
                 }
             }

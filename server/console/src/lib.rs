@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use althing_engine::core::context::NodeContext;
 
-/// What most pages need.
+/// The imports of most pages.
 mod prelude {
     pub(crate) use althing_node::operations::Error;
     pub(crate) use althing_node::operations::values::Limit;

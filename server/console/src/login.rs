@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use tokio::time::timeout;
-use tracing::info;
+use tracing::{debug, info};
 
 use althing_engine::auth::check_password;
 use althing_engine::auth::slowdown::{Attempt, record_login};
@@ -72,7 +72,11 @@ pub(crate) async fn log_in(
     };
     let result = timeout(LOGIN_TIMEOUT, Box::pin(begin)).await;
     let result = result.unwrap_or_else(|_| Err(Error::unavailable("the store does not answer")));
-    result.inspect_err(|error| info!(peer = %client, reason = error.kind.name(), "console login failed"))
+    // Wrong links are not slowed down, so they could fill the log.
+    result.inspect_err(|error| match link {
+        Some(_) => debug!(peer = %client, reason = error.kind.name(), "console login failed"),
+        None => info!(peer = %client, reason = error.kind.name(), "console login failed"),
+    })
 }
 
 fn used_link() -> Error {
@@ -116,6 +120,7 @@ async fn by_password(
         name: user.to_string(),
         user: Some(user.clone()),
         stamp: check.stamp,
+        key: None,
         is_link: false,
         is_read_only: false,
         expires: node.now().after(LIFETIME),

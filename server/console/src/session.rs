@@ -19,7 +19,9 @@ use althing_engine::core::context::NodeContext;
 use althing_node::operations::console::hash_of;
 use althing_node::operations::{Caller, Error, Role, Scope};
 use althing_proto::jid::Jid;
-use althing_storage::{ConsoleLogin, GetAccountStatus, GetConsoleLogin, MAX_CONSOLE_LOGINS, StorageError};
+use althing_storage::{
+    ConsoleLogin, GetAccountStatus, GetApiKey, GetConsoleLogin, MAX_CONSOLE_LOGINS, StorageError,
+};
 
 pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 
@@ -129,7 +131,7 @@ impl KnownSessions {
         Ok(login.filter(is_valid).map(|login| Session { secret: secret.to_owned(), login }))
     }
 
-    /// Records what the store has for a session.
+    /// Records the answer of the store for a session.
     pub(crate) fn note(&self, hash: [u8; 32], login: Option<ConsoleLogin>) {
         let mut known = self.0.lock();
         if known.len() > MAX_CONSOLE_LOGINS {
@@ -142,11 +144,15 @@ impl KnownSessions {
     }
 }
 
-/// Reads a session. It ends when its administrator is disabled or deleted, or gets another password.
+/// Reads a session. It ends with its API key, and when its administrator is disabled or deleted, or gets another password.
 async fn read(node: &NodeContext, hash: [u8; 32]) -> Result<Option<ConsoleLogin>, StorageError> {
     let Some(login) = node.storage.ask(GetConsoleLogin { hash }).await?.filter(|login| !login.is_link) else {
         return Ok(None);
     };
+    if let Some(id) = login.key {
+        let key = node.storage.ask(GetApiKey { id }).await?;
+        return Ok(key.is_some_and(|key| key.expires.is_none_or(|end| end > node.now())).then_some(login));
+    }
     let Some(user) = login.user.clone() else { return Ok(Some(login)) };
     let is_valid = node.storage.ask(GetAccountStatus { user }).await?.is_some_and(|status| {
         status.disabled.is_none()

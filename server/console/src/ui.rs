@@ -7,7 +7,7 @@ use althing_proto::time::Timestamp;
 
 use crate::visit::Visit;
 
-/// What a colour says.
+/// The meaning of a colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,
@@ -58,10 +58,11 @@ pub(crate) fn prose(text: &str) -> Markup {
 }
 
 /// A field that loads the page again with the parameter `name`.
-pub(crate) fn search(visit: &Visit, name: &str, label: &str) -> Markup {
+pub(crate) fn search(visit: &Visit, name: &str, label: &str, filters: &Markup) -> Markup {
     html! {
         form.search method="get" action=(visit.path) {
             input type="search" name=(name) value=(visit.field(name)) aria-label=(label) placeholder=(label);
+            (filters)
             button.quiet type="submit" { "Search" }
         }
     }
@@ -110,7 +111,7 @@ fn completion(kind: &str) -> &'static str {
 }
 
 pub(crate) fn checkbox(label: &str, name: &str, value: &str, is_checked: bool) -> Markup {
-    html! { label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) } }
+    html! { label.check { input type="checkbox" name=(name) value=(value) checked[is_checked]; span { (prose(label)) } } }
 }
 
 /// A choice among pairs of value and label.

@@ -1,4 +1,4 @@
-//! What a page gets, and what it returns.
+//! The request that a page gets, and the reply that it returns.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fields of a query or a form.
 #[derive(Clone)]
-pub(crate) struct Fields(pub(crate) Vec<(String, String)>);
+pub(crate) struct Fields(Vec<(String, String)>);
 
 impl Fields {
     pub(crate) fn parse(text: &[u8]) -> Self {
@@ -70,8 +70,8 @@ impl Visit {
     }
 
     /// The values of all checkboxes with this name.
-    pub(crate) fn all(&self, name: &str) -> Vec<String> {
-        self.fields.0.iter().filter(|(own, _)| own == name).map(|(_, value)| value.clone()).collect()
+    pub(crate) fn all(&self, name: &str) -> Vec<&str> {
+        self.fields.0.iter().filter(|(own, _)| own == name).map(|(_, value)| value.as_str()).collect()
     }
 
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
@@ -102,7 +102,7 @@ impl Visit {
 /// The result of a route.
 pub(crate) type Answer = Result<Reply, Error>;
 
-/// What the browser shows next.
+/// The next thing that the browser shows.
 pub(crate) enum Reply {
     Page { title: String, actions: Markup, body: Markup },
     Done { location: String, notice: String },

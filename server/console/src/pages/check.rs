@@ -1,5 +1,6 @@
 //! Runs `althing check` against this node, as a process of its own, so it tests the same ways as on the command line.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use serde::Deserialize;
@@ -60,6 +61,11 @@ async fn show(visit: Visit) -> Answer {
     Ok(page(&visit, &Markup::default()))
 }
 
+/// On Linux, the link stays valid after an upgrade has replaced the file.
+fn own_program() -> std::io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+}
+
 async fn run(visit: Visit) -> Answer {
     let asked = visit.field("part");
     let (part, _) =
@@ -68,7 +74,7 @@ async fn run(visit: Visit) -> Answer {
     let failed =
         |error: std::io::Error| Error::unavailable(format!("`althing check` does not start: {error}"));
     let socket = visit.node.config().node.data_dir.join(SOCKET);
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+    let mut command = Command::new(own_program().map_err(failed)?);
     command
         .arg("check")
         .args(Some(*part).filter(|part| !part.is_empty()))

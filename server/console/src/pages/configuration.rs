@@ -41,13 +41,13 @@ async fn show(visit: Visit) -> Answer {
     let empty = ui::empty("No such key", "Search for a part of its name, such as `limits`.");
     let body = html! {
         p.muted { (ui::prose("To change a key, edit the file of each node and run `althing reload`.")) }
-        (ui::search(&visit, "key", "Search all keys"))
+        (ui::search(&visit, "key", "Search all keys", &Markup::default()))
         (ui::card(title, ui::table(&["Key", "Value", "Meaning"], rows, empty)))
     };
     Ok(Reply::page(SECTION.title, body))
 }
 
-/// PURE: hides the user, the password and the query of each URL.
+/// PURE: leaves only the scheme and the host of each URL.
 fn without_credentials(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(without_credentials).collect(),
@@ -56,11 +56,14 @@ fn without_credentials(value: &Value) -> Value {
         }
         Value::String(text) => {
             let Some((scheme, rest)) = text.split_once("://") else { return value.clone() };
-            let rest = rest
-                .split_once('?')
-                .map_or_else(|| rest.to_owned(), |(path, _)| format!("{path}?(not shown)"));
-            let rest =
-                rest.rsplit_once('@').map_or_else(|| rest.clone(), |(_, host)| format!("(not shown)@{host}"));
+            let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+            let host = authority.rsplit('@').next().unwrap_or_default();
+            let rest = match path {
+                "" | "/" => format!("{host}{path}"),
+                // A password may have a slash, so the host is not known.
+                _ if path.contains('@') => "(not shown)".to_owned(),
+                _ => format!("{host}/(not shown)"),
+            };
             format!("{scheme}://{rest}").into()
         }
         _ => value.clone(),

@@ -30,13 +30,14 @@ async fn show(visit: Visit) -> Answer {
             (ui::input("Shared group (optional)", "group", "text", ""))
             (ui::select("Valid for", "valid_s", &durations, ""))
         })
-        .command("althing invite [--user NAME] [--contact USER] [--group GROUP]");
+        .command("althing invite --domain {domain}")
+        .options(&["--user {user}", "--contact {contact}", "--group {group}", "--valid-for {valid_s}s"]);
     let rows = invitations.items.iter().map(|invitation| row(visit, invitation));
     Ok(Reply::page(
         SECTION.title,
         html! {
             @if visit.node.config().invitations.enabled { @if visit.may_change() { (ui::card("New invitation", create.inline(visit))) } }
-            @else { (hint("Invitations are off. Set invitations.enabled = true in the configuration.")) }
+            @else { (hint("Invitations are off. Set `invitations.enabled = true` in the configuration.")) }
             (ui::card("All invitations", html! {
                 (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. With one, a person creates an account and chooses its password."))
                 (more(visit, "/console/invitations", &[], "after", invitations.next.as_deref()))

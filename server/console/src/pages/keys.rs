@@ -38,13 +38,15 @@ async fn show(visit: Visit) -> Answer {
     let create = post_form("/console/keys", "create", "Create key")
         .fields(html! {
             (ui::required("Name", "name", "text")) (hint("The audit log shows it."))
-            (ui::input("Domains (optional)", "domains", "text", "")) (hint("Separated by spaces. Without any, the key is for all."))
+            (ui::input("Domains (optional)", "domains", "text", "")) (hint("Separated by commas. Without any, the key is for all."))
             (ui::select("Valid for", "valid_s", &durations, ""))
-            @for scope in Scope::ALL {
-                (ui::checkbox(&format!("{}: {}", scope.name(), scope.about().replace('`', "")), scope.name(), "on", false))
+            fieldset {
+                legend { "The key may" }
+                @for scope in Scope::ALL { (ui::checkbox(&format!("`{}` {}", scope.name(), scope.about()), "scope", scope.name(), false)) }
             }
         })
-        .command("althing api-key create {name} --scope SCOPE");
+        .command("althing api-key create {name} --scope {scope}")
+        .options(&["--domain {domains}", "--for {valid_s}s"]);
     Ok(Reply::page(
         SECTION.title,
         html! {
@@ -65,7 +67,11 @@ async fn act(visit: Visit) -> Answer {
             let valid_s: Option<u32> = visit.number("valid_s")?;
             let create = CreateKey {
                 name,
-                scopes: Scope::ALL.iter().copied().filter(|scope| visit.flag(scope.name())).collect(),
+                scopes: Scope::ALL
+                    .iter()
+                    .copied()
+                    .filter(|scope| visit.all("scope").contains(&scope.name()))
+                    .collect(),
                 domains: words(visit, "domains"),
                 expires: valid_s
                     .map(|valid_s| Time(visit.node.now().after(Duration::from_secs(valid_s.into())))),

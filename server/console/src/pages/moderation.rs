@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use althing_base::config::FilterRule;
+use futures_util::FutureExt as _;
 
+use althing_base::config::FilterRule;
 use althing_node::operations::reports::{CloseReport, ListReports, Report};
 use althing_node::operations::server::{AddBan, GetStatistics, ListBans, RemoveBan, StatisticsReport};
 
@@ -24,7 +25,7 @@ async fn show(visit: Visit) -> Answer {
     let (reports, bans, filters) = tokio::try_join!(
         visit.read(ListReports { domain: None, after: visit.optional("reports"), limit: LIMIT }),
         visit.read(ListBans { after: visit.optional("bans"), limit: LIMIT }),
-        filters(visit),
+        filters(visit).map(Ok),
     )?;
     let ban_rows = bans.items.iter().map(|ban| {
         let lift = post_form("/console/moderation", "unban", "Lift ban").hidden("network", &ban.network);
@@ -45,7 +46,8 @@ async fn show(visit: Visit) -> Answer {
             (ui::input("Note (optional)", "reason", "text", "")) (hint("Clients do not see it."))
         })
         .confirm("Ban this address or network? All its sessions end.")
-        .command("althing ban add {network} [--for TIME]");
+        .command("althing ban add {network}")
+        .options(&["--for {duration_s}s", "--reason {reason}"]);
     Ok(Reply::page(
         SECTION.title,
         html! {
@@ -53,7 +55,7 @@ async fn show(visit: Visit) -> Answer {
                 (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "No report is open. Users file them when they block somebody, and filter rules when they match."))
                 (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
             }))
-            (ui::card("Filters", filters))
+            (ui::card("Filters", filters.unwrap_or_else(|error| ui::notice(Tone::Warning, &error.detail))))
             (ui::card("Bans", html! {
                 (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No network is banned. To keep one user out, disable the account."))
                 (more(visit, "/console/moderation", &[], "bans", bans.next.as_deref()))
@@ -93,8 +95,7 @@ async fn filters(visit: &Visit) -> Result<Markup, Error> {
             td { @if counts.is_empty() { "none" } @for (result, count) in &counts { div { (result) ": " (count) } } }
         }
     });
-    let hint =
-        "There are no rules. Add [[filters.rules]] to the configuration to refuse, drop or report messages.";
+    let hint = "There are no rules. Add `[[filters.rules]]` to the configuration to refuse, drop or report messages.";
     Ok(html! {
         (listing(&["Rule", "Conditions", "Action", "Matches"], rows, hint))
         @if let Some(statistics) = &statistics {

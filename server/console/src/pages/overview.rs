@@ -10,6 +10,7 @@ use althing_node::admin::status::{ClusterStatus, MemberState};
 use althing_node::history::{self, INTERVAL_S, Sample};
 use althing_node::operations::server::GetCluster;
 use althing_proto::time::Timestamp;
+use althing_storage::GetLastBackup;
 
 use crate::prelude::*;
 use crate::visit::READ_TIMEOUT;
@@ -25,8 +26,9 @@ const BACKUP_WARNING_HOURS: u64 = 48;
 
 async fn show(visit: Visit) -> Answer {
     let (node, status) = (&visit.node, visit.read(GetCluster {}).await?);
-    let (certificates, samples) = tokio::join!(
+    let (certificates, last_backup, samples) = tokio::join!(
         timeout(READ_TIMEOUT / 2, Box::pin(certificates::report(node))),
+        timeout(READ_TIMEOUT / 2, Box::pin(node.storage.ask(GetLastBackup))),
         Box::pin(history::of_all_nodes(node))
     );
     let warnings: Vec<String> = node.config().warnings().iter().map(ToString::to_string).collect();
@@ -38,7 +40,8 @@ async fn show(visit: Visit) -> Answer {
             div.tiles {
                 (service(&status)) (redundancy(&status))
                 (certificate(certificates.ok().as_ref(), node.now()))
-                (backup(node.metrics.upkeep.last_backup.get(), node.now()))
+                @if let Ok(Ok(time)) = last_backup { (backup(time, node.now())) }
+                @else { (tile(Tone::Plain, "Last backup", "Unknown", "The store does not answer.")) }
             }
             @for warning in &warnings { (ui::notice(Tone::Warning, warning)) }
             @if silent > 0 {
@@ -48,7 +51,7 @@ async fn show(visit: Visit) -> Answer {
         div.charts {
             (chart("sessions", "Sessions", &sums, |sum| Some(sum.sessions as f64)))
             (chart("messages", "Messages per second", &sums, |sum| Some(sum.messages as f64 / INTERVAL_S as f64)))
-            (chart("delay", "Mean delay until a message is stored, in ms", &sums, delay))
+            (chart("delay", "Delay until stored, mean ms", &sums, delay))
         }
     };
     Ok(Reply::page("Overview", body))
@@ -110,11 +113,11 @@ fn certificate(report: Option<&CertificatesReport>, now: Timestamp) -> Markup {
     tile(tone, "Certificates", &format!("{days} days left"), &format!("That of {name} expires first."))
 }
 
-fn backup(time_s: i64, now: Timestamp) -> Markup {
-    let Ok(time_s @ 1..) = u64::try_from(time_s) else {
+fn backup(time: Option<Timestamp>, now: Timestamp) -> Markup {
+    let Some(time) = time else {
         return tile(Tone::Warning, "Last backup", "None yet", "Run `althing backup FILE` each day.");
     };
-    let hours = (now.as_millis() / 1_000).saturating_sub(time_s) / HOUR_S;
+    let hours = now.since(time).as_secs() / HOUR_S;
     let (tone, age) = match hours {
         0 => (Tone::Good, "Within the hour".to_owned()),
         1..BACKUP_WARNING_HOURS => (Tone::Good, format!("{hours} h ago")),

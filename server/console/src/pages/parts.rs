@@ -46,13 +46,19 @@ pub(super) fn more(visit: &Visit, path: &str, kept: &[&str], cursor: &str, next:
     }
 }
 
-/// A table with a row for each group of cells, or the text if there is none.
+/// A table with a row for each group of cells. Without any, the first sentence of the text is a title, and the rest its hint.
 pub(super) fn listing(columns: &[&str], rows: impl Iterator<Item = Markup>, if_empty: &str) -> Markup {
-    ui::table(columns, rows, hint(if_empty))
+    let (title, advice) = if_empty.split_at(if_empty.find(". ").map_or(if_empty.len(), |end| end + 1));
+    ui::table(columns, rows, ui::empty(title, advice.trim_start()))
+}
+
+/// A part of a page, or the reason why its data is missing.
+pub(super) fn if_read<T>(data: &Result<T, Error>, part: Markup) -> Markup {
+    data.as_ref().map_or_else(|error| ui::notice(Tone::Warning, &error.detail), |_| part)
 }
 
 pub(super) fn hint(text: &str) -> Markup {
-    html! { p.muted { (text) } }
+    html! { p.hint.muted { (ui::prose(text)) } }
 }
 
 /// The word that the API has for a value.

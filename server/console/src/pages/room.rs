@@ -37,7 +37,8 @@ pub(super) async fn show(visit: Visit) -> Answer {
             (ui::input("Reason (optional)", "reason", "text", "")) (hint("The occupants see it."))
         })
         .confirm("Remove all messages of this user from the room? This cannot be undone.")
-        .command("althing room purge {room} {user}");
+        .command("althing room purge {room} {user}")
+        .options(&["--reason {reason}"]);
     let options = &found.options;
     Ok(Reply::page(
         room,

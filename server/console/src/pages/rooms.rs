@@ -19,6 +19,10 @@ pub(super) const SECTION: Section = Section {
     ],
 };
 
+/// The kinds of a new room, as the options of the command.
+const PRIVATE: &str = "publicroom=false membersonly=true whois=anyone";
+const PUBLIC: &str = "publicroom=true membersonly=false whois=moderators";
+
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let rooms =
@@ -33,9 +37,9 @@ async fn show(visit: Visit) -> Answer {
         }
     });
     let list = html! {
-        form.search method="get" action=(url("/console/room", &[])) role="search" {
+        form.search method="get" action=(url("/console/room", &[])) {
             input type="search" name="room" required aria-label="Address of a room" placeholder="Address of a room";
-            button { "Open" }
+            button.quiet type="submit" { "Open" }
         }
         (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you create one below."))
         (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
@@ -48,10 +52,11 @@ async fn show(visit: Visit) -> Answer {
         .fields(html! {
             (ui::required("Address", "room", "text")) (hint(&example))
             (ui::input("Name (optional)", "name", "text", ""))
-            (ui::input("Owner (optional)", "owner", "text", "")) (hint("The address of a user, who gets an invitation."))
-            (ui::checkbox("Public: everybody can find and enter it", "public", "on", false))
+            (ui::required("Owner", "owner", "text")) (hint("The address of a user, who gets an invitation."))
+            (ui::select("Kind", "kind", &[(PRIVATE, "Private: only members can enter"), (PUBLIC, "Public: everybody can find and enter it")], PRIVATE))
         })
-        .command("althing room create {room} --owner {owner} roomname={name}");
+        .command("althing room create {room} --owner {owner} {kind}")
+        .options(&["roomname={name}"]);
     Ok(Reply::page(
         SECTION.title,
         html! { (ui::card("All rooms", list)) @if visit.may_change() { (ui::card("New room", create.inline(visit))) } },
@@ -63,7 +68,7 @@ async fn act(visit: Visit) -> Answer {
     if visit.field("task") != "create" {
         return Err(unknown_action());
     }
-    let is_public = visit.flag("public");
+    let is_public = visit.field("kind") == PUBLIC;
     let options = RoomOptionChanges {
         name: visit.optional("name"),
         public: Some(is_public),

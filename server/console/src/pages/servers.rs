@@ -25,8 +25,7 @@ async fn show(visit: Visit) -> Answer {
         }
         Err(error) => ui::failure(&error),
     };
-    let body =
-        html! { (ui::search(&visit, "domain", "Domain")) section.card id="servers" data-live { (list) } };
+    let body = html! { (ui::search(&visit, "domain", "Domain", &Markup::default())) section.card id="servers" data-live { (list) } };
     Ok(Reply::page(SECTION.title, body))
 }
 

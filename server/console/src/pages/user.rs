@@ -1,5 +1,7 @@
 //! One user: the account, what waits for it, and its sessions, devices and contacts.
 
+use futures_util::FutureExt as _;
+
 use althing_node::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
 use althing_node::operations::rooms::ListUserRooms;
 use althing_node::operations::sessions::{Availability, EndSessions, ListSessions, Session};
@@ -10,7 +12,8 @@ use althing_node::operations::users::{
 use althing_node::operations::values::Time;
 
 use super::parts::{
-    hint, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action, user_link, word,
+    hint, if_read, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action,
+    user_link, word,
 };
 use crate::prelude::*;
 
@@ -32,17 +35,20 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let account = visit.read(GetUser { user: visit.field("user") }).await?;
     let (user, after) = (|| account.user.clone(), |name| visit.optional(name));
+    // Sessions and devices are described by their nodes. The rest of the page does not depend on those.
     let (delivery, sessions, devices, contacts, blocks, rooms) = tokio::try_join!(
         visit.read(GetDelivery { user: user() }),
-        visit.read(ListSessions { domain: None, user: Some(user()), after: None, limit: Limit(Limit::MAX) }),
-        visit.read(ListDevices { user: user() }),
+        visit
+            .read(ListSessions { domain: None, user: Some(user()), after: None, limit: Limit(Limit::MAX) })
+            .map(Ok),
+        visit.read(ListDevices { user: user() }).map(Ok),
         visit.read(ListContacts { user: user(), after: after("contacts"), limit: LIMIT }),
         visit.read(ListBlocks { user: user(), after: after("blocks"), limit: LIMIT }),
         visit.read(ListUserRooms { user: user(), after: after("rooms"), limit: LIMIT }),
     )?;
     let user = account.user.as_str();
     let next = |list, next: &Option<String>| more(visit, "/console/user", &["user"], list, next.as_deref());
-    let device_rows = devices.items.iter().map(|device| {
+    let device_rows = devices.iter().flat_map(|devices| &devices.items).map(|device| {
         let revoke = form(user, "revoke", "Revoke")
             .hidden("device", &device.id)
             .confirm("Revoke this device? It will need the password again.")
@@ -66,18 +72,21 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let room_rows =
         rooms.items.iter().map(|room| html! { td { (room_link(&room.room)) } td { (room.name) } });
     let block_rows = blocks.items.iter().map(|block| html! { td { (block.address) } });
-    let session_rows = sessions.items.iter().map(|session| session_row(visit, session));
+    let session_rows =
+        sessions.iter().flat_map(|sessions| &sessions.items).map(|session| session_row(visit, session));
     Ok(Reply::page(
         user,
         html! {
             (ui::card("Account", summary(visit, &account)))
             (ui::card("Delivery", html! {
-                ul { @for finding in findings(&account, &sessions.items, &delivery, !blocks.items.is_empty()) { li { (finding) } } }
+                @if let Ok(sessions) = &sessions {
+                    ul { @for finding in findings(&account, &sessions.items, &delivery, !blocks.items.is_empty()) { li { (finding) } } }
+                } @else { (hint("Whether a client is connected is not known now.")) }
                 (waiting(&delivery))
             }))
             (ui::card("Push notifications", push(&delivery)))
-            (ui::card("Sessions", listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected.")))
-            (ui::card("Devices", listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with the password have only sessions.")))
+            (ui::card("Sessions", if_read(&sessions, listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected."))))
+            (ui::card("Devices", if_read(&devices, listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with the password have only sessions."))))
             (ui::card("Contacts", html! {
                 (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group get each other as contacts."))
                 (next("contacts", &contacts.next))
@@ -189,7 +198,7 @@ fn waiting(delivery: &UserDelivery) -> Markup {
 
 fn push(delivery: &UserDelivery) -> Markup {
     if !delivery.push_enabled {
-        return hint("Push notifications are off. Set push.enabled to wake sleeping phones.");
+        return hint("Push notifications are off. Set `push.enabled` to wake sleeping phones.");
     }
     let rows = delivery.push.iter().map(|push| {
         html! {

@@ -42,11 +42,7 @@ async fn show(visit: Visit) -> Answer {
         }
     });
     let list = html! {
-        form.search method="get" action=(url("/console/users", &[])) role="search" {
-            input type="search" name="search" value=(search) aria-label="Start of the name" placeholder="Start of the name";
-            label { input type="checkbox" name="disabled" checked[visit.flag("disabled")]; " Only disabled" }
-            button { "Search" }
-        }
+        (ui::search(visit, "search", "Start of the name", &ui::checkbox("Only disabled", "disabled", "on", visit.flag("disabled"))))
         @if !users.items.is_empty() { (listing(&["User", "State", "Sessions"], rows, "")) }
         @else if is_filtered { (hint("No user matches. The search looks at the start of names.")) }
         @else { (hint("There are no users yet. Create one below, or send an invitation.")) }
@@ -82,7 +78,13 @@ async fn act(visit: Visit) -> Answer {
         return Err(Error::conflict(format!("{user} exists already")));
     }
     match password.is_empty() {
-        true => user::reset_link(visit, user).await,
+        true => user::reset_link(visit, user).await.map_err(|error| {
+            let cure = "`althing user passwd` sets one";
+            Error::new(
+                error.kind,
+                format!("The user is created, but has no password: {}. {cure}.", error.detail),
+            )
+        }),
         false => Ok(Reply::done(url("/console/user", &[("user", &user)]), "The user is created.")),
     }
 }

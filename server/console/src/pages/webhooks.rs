@@ -21,14 +21,15 @@ async fn show(visit: Visit) -> Answer {
     let add = post_form("/console/webhooks", "add", "Add webhook")
         .fields(html! {
             (ui::required("URL", "url", "text"))
-            (ui::required("Events", "events", "text")) (hint("Kinds or their first words, separated by spaces: message.stored, room, audit or all."))
+            (ui::required("Events", "events", "text")) (hint("Kinds or their first words, separated by commas: `message.stored`, `room`, `audit` or `all`."))
             (ui::input("Name (optional)", "name", "text", "")) (hint("Without one, it is the host of the URL."))
         })
-        .command("althing webhook add {url} --events {events}");
+        .command("althing webhook add {url} --events {events}")
+        .options(&["--name {name}"]);
     Ok(Reply::page(
         SECTION.title,
         html! {
-            @if webhooks.items.is_empty() { (hint("There are no webhooks. A webhook posts the server's events to your application.")) }
+            @if webhooks.items.is_empty() { section.card { (ui::empty("There are no webhooks.", "A webhook posts the server's events to your application.")) } }
             @for webhook in &webhooks.items { (ui::card(&webhook.name, describe(visit, webhook))) }
             (more(visit, "/console/webhooks", &[], "after", webhooks.next.as_deref()))
             @if visit.may_change() { (ui::card("New webhook", add.inline(visit))) }

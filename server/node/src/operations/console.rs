@@ -28,7 +28,7 @@ pub fn new_secret(node: &NodeContext) -> Result<String, Error> {
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// What the store has of a secret.
+/// The hash that the store keeps in place of a secret.
 #[must_use]
 pub fn hash_of(secret: &str) -> [u8; 32] {
     let mut hash = [0; 32];
@@ -50,6 +50,7 @@ fn origin(config: &Config) -> Option<String> {
 /// Create a link into the web console
 ///
 /// It logs in one browser, within 15 minutes. The audit log shows the changes of that browser under the name of the caller.
+/// Its session ends with the key.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateConsoleLink {
@@ -85,9 +86,9 @@ impl Operation for CreateConsoleLink {
         let origin = origin(&call.node.config()).ok_or_else(|| {
             Error::conflict("the console needs the port of the API: set listen.api = [\"127.0.0.1:5285\"]")
         })?;
-        let name = match call.caller.role {
-            Role::Key { .. } => format!("key:{}", call.caller.name),
-            _ => call.caller.name.clone(),
+        let (name, key) = match call.caller.role {
+            Role::Key { id } => (format!("key:{}", call.caller.name), Some(id)),
+            _ => (call.caller.name.clone(), None),
         };
         let (secret, now) = (new_secret(call.node)?, call.node.now());
         let expires = now.after(LINK_LIFETIME);
@@ -95,6 +96,7 @@ impl Operation for CreateConsoleLink {
             name,
             user: None,
             stamp: None,
+            key,
             is_link: true,
             is_read_only: self.read_only,
             expires,

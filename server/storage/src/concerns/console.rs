@@ -32,6 +32,8 @@ pub struct ConsoleLogin {
     pub user: Option<BareJid>,
     /// The stamp of that password, if the server has its keys.
     pub stamp: Option<PasswordStamp>,
+    /// The id of the API key that has made the link.
+    pub key: Option<u64>,
     /// Whether it is a link.
     pub is_link: bool,
     /// Whether it permits no changes.
@@ -144,6 +146,7 @@ mod tests {
             name: "a".to_owned(),
             user: None,
             stamp: None,
+            key: None,
             is_link: link.is_none(),
             is_read_only: false,
             expires: Timestamp::from_millis(now + 10),
@@ -173,7 +176,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let stored = format!("01fe{}0161000001000b0001", "01".repeat(32));
+        let stored = format!("01fe{}016100000001000b0001", "01".repeat(32));
         let commands: [(&str, Command); 2] =
             [(&stored, put(1, None, 1).into()), ("01ff00", RemoveConsoleLogins { hash: None }.into())];
         assert_golden!(Command, commands);

@@ -165,9 +165,7 @@ def test_a_change_is_in_the_audit_log_under_the_name_of_the_administrator(node):
 
 
 def test_the_configuration_has_no_secret(node):
-    node.configure(
-        "filters.rules = [{ name = 'hook', from = ['spam.test'], action = 'refuse', text = 'https://hook.test/private' }]"
-    )
+    node.configure("filters.rules = [{ name = 'hook', action = 'refuse', text = 'https://hook.test/private' }]")
     node.run("reload")
     text = Console(node, read_only=True).get("/console/configuration").text
     assert "https://hook.test/(not shown)" in text and "/private" not in text

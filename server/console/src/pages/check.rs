@@ -80,7 +80,8 @@ async fn run(visit: Visit) -> Answer {
         .args(Some(*part).filter(|part| !part.is_empty()))
         .args(["--json", "--socket"])
         .arg(socket);
-    tracing::info!("check begun by {}", visit.caller.role);
+    let role = &visit.caller.role;
+    tracing::info!("check begun by {role}");
     let output = command.env_remove("ALTHING_SERVER").stdin(Stdio::null()).output().await.map_err(failed)?;
     let reports: Vec<Report> =
         serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();

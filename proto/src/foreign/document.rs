@@ -267,6 +267,16 @@ impl<R: BufRead> Document<R> {
         self.open.pop().map_or(Ok(()), |tag| self.pass_content(&tag, &mut None, false))
     }
 
+    /// Declares a prefix for the content of the element that was just entered, unless its tag does.
+    pub fn declare(&mut self, prefix: &str, namespace: &str) {
+        let Some(tag) = self.open.last_mut() else { return };
+        let attribute = format!("xmlns:{prefix}");
+        if !tag.bytes.windows(attribute.len()).any(|part| part == attribute.as_bytes()) {
+            let at = (1 + tag.name().len()).min(tag.bytes.len());
+            drop(tag.bytes.splice(at..at, format!(" {attribute}='{namespace}'").into_bytes()));
+        }
+    }
+
     fn read(&mut self) -> Result<Token, Damage> {
         if let Some(token) = self.pending.take() {
             return Ok(token);

@@ -20,8 +20,8 @@ use super::elements::{self, Contact, EncodedKeys, into_client};
 use super::index::{Entry, Index};
 use super::output::{Failure, Outcome, Output};
 use super::profile::Profile;
-use super::{EXPECTED, entries, read_start, unknown, unreadable};
-use crate::model::{OpenError, Position, Record, Sink, Source, Stopped};
+use super::{EXPECTED, entries, read_start, tigase, unknown, unreadable};
+use crate::model::{OpenError, Position, Record, Setting, Sink, Source, Stopped};
 
 /// §4, and the namespace of the versions before 1.0.
 const PIE: [&str; 2] = ["urn:xmpp:pie:0", "http://www.xmpp.org/extensions/xep-0227.html#ns"];
@@ -38,6 +38,9 @@ const ALTHING: &str = "urn:althing:export:0";
 const PROSODY: &str = "http://prosody.im/protocol/extended-xep0227";
 /// Maximum number of open elements and included files, which are read by recursion.
 const DEPTH: usize = 32;
+
+const MISSING_FROM_EJABBERD: &str = "ejabberd's XEP-0227 export has no archives, rooms and PEP (OMEMO keys): import its SQL \
+                                     database, or the file of `ejabberdctl dump`";
 
 /// A file, or a folder of files.
 pub(super) struct Export {
@@ -67,6 +70,15 @@ fn is_xml_file(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("xml")) && path.is_file()
 }
 
+/// ejabberd names the files of its export by the time, such as `20260131-120000.xml`.
+fn is_named_by_ejabberd(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_number =
+        |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
+    let stamp = name.split(['_', '.']).next().and_then(|stamp| stamp.split_once('-'));
+    stamp.is_some_and(|(day, time)| is_number(day, 8) && is_number(time, 6))
+}
+
 /// Refuses a file whose declaration names an encoding other than UTF-8.
 fn check_encoding(path: &Path) -> Result<(), OpenError> {
     let start = String::from_utf8_lossy(&read_start(path)?).to_ascii_uppercase();
@@ -92,14 +104,17 @@ impl Export {
                 return Ok(Export { path: path.to_owned(), folder, is_folder: false });
             }
             Ok(root) if ["Openfire", "Wildfire"].contains(&root.name()) => {
-                "has Openfire's own format. Export again with the option XEP-0227".to_owned()
+                "has Openfire's own format. Import its database, or export again with the option XEP-0227"
+                    .to_owned()
             }
             Ok(root) => format!(
                 "begins with <{}>, and not with <server-data xmlns='{FORMAT}'>. {EXPECTED}",
                 root.name()
             ),
             Err(Failure::Damaged(damage)) => format!("is no valid XML: {damage}"),
-            Err(Failure::Broken(_) | Failure::Stopped) => format!("has no XML element. {EXPECTED}"),
+            Err(Failure::Broken(_) | Failure::Fatal(_) | Failure::Stopped) => {
+                format!("has no XML element. {EXPECTED}")
+            }
         };
         Err(unknown(path, &problem))
     }
@@ -143,14 +158,25 @@ impl Source for Export {
 enum Level {
     Server,
     Host(String),
-    User { host: String },
+    User {
+        host: String,
+    },
     Roster,
     Private,
     Waiting,
     Archive,
     NodeSettings,
     Nodes,
-    Items { node: String },
+    Items {
+        node: String,
+    },
+    /// The levels of Tigase: the earlier items of a node, the rooms of a host, a room and its affiliations.
+    NodeHistory,
+    Rooms,
+    Room {
+        jid: String,
+    },
+    Affiliations,
 }
 
 struct Input {
@@ -173,10 +199,16 @@ struct Walk {
     /// The PEP nodes of the current user that have a configuration, and whether one of them may be lost.
     nodes: HashSet<String>,
     has_lost_node: bool,
-    is_from_ejabberd: bool,
+    /// Whether the configuration of the current room is read. Without it, the room's data would be given to the owner before it.
+    has_room: bool,
+    warnings: HashSet<&'static str>,
 }
 
 impl Walk {
+    fn warn_once(&mut self, text: &'static str, out: &mut Output<'_>) -> Outcome {
+        if self.warnings.insert(text) { out.warn(text) } else { Ok(()) }
+    }
+
     /// Reads the main files, and then the files of hosts that none of them includes.
     fn read_folder(&mut self, folder: &Path, out: &mut Output<'_>) -> Outcome {
         let mut index = Index::new()?;
@@ -215,6 +247,9 @@ impl Walk {
         }
         if metadata.len() == 0 {
             return Err(format!("{} is empty", path.display()).into());
+        }
+        if is_named_by_ejabberd(path) {
+            self.warn_once(MISSING_FROM_EJABBERD, out)?;
         }
         self.opened += metadata.len();
         let mut input =
@@ -268,8 +303,23 @@ impl Walk {
             (Level::User { .. }, "pubsub", ns::PUBSUB_OWNER) => Ok(Level::NodeSettings),
             (Level::User { .. }, "pubsub", ns::PUBSUB) => Ok(Level::Nodes),
             (Level::Nodes, "items", ns::PUBSUB) => self.begin_items(tag, out),
+            (Level::Nodes, "archive", ARCHIVE) => Ok(Level::NodeHistory),
+            (Level::Host(_), "muc", tigase::MUC) => {
+                // Tigase uses the prefix here without declaring it.
+                input.document.declare("xi", XINCLUDE);
+                Ok(Level::Rooms)
+            }
+            (Level::Rooms, "room", FORMAT | tigase::MUC) => {
+                self.has_room = false;
+                attribute(tag, "jid").map(|jid| Level::Room { jid })
+            }
+            (Level::Room { .. }, name, _) if name != "config" && !self.has_room => {
+                Err("the room has no configuration before this data".into())
+            }
+            (Level::Room { .. }, "affiliations", _) => Ok(Level::Affiliations),
+            (Level::Room { .. }, "archive", ARCHIVE) => Ok(Level::Archive),
             // §5: deeper down, it can be data of the user.
-            (Level::Server | Level::Host(_) | Level::User { .. }, "include", XINCLUDE) => {
+            (Level::Server | Level::Host(_) | Level::User { .. } | Level::Rooms, "include", XINCLUDE) => {
                 input.document.skip()?;
                 return self.read_file(&self.included(tag, &input.path)?, level, out);
             }
@@ -297,9 +347,11 @@ impl Walk {
             return Err(refuse("has `xpointer` or `parse`, which are not supported".to_owned()));
         }
         let base = base.canonicalize()?;
-        let path =
-            base.parent().unwrap_or(&self.folder).join(&*percent_decode_str(&href).decode_utf8_lossy());
-        match path.canonicalize() {
+        let beside = base.parent().unwrap_or(&self.folder);
+        let standard = beside.join(&*percent_decode_str(&href).decode_utf8_lossy());
+        // Tigase writes paths without escapes, and from the folder of the main file.
+        let others = [beside.join(&href), standard.clone(), self.folder.join(&href)];
+        match others.into_iter().find(|path| path.exists()).unwrap_or(standard).canonicalize() {
             Ok(path) if path.starts_with(&self.folder) && path.is_file() => Ok(path),
             Ok(_) => Err(refuse(format!("is no file within {}", self.folder.display()))),
             Err(error) => Err(refuse(format!("cannot be read: {error}. Copy all files of the export"))),
@@ -312,6 +364,10 @@ impl Walk {
         out.put(Record::User { name: name.clone(), host: host.to_owned() })?;
         (self.nodes, self.has_lost_node, out.profile) = (HashSet::new(), false, Some(Profile::default()));
         out.put_all((user.attr_ns(PROSODY, "disabled") == Some("true")).then_some(Record::Disabled))?;
+        if let Some(status) = user.attr_ns(tigase::USER, "status") {
+            out.put_all(tigase::is_disabled(status).then_some(Record::Disabled))?;
+            self.warn_once(tigase::MISSING, out)?;
+        }
         let created = user.attr_ns(PROSODY, "created").and_then(|seconds| seconds.parse().ok());
         out.put_all(created.map(elements::from_seconds).map(Record::Created))?;
         out.each(user.attr("password").filter(|password| !password.is_empty()), |out, password| {
@@ -352,9 +408,14 @@ impl Walk {
             (Level::User { .. }, "scram-credentials", SCRAM) => {
                 return self.read_keys(&document.complete()?, out);
             }
+            (Level::User { .. }, "plain-credentials", tigase::PLAIN) => {
+                tigase::password(&document.complete()?)?
+            }
             (Level::User { .. }, "account", ALTHING) => return read_account(&document.complete()?, out),
             (Level::User { .. }, "query", ns::PRIVACY) => return read_privacy(&document.complete()?, out),
-            (Level::User { .. }, "vCard", ns::VCARD) => Record::Vcard(document.complete()?),
+            (Level::User { .. } | Level::Room { .. }, "vCard", ns::VCARD) => {
+                Record::Vcard(document.complete()?)
+            }
             (Level::User { .. }, "prefs", ns::MAM) => Record::ArchivePreferences(document.complete()?),
             // Prosody leaves out the namespace.
             (Level::User { .. }, "presence", FORMAT | ns::SERVER)
@@ -375,6 +436,23 @@ impl Walk {
                 return read_node_list(&document.complete()?, out);
             }
             (Level::Items { node }, "item", ns::PUBSUB) => item(node, document.complete()?)?,
+            (Level::NodeHistory, "result", _) => {
+                document.skip()?;
+                return out
+                    .omit("of a PEP node, the current items are imported, and not the log of its changes");
+            }
+            (Level::Room { jid }, "config", _) => {
+                let config = document.complete()?;
+                let form = config.get_child("x", ns::DATA_FORMS).ok_or("<config> has no form")?;
+                let room = tigase::room(jid, settings(form))?;
+                self.has_room = true;
+                room
+            }
+            (Level::Affiliations, "affiliation", _) => {
+                document.skip()?;
+                let (jid, affiliation) = (attribute(tag, "jid")?, attribute(tag, "affiliation")?);
+                Record::RoomAffiliation { jid, affiliation, nick: tag.attr("nick").map(str::to_owned) }
+            }
             (_, name, _) => {
                 document.skip()?;
                 return out.skip(&format!(
@@ -401,27 +479,30 @@ impl Walk {
             stored_key: &text("stored-key"),
             server_key: &text("server-key"),
         };
-        if keys.is_encoded_twice() && !std::mem::replace(&mut self.is_from_ejabberd, true) {
-            out.skip(
-                "ejabberd's XEP-0227 export has no PEP, archives and rooms: `ejabberdctl dump` has them",
-            )?;
+        if keys.is_encoded_twice() {
+            self.warn_once(MISSING_FROM_EJABBERD, out)?;
         }
         out.put(keys.to_record()?)
     }
 
-    /// §4.10.1. Prosody writes a field without a value for each option that has its default.
+    /// §4.10.1.
     fn read_node(&mut self, configure: &Element, out: &mut Output<'_>) -> Outcome {
         let node = attribute(configure, "node")?;
-        let fields = configure.get_child("x", ns::DATA_FORMS).into_iter().flat_map(Element::children);
-        let settings = fields.filter_map(|field| {
-            let values = field.children().filter(|value| value.name() == "value").map(Element::text);
-            Some(elements::setting(field.attr("var")?.to_owned(), values))
-        });
-        let config: Vec<_> =
-            settings.filter(|field| field.var != "FORM_TYPE" && !field.values.is_empty()).collect();
+        let config = configure.get_child("x", ns::DATA_FORMS).map(settings).unwrap_or_default();
         self.nodes.insert(node.clone());
         out.put(Record::Node { node, config })
     }
+}
+
+/// The options in a form. For one that has its default, Prosody writes a field without a value, and Tigase may write an empty one.
+fn settings(form: &Element) -> Vec<Setting> {
+    let settings = form.children().filter_map(|field| {
+        let values = field.children().filter(|value| value.name() == "value").map(Element::text);
+        Some(elements::setting(field.attr("var")?.to_owned(), values.filter(|value| !value.is_empty())))
+    });
+    settings
+        .filter(|field| field.var != "FORM_TYPE" && !field.values.is_empty() && !tigase::is_default(field))
+        .collect()
 }
 
 /// §4.10.1.
@@ -492,7 +573,7 @@ fn read_privacy(query: &Element, out: &mut Output<'_>) -> Outcome {
             out.put(elements::privacy_list(&attribute(child, "name")?, child.children().cloned().collect()))
         }
         ("default", name) => out.put_all(name.map(|name| Record::DefaultPrivacyList(name.to_owned()))),
-        _ => out.skip("the active privacy list belongs to a session, and is not imported"),
+        _ => out.omit("the active privacy list belongs to a session, and is not imported"),
     })
 }
 
@@ -507,12 +588,13 @@ fn item(node: &str, mut item: Element) -> Outcome<Record> {
     })
 }
 
-/// §4.11.
+/// §4.11. In the archive of a room, Tigase adds the attribute `sender`.
 fn archived(mut result: Element) -> Outcome<Record> {
     let mut forwarded = result.remove_child("forwarded", ns::FORWARD).ok_or("<result> has no <forwarded>")?;
     let delay = forwarded.get_child("delay", ns::DELAY).ok_or("<forwarded> has no <delay>")?;
     let stamp = time(delay, "stamp")?.ok_or("<delay> has no `stamp`")?;
     let message = forwarded.take_contents_as_children().find(|child| child.name() == "message");
     let message = into_client(message.ok_or("<forwarded> has no <message>")?, &[ns::FORWARD]);
-    Ok(Record::Archived { id: result.attr("id").map(str::to_owned), stamp, author: None, message })
+    let (id, author) = (result.attr("id").map(str::to_owned), result.attr("sender").map(str::to_owned));
+    Ok(Record::Archived { id, stamp, author, message })
 }

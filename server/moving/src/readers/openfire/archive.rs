@@ -1,0 +1,160 @@
+//! Openfire's archives. The plugin Monitoring Service has one row in `ofMessageArchive` for each message, for both users or for a
+//! room. Openfire itself logs rooms in `ofMucConversationLog`. Old rows of both tables have a body, but no stanza.
+
+use althing_proto::ns;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::{Element, name};
+
+use super::{Openfire, time};
+use crate::model::Record;
+use crate::readers::elements::{into_client, text_element};
+use crate::readers::output::{Outcome, Output};
+use crate::readers::sql::Row;
+
+const ARCHIVE: &str = "ofmessagearchive";
+const LOG: &str = "ofmucconversationlog";
+
+/// Whether the row `a` is addressed to a room. `$1` is the domain.
+const IS_TO_ROOM: &str =
+    "split_part(a.tojid, '@', 2) IN (SELECT subdomain || '.' || $1::text FROM ofmucservice)";
+/// Maximum difference between the times that the two tables have for one message, in milliseconds.
+const SAME_MESSAGE_MS: u64 = 5_000;
+
+impl Openfire {
+    /// The expression for the receiver of the row `a`, if that is a private message in a room. Old plugins do not have the column.
+    fn private_receiver(&self) -> &'static str {
+        if self.database.has_column(ARCHIVE, "ispmforjid") { "a.ispmforjid" } else { "NULL::text" }
+    }
+
+    /// Counts the messages that belong to no account and no room.
+    pub(super) fn skip_other_messages(&self, out: &mut Output<'_>) -> Outcome {
+        let reason = "messages of temporary and destroyed rooms are not imported";
+        let query = "SELECT count(*) FROM ofmucconversationlog l WHERE NOT EXISTS \
+                     (SELECT 1 FROM ofmucroom r WHERE r.roomid = l.roomid)";
+        out.skip_many(self.database.count(query, &[])?, reason)?;
+        if !self.database.has_table(ARCHIVE) {
+            return Ok(());
+        }
+        let (receiver, names) = (self.private_receiver(), Self::user_names());
+        let query = format!(
+            "SELECT count(*) FROM {ARCHIVE} a WHERE {IS_TO_ROOM} AND {receiver} IS NULL AND NOT EXISTS \
+             (SELECT 1 FROM ofmucroom r JOIN ofmucservice s USING (serviceid) \
+              WHERE a.tojid = r.name || '@' || s.subdomain || '.' || $1::text AND a.sentdate >= r.creationdate::bigint)"
+        );
+        out.skip_many(self.database.count(&query, &[&self.domain])?, reason)?;
+        let query = format!(
+            "WITH users AS (SELECT username || '@' || $1::text AS jid FROM ({names}) AS names) \
+             SELECT count(*) FROM {ARCHIVE} a WHERE ({receiver} IS NOT NULL OR NOT {IS_TO_ROOM}) \
+             AND NOT EXISTS (SELECT 1 FROM users WHERE jid = a.fromjid) \
+             AND NOT EXISTS (SELECT 1 FROM users WHERE jid = coalesce({receiver}, a.tojid))"
+        );
+        out.skip_many(
+            self.database.count(&query, &[&self.domain])?,
+            "messages of deleted accounts are not imported",
+        )
+    }
+
+    pub(super) fn read_user_archive(&self, user: &str, out: &mut Output<'_>) -> Outcome {
+        if !self.database.has_table(ARCHIVE) {
+            return Ok(());
+        }
+        let (receiver, owner) = (self.private_receiver(), self.address(user));
+        let start = out.archive_start().as_millis().to_string();
+        // A private message in a room can have a second row, as a message between the real addresses.
+        let query = format!(
+            "WITH own AS (SELECT a.*, {receiver} AS receiver FROM {ARCHIVE} a \
+                 WHERE ({receiver} IS NOT NULL OR NOT {IS_TO_ROOM}) \
+                 AND (a.fromjid = $2 OR a.tojid = $2 OR {receiver} = $2) AND a.sentdate >= $3) \
+             SELECT *, messageid AS id FROM own m WHERE receiver IS NULL OR NOT EXISTS (SELECT 1 FROM own twin \
+                 WHERE twin.sentdate = m.sentdate AND twin.fromjid = m.fromjid AND twin.tojid = m.receiver) \
+             ORDER BY sentdate, messageid"
+        );
+        self.database.each_row(out, ARCHIVE, &query, &[&self.domain, &owner, &start], |out, row| {
+            let message = user_message(row, &owner)?;
+            let is_own_id = |child: &Element| {
+                child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(owner.as_str())
+            };
+            // Without an id in the stanza, the plugin gives clients the number of the row.
+            let id = row.optional("id").filter(|_| !message.children().any(is_own_id)).map(str::to_owned);
+            out.put(Record::Archived { id, stamp: time(row, "sentdate")?, author: None, message })
+        })
+    }
+
+    /// Each table can have messages that the other lacks. The plugin also keeps those of an earlier room with the same address.
+    pub(super) fn read_room_archive(
+        &self,
+        id: &str,
+        jid: &str,
+        created: Timestamp,
+        out: &mut Output<'_>,
+    ) -> Outcome {
+        let start = out.archive_start();
+        let (log_start, archive_start) =
+            (format!("{:015}", start.as_millis()), start.max(created).as_millis().to_string());
+        let mut values = vec![id, log_start.as_str()];
+        let mut query = format!(
+            "SELECT messageid::bigint AS id, logtime::bigint AS sentdate, sender, nickname, subject, body, stanza \
+             FROM {LOG} WHERE roomid = $1 AND logtime >= $2"
+        );
+        if self.database.has_table(ARCHIVE) {
+            let receiver = self.private_receiver();
+            let bound =
+                |sign: char| format!("lpad((a.sentdate {sign} {SAME_MESSAGE_MS})::text, 15, '0')::char(15)");
+            values.extend([jid, archive_start.as_str()]);
+            query += &format!(
+                " UNION ALL SELECT messageid, sentdate, fromjid, tojidresource, NULL, body, stanza FROM {ARCHIVE} a \
+                 WHERE a.tojid = $3 AND a.sentdate >= $4 AND {receiver} IS NULL AND NOT EXISTS \
+                 (SELECT 1 FROM {LOG} l WHERE l.roomid = $1 AND l.logtime BETWEEN {} AND {} \
+                  AND l.nickname = a.tojidresource AND l.body = a.body OFFSET 0)",
+                bound('-'),
+                bound('+')
+            );
+        }
+        self.database.each_row(out, LOG, &format!("{query} ORDER BY sentdate, id"), &values, |out, row| {
+            let mut message = stored_message(row, "groupchat")?;
+            message.set(name!("from"), full(jid, row.optional("nickname")));
+            let author = row.optional("sender").filter(|sender| bare(sender) != jid).map(str::to_owned);
+            out.put(Record::Archived { id: None, stamp: time(row, "sentdate")?, author, message })
+        })
+    }
+}
+
+fn bare(jid: &str) -> &str {
+    jid.split_once('/').map_or(jid, |(bare, _)| bare)
+}
+
+fn full(jid: &str, resource: Option<&str>) -> String {
+    resource.map_or_else(|| jid.to_owned(), |resource| format!("{jid}/{resource}"))
+}
+
+/// The stanza of a row, or else a message of the type `kind` with its texts and no addresses.
+fn stored_message(row: &Row, kind: &str) -> Outcome<Element> {
+    if row.optional("stanza").is_some() {
+        return Ok(into_client(row.element("stanza")?, &[]));
+    }
+    let texts = ["subject", "body"].map(|name| Some(text_element(name, ns::CLIENT, row.optional(name)?)));
+    let mut message = Element::builder("message", ns::CLIENT).append_all(texts.into_iter().flatten()).build();
+    message.set(name!("type"), kind);
+    Ok(message)
+}
+
+/// A message as `owner` has sent or received it. In a private message of a room, the other party stays an occupant.
+fn user_message(row: &Row, owner: &str) -> Outcome<Element> {
+    let mut message = stored_message(row, "chat")?;
+    let (sender, receiver) = (row.text("fromjid")?, row.text("tojid")?);
+    let mut from = full(sender, row.optional("fromjidresource"));
+    let mut to = full(receiver, row.optional("tojidresource"));
+    if row.optional("receiver").is_some() {
+        // The columns of the receiver have the room and the nickname of the sender.
+        (from, to) = if sender == owner { (from, receiver.to_owned()) } else { (to, owner.to_owned()) };
+    }
+    let stored = |name| message.attr(name).map(str::to_owned);
+    let (from, to) = match sender == owner {
+        true => (from, stored("to").unwrap_or(to)),
+        false => (stored("from").unwrap_or(from), to),
+    };
+    message.set(name!("from"), from);
+    message.set(name!("to"), to);
+    Ok(message)
+}

@@ -70,7 +70,7 @@ def server(tmp_path_factory):
 class User(Client):
     def __init__(self, node, name, password=PASSWORD, mechanism="PLAIN"):
         super().__init__(node)
-        self.log_in(Account(name, password), mechanism)
+        self.open(sender=jid(name)).log_in(Account(name, password), mechanism)
 
     def get(self, payload, path, to=None):
         return self.ask("get", payload, to).findall(path)

@@ -505,8 +505,17 @@ cluster_tasks! {
     /// error of the store.
     135 ReloadBans {} -> Result<u64, String>, since 4, Aside;
 
+    /// Makes the account's sessions on the node read their shared roster groups again. The reply is the number of sessions.
+    187 ReadGroups {
+        /// The account.
+        account: BareJid,
+    } -> u64, since 5, InOrder;
+
     /// Makes the node read the webhooks from the store soon.
     165 ReloadWebhooks {} -> (), since 5, Aside;
+
+    /// Makes the node read the added domains from the store, and serve them. The reply is the error of the store, if any.
+    191 ReloadDomains {} -> Result<(), String>, since 5, Aside;
 
     /// Requests those of the account's sessions on the node that belong to a device with tokens (XEP-0484).
     140 FindDeviceSessions {

@@ -103,6 +103,26 @@ def test_servers_prove_their_domains_to_each_other(lab):
     assert "valid for north.test" in north.run("check", "domain", "south.test")
 
 
+def test_an_added_domain_gets_its_certificate_on_all_nodes_and_keeps_it(lab):
+    authority = lab.authority()
+    servers = lab.cluster(authority)
+    for name in ("chat.test", "added.test"):
+        authority.resolve(name, servers[1].address)
+    for server in servers:
+        server.node.spawn()
+    for server in servers:
+        server.node.until_ready()
+    assert "no certificate" not in servers[2].run("domain", "add", "added.test")
+    assert len({server.until_served("added.test") for server in servers}) == 1
+    servers[0].until_served()
+    first, issued = servers[0].served("added.test"), authority.issued
+    for server in servers:
+        server.node.end(signal.SIGTERM)
+        server.node.start()
+        assert server.until_served("added.test") == first
+    assert authority.issued == issued
+
+
 def test_a_certificate_is_renewed_before_it_expires(lab):
     server = lab.server(lab.authority(lifetime=24))
     server.node.start()

@@ -28,6 +28,7 @@ use crate::auth::anonymous::AnonymousLogins;
 use crate::auth::slowdown::Slowdown;
 use crate::auth::sources::{self, AccountSources};
 use crate::core::context::{Bounds, NodeContext, State};
+use crate::core::directory_admins::DirectoryAdmins;
 use crate::core::module::Module;
 use crate::core::offer::Offered;
 use crate::core::own_requests::Requests;
@@ -49,6 +50,7 @@ use crate::session::handle::SessionRegistry;
 use crate::session::inbox_checks::InboxChecks;
 use crate::session::last_logins::LastLogins;
 use crate::session::logouts::Logouts;
+use crate::session::member_lists::MemberLists;
 use crate::session::node_loss::NodeLossWatch;
 use crate::session::sleepers::Sleepers;
 use crate::session::stream_management::stream_records::Records;
@@ -103,6 +105,7 @@ impl NodeContext {
             metrics,
             bounds: Bounds::new(&config.limits),
             config: ArcSwap::from_pointee(config),
+            config_changes: watch::Sender::new(()),
         })
     }
 }
@@ -125,8 +128,10 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(Bans::default());
     state.add(BlockLists::default());
     state.add(LastLogins::default());
+    state.add(MemberLists::default());
     state.add(AnonymousLogins::default());
     state.add(AccountSources::load(config)?);
+    state.add(DirectoryAdmins::default());
     state.add(NewAccounts::new(sources::look_up));
     state.add(Slowdown::default());
     state.add(Offered::before_modules(stream_config(config, modules, tls.is_some(), parts.decoy_secret)?));

@@ -7,7 +7,10 @@ pub mod api;
 pub mod backup;
 pub mod cluster;
 pub mod database;
+mod directory;
+mod domains;
 pub mod drain;
+mod erasure;
 pub mod events;
 pub mod history;
 pub mod identity;
@@ -155,6 +158,7 @@ impl Node {
         parts::add_state(&mut context)?;
         let context = Arc::new(context);
         context.offer(Clone::clone(&*context.stream_config()));
+        domains::expect_read(&context);
         executor.set_node(&context);
         tasks.push(actix_rt::spawn(missing_keys::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(node_loss::watch(Arc::clone(&context))));
@@ -213,8 +217,14 @@ impl Node {
             tasks.push(actix_rt::spawn(learning));
         } else {
             // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
-            let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(bans::try_reload(&context))).await;
+            let reads = async {
+                // The API protects the administrators of directories from keys with fewer rights.
+                let admins = Box::pin(directory::read_states(&context));
+                tokio::join!(bans::try_reload(&context), domains::try_reload(&context), admins)
+            };
+            let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(reads)).await;
         }
+        tasks.push(start_domains(&context, &health));
         tasks.push(actix_rt::spawn(bans::follow(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(last_logins::run(Arc::clone(&context))));
         let drain = Drain::default();
@@ -268,20 +278,21 @@ impl Node {
         if config.acme.enabled {
             tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
         }
-        tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        tasks.push(with_domains(&context, |node| retention::run(node, althing_base::runtime::clock::now)));
         tasks.push(actix_rt::spawn(backup::last::follow(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(directory::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(history::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(events::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(webhooks::supervise(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
+        tasks.push(with_domains(&context, events::run));
+        tasks.push(with_domains(&context, webhooks::supervise));
+        tasks.push(with_domains(&context, senders::supervise));
         tasks.push(actix_rt::spawn(althing_engine::routing::servers::checks::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(althing_modules::push::supervise(Arc::clone(&context))));
+        tasks.push(with_domains(&context, rooms::supervise));
+        tasks.push(with_domains(&context, althing_modules::push::supervise));
         tasks.push(actix_rt::spawn(althing_modules::block_lists::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::session::announcements::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::session::sleepers::keep_budget(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(althing_engine::session::sleepers::wake_ended(Arc::clone(&context))));
+        tasks.push(with_domains(&context, althing_engine::session::sleepers::wake_ended));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(proxy65::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), althing_base::runtime::clock::now)));
@@ -431,6 +442,31 @@ fn start_database(database: &Arc<Database>, context: &Arc<NodeContext>, health: 
             log_serving(&context);
         }
         database.follow_losses(&context).await;
+    })
+}
+
+/// Makes readiness depend on the first read of the added domains, and starts the task that reads them.
+fn start_domains(context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> {
+    let node = Arc::downgrade(context);
+    health.add_condition("domains", move || match node.upgrade() {
+        // Without a lease, another condition names the cause.
+        Some(node) if node.lease.holds() && !domains::are_known(&node) => {
+            Err("the added domains are not read yet".to_owned())
+        }
+        _ => Ok(()),
+    });
+    actix_rt::spawn(domains::follow(Arc::clone(context)))
+}
+
+/// Starts a task that must know which domains are this server's, as soon as the node has read them.
+fn with_domains<F: Future<Output = ()> + 'static>(
+    context: &Arc<NodeContext>,
+    task: impl FnOnce(Arc<NodeContext>) -> F + 'static,
+) -> JoinHandle<()> {
+    let node = Arc::clone(context);
+    actix_rt::spawn(async move {
+        domains::known(&node).await;
+        task(node).await;
     })
 }
 

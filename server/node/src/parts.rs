@@ -165,7 +165,9 @@ pub(super) fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     althing_net::add_state(context)?;
     context.add_state(CurrentBackup::default());
     context.add_state(CurrentOperations::default());
+    context.add_state(super::domains::Domains::default());
     context.add_state(super::operations::audit::Audit::default());
+    context.add_state(super::directory::NewRequests::default());
     context.add_state(super::events::KnownEnd::default());
     context.add_state(super::webhooks::Webhooks::default());
     context.add_state(super::history::History::default());

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use althing_base::config::Config;
@@ -14,14 +13,15 @@ use althing_engine::auth::sources::AccountSources;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::{ActiveRules, Rules};
 use althing_engine::routing::new_accounts::NewAccounts;
-use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_modules::REGISTRY;
 use althing_net::servers::resolve::Dns;
 use althing_net::servers::trust::Authorities;
+use althing_storage::StoredDomain;
 
 use super::admin::Health;
 use super::admin::protocol::ReloadReport;
 use super::admins::warn_missing_admins;
+use super::domains;
 use super::parts::{publish_certificate, warn_about_settings, warn_uncovered_domains};
 use super::telemetry::LogFilter;
 
@@ -38,14 +38,12 @@ pub struct Reloader {
     context: Arc<NodeContext>,
     health: Arc<Health>,
     source: Source,
-    /// Permits one reload at a time.
-    turn: Mutex<()>,
 }
 
 impl Reloader {
     pub(super) fn new(context: Arc<NodeContext>, health: Arc<Health>, source: Source) -> Self {
         context.metrics.config_loaded(context.config().fingerprint());
-        Reloader { context, health, source, turn: Mutex::new(()) }
+        Reloader { context, health, source }
     }
 
     /// Reads the file, the environment and the certificates again. Changes that need no restart are in force when this returns;
@@ -54,8 +52,8 @@ impl Reloader {
     /// # Errors
     /// The new configuration is invalid. Nothing has changed then.
     pub fn reload(&self) -> anyhow::Result<ReloadReport> {
-        let _turn = self.turn.lock();
-        let result = self.try_reload();
+        let stored = domains::lock(&self.context);
+        let result = self.try_reload(&stored);
         match &result {
             Ok(report) => {
                 self.context.metrics.config_reloaded(true);
@@ -78,15 +76,15 @@ impl Reloader {
         &self.source.log
     }
 
-    fn try_reload(&self) -> anyhow::Result<ReloadReport> {
+    fn try_reload(&self, stored: &[StoredDomain]) -> anyhow::Result<ReloadReport> {
         let node = &self.context;
         let wanted = Config::load(&self.source.file)?;
-        let change = node.config().changed_to(&wanted).map_err(|findings| {
+        let change = node.config().without_added().changed_to(&wanted).map_err(|findings| {
             let lines = findings.iter().map(|finding| format!("\n  {}: {}", finding.key, finding.what()));
             let lines: String = lines.collect();
             anyhow::anyhow!("it does not go with what takes a restart:{lines}")
         })?;
-        let config = change.config;
+        let config = domains::add_to_reloaded(node, &change.config, stored)?;
         super::acme::check_files(&config)?;
         let issued = node.tls().map(|served| Arc::clone(served.issued())).unwrap_or_default();
         let tls = TlsContext::of(&config, issued).context("[tls]")?.map(Arc::new);
@@ -135,11 +133,8 @@ impl Reloader {
         node.state::<Dns>().reset();
         node.state::<ServedCertificate>().set(tls);
         node.metrics.config_loaded(config.fingerprint());
-        let config = Arc::new(config);
-        node.set_config(Arc::clone(&config));
         node.components().set_external(external);
-        node.components().configure(&config);
-        node.state::<IncomingStreams>().reloads.send_replace(());
+        domains::set_config(node, &Arc::new(config));
         // Last, because it asks the modules, which read the state that was set above.
         node.offer(stream);
         Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })

@@ -102,10 +102,7 @@ pub(crate) fn is_responsible(node: &NodeContext) -> bool {
 
 /// One round through all accounts, with the current configuration.
 async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError> {
-    let (rules, domains) = {
-        let config = node.config();
-        (config.archive.sweep_rules(now), config.xmpp.domains.clone())
-    };
+    let domains = node.config().xmpp.domains.clone();
     let (mut all, deadline) = (Round::default(), Instant::now() + MAX_ROUND_INTERVAL);
     for domain in domains {
         let mut after = None;
@@ -113,6 +110,7 @@ async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError
             if !is_responsible(node) {
                 return Ok(all);
             }
+            let rules = node.config().sweep_rules(&domain, now);
             let due = node
                 .storage
                 .ask(FindDue { domain: domain.clone(), after: after.clone(), rules, look: ACCOUNTS_PER_PAGE })
@@ -147,6 +145,7 @@ async fn finish_deletions(node: &NodeContext) {
 
 #[cfg(test)]
 mod tests {
+    use althing_base::config::Host;
     use althing_cluster::lease::Lease;
     use althing_proto::jid::{BareJid, Jid};
     use althing_proto::stanza_id::StanzaId;
@@ -227,6 +226,18 @@ mod tests {
         ] {
             round(&node, day(today)).await.unwrap();
             assert_eq!(there(&node.storage).await, left, "on day {today}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_retention_of_a_domain_replaces_that_of_the_server() {
+        let node = node().await;
+        keep(&node, 1).await;
+        for (days, today, left) in [(0, 1_000, 1), (10, 11, 1), (10, 12, 0)] {
+            let host = Host { domain: "localhost".to_owned(), retention_days: Some(days), ..Host::default() };
+            node.configure(|config| config.xmpp.hosts = vec![host]);
+            round(&node, day(today)).await.unwrap();
+            assert_eq!(there(&node.storage).await.1, left, "on day {today}");
         }
     }
 

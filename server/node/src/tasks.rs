@@ -23,8 +23,8 @@ use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{
     BroadcastLocal, ClusterTask, DeliverCopy, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox,
     EndAccount, EndSessionWithReason, FanOutPresence, NodeNumbers, NotifyMessage, ProbeAccount,
-    PushPrivacyChange, PushRosterItem, ReadPreferences, ReplaceSession, SessionFound, SessionInfo,
-    ShowAvatar, ShowPresence, TaskAudience, TaskReply,
+    PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, ReplaceSession, SessionFound,
+    SessionInfo, ShowAvatar, ShowPresence, TaskAudience, TaskReply,
 };
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
@@ -171,6 +171,11 @@ impl TaskExecutor for NodeExecutor {
         let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
         debug!(stop = "task_executor", task = task.kind().label(), member = node.links.name(source.node));
         self.admit(&node, source, bind_of(&task)).await?;
+        // The room or session may belong to an added domain.
+        let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
+        if is_for_domain && !crate::domains::are_known_soon(&node).await {
+            return Err(TaskRefusal::Suspended);
+        }
         let presence = presence_of(&task);
         let begun = self.run(&node, source, task).await?;
         let Some(presence) = presence.filter(|_| source.node != node.node_id) else { return Ok(begun) };
@@ -367,6 +372,10 @@ impl NodeExecutor {
                 let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
                 TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))
             }
+            ClusterTask::ReloadDomains(_) => {
+                let read = Box::pin(crate::domains::reload(node)).await;
+                TaskReply::ReloadDomains(read.map_err(|error| error.to_string()))
+            }
             ClusterTask::ReloadWebhooks(_) => {
                 crate::webhooks::reload_here(node);
                 TaskReply::ReloadWebhooks(())
@@ -395,6 +404,9 @@ impl NodeExecutor {
             }
             ClusterTask::DrainInbox(DrainInbox { account }) => {
                 TaskReply::DrainInbox(deliver::notify_account(node, &account, &UserEvent::Drain))
+            }
+            ClusterTask::ReadGroups(ReadGroups { account }) => {
+                TaskReply::ReadGroups(deliver::notify_account(node, &account, &UserEvent::Groups))
             }
             ClusterTask::ReadPreferences(ReadPreferences { account }) => {
                 TaskReply::ReadPreferences(deliver::notify_account(node, &account, &UserEvent::Archive))

@@ -24,13 +24,6 @@ pub(super) struct AccountOptions {
     server: ServerOption,
 }
 
-impl AccountOptions {
-    /// The path of the configuration.
-    pub(super) fn file(&self) -> &std::path::Path {
-        &self.config.path
-    }
-}
-
 /// How the accounts are accessed.
 pub(super) enum AccountSource {
     /// Through the running node.
@@ -64,7 +57,19 @@ impl AccountAccess {
         let Some(name) = options.server.name() else { return Self::by(&Config::load(file)?).await };
         let config = Config::load_for_command(file)?;
         let node = RemoteServer::new(name, &config)?.connect().await?;
-        Ok(AccountAccess { source: AccountSource::Node(node.client), domains: config.xmpp.domains })
+        Ok(Self::through(AccountSource::Node(node.client), &config).await)
+    }
+
+    /// The server knows the domains that were added at run time. A node of an older release has none, and cannot tell.
+    async fn through(mut source: AccountSource, config: &Config) -> Self {
+        let domains = match &mut source {
+            AccountSource::Store(accounts) => accounts.config.xmpp.domains.clone(),
+            AccountSource::Node(node) => match node.ask(&Request::ImportSettings).await {
+                Ok(Answer::ImportSettings(settings)) => settings.domains,
+                _ => config.xmpp.domains.clone(),
+            },
+        };
+        AccountAccess { source, domains }
     }
 
     /// Connects to the node, if it is running. Otherwise this opens its store, but only that of a single server: in a cluster,
@@ -82,7 +87,7 @@ impl AccountAccess {
             ),
             None => AccountSource::Store(Box::new(Accounts::open(config).await?)),
         };
-        Ok(AccountAccess { source, domains: config.xmpp.domains.clone() })
+        Ok(Self::through(source, config).await)
     }
 
     /// The connection or the store itself.

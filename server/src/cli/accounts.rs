@@ -8,13 +8,15 @@ use althing_cluster::node_id::NodeId;
 use althing_node::admin::offline::OfflineAdmin;
 use althing_node::database::{Database, ensure_unused};
 use althing_node::identity::{Identity, ensure_alone};
-use althing_storage::{EmbeddedOptions, Storage, StorageError};
+use althing_storage::{EmbeddedOptions, ListStoredDomains, Storage, StorageError};
 
 use super::node_user::as_node_user;
 
 /// The accounts in a store that no node has open.
 pub(super) struct Accounts {
     storage: Storage,
+    /// The configuration with the domains that were added at run time.
+    pub(super) config: Config,
     /// Answers the requests that a running node would get.
     pub(super) admin: OfflineAdmin,
     /// `None` unless the store is PostgreSQL.
@@ -61,7 +63,13 @@ impl Accounts {
             connected
                 .with_context(|| format!("the node does not run, and {} cannot be used", database.name()))?;
         }
-        Ok(Accounts { admin: OfflineAdmin::new(config, storage.clone())?, storage, _database: database })
+        let (config, _) = config.with_added(&storage.ask(ListStoredDomains).await?);
+        Ok(Accounts {
+            admin: OfflineAdmin::new(&config, storage.clone())?,
+            config,
+            storage,
+            _database: database,
+        })
     }
 
     /// The store itself.

@@ -15,6 +15,9 @@ mod console;
 mod database;
 mod dev;
 mod devices;
+mod directory;
+mod domain;
+mod erase;
 mod events;
 mod filter;
 mod group;
@@ -87,6 +90,9 @@ enum Command {
     User(user::UserCommand),
     /// Print a link and a QR code with which one person creates an account; list and revoke invitations
     Invite(invite::InviteArgs),
+    /// Add, list, change and remove domains, without a restart
+    #[command(subcommand)]
+    Domain(domain::DomainCommand),
     /// Manage shared roster groups, whose members see each other as contacts
     #[command(subcommand)]
     Group(group::GroupCommand),
@@ -101,6 +107,9 @@ enum Command {
     /// Create, list and revoke the keys of the HTTP API
     #[command(subcommand)]
     ApiKey(api_key::ApiKeyCommand),
+    /// Synchronize accounts, groups and profiles with an LDAP directory
+    #[command(subcommand)]
+    Directory(directory::DirectoryCommand),
     /// Print the event log, or turn kinds of events on and off
     Events(events::EventsArgs),
     /// Post events to the URL of an application
@@ -141,7 +150,7 @@ enum Command {
     Restore(restore::RestoreArgs),
     /// Bring in the users of another server: from Prosody's data, or from XEP-0227 files; exit code 3 if a part is broken
     Import(moving::ImportArgs),
-    /// Write all accounts, or one, with their data to a file in the format of XEP-0227
+    /// Write accounts, rooms or groups with their data to a file in the format of XEP-0227
     Export(moving::ExportArgs),
     /// Show, renew and make certificates
     #[command(subcommand)]
@@ -248,11 +257,13 @@ impl Cli {
             Command::CheckConfig(args) => return check_config::check_config(&args),
             Command::User(command) => user::user(&command)?,
             Command::Invite(args) => invite::invite(args)?,
+            Command::Domain(command) => domain::domain(command)?,
             Command::Group(command) => group::group(command)?,
             Command::Ban(command) => ban::ban(command)?,
             Command::Filter(command) => filter::filter(&command)?,
             Command::Console(args) => web_console::console(&args)?,
             Command::ApiKey(command) => api_key::api_key(command)?,
+            Command::Directory(command) => directory::directory(command)?,
             Command::Events(args) => events::events(args)?,
             Command::Webhook(command) => webhook::webhook(command)?,
             Command::Cluster(command) => return cluster::cluster(&command),

@@ -17,7 +17,9 @@ pub(crate) mod bans;
 pub(crate) mod block_lists;
 pub(crate) mod console;
 pub(crate) mod conversations;
+pub(crate) mod directories;
 pub(crate) mod documents;
+pub(crate) mod domains;
 pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod imports;
@@ -44,6 +46,7 @@ pub(crate) mod streams;
 pub(crate) mod subscriptions;
 pub(crate) mod together;
 pub(crate) mod tokens;
+pub(crate) mod traces;
 pub(crate) mod uploads;
 pub(crate) mod usage;
 pub(crate) mod webhooks;
@@ -234,12 +237,13 @@ concerns! {
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
-    imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys, 342 CheckImportMarks }
+    imports since 4 { 340 Import, 341 CompleteKeys, 590 UpdateImport since 5 }
+        { 340 GetImportState, 341 GetMissingKeys, 342 CheckImportMarks, 590 ListImportMarks since 5 }
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }
-    groups since 4 { 320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters }
-        { 320 ListGroups, 321 GetGroupMembers }
+    groups since 4 { 320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters, 550 ChangeGroupMembers since 5 }
+        { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5 }
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
     push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }
@@ -256,6 +260,11 @@ concerns! {
     last_backup since 5 { 525 RecordBackup } { 525 GetLastBackup }
     reset_links since 5 { 520 PutResetLink, 521 UseResetLink } { 520 GetResetLink }
     console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
+    directories since 5 { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
+        { 530 GetEntryLink, 531 ListEntryLinks, 532 GetDirectoryState, 533 ListDirectoryGroups }
+    domains since 5 { 570 SwapDomain } { 570 ListStoredDomains }
+    traces since 5 { 620 EraseFromRoomTombstone }
+        { 620 FindArchivedFrom, 621 FindWaitingFrom, 622 FindItemsOf, 623 FindRoomTombstonesOf, 624 ListUploadsOf }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

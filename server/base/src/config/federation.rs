@@ -167,11 +167,11 @@ impl Config {
     /// Whether `domain` is a domain of this server, of one of its services, or of one of its components.
     #[must_use]
     pub fn is_own_domain(&self, domain: &str) -> bool {
-        self.xmpp.domains.iter().any(|served| served == domain)
+        self.serves(domain)
             || self.rooms_host(domain).is_some()
             || self.pubsub_host(domain).is_some()
             || self.proxy65_host(domain).is_some()
-            || self.service_host("upload.", domain).is_some()
+            || self.upload_host(domain).is_some()
             || self.components.external.iter().any(|external| external.domain == domain)
     }
 }

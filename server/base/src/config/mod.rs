@@ -18,6 +18,7 @@ mod events;
 mod federation;
 mod filters;
 mod hidden;
+mod hosts;
 mod invitations;
 mod limits;
 mod listen;
@@ -45,7 +46,7 @@ use althing_proto::jid;
 use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
-pub use account_sources::{HttpSource, JwtSource, LdapSource, Sources};
+pub use account_sources::{HttpSource, JwtSource, LdapSource, LdapSync, Sources};
 pub use acme::{Acme, dns_name};
 pub use api::Api;
 pub use change::{Change, needs_restart};
@@ -60,6 +61,7 @@ pub use filters::{
     AddressPattern, FilterAction, FilterKind, FilterOutage, FilterRelation, FilterRule, Filters,
 };
 pub use hidden::Hidden;
+pub use hosts::{AddedDomains, DomainService, Host, HostError, RefusedDomain};
 pub use invitations::Invitations;
 pub use limits::Limits;
 pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
@@ -154,6 +156,9 @@ pub struct Config {
     pub http: Http,
     /// Section `[runtime]`.
     pub runtime: Runtime,
+    /// The domains that come from the store. See [`Config::with_added`].
+    #[serde(skip)]
+    pub added: AddedDomains,
 }
 
 /// What is known of a section: name, text, keys.
@@ -302,10 +307,11 @@ impl Config {
         let xmpp =
             self.xmpp.domains.iter_mut().chain(&mut self.xmpp.admins).chain(&mut self.auth.anonymous_hosts);
         let hosts = self.messages.hosts.iter_mut().map(|host| &mut host.domain);
+        let hosts = hosts.chain(self.xmpp.hosts.iter_mut().flat_map(Host::addresses_mut));
         let components = self.components.external.iter_mut().flat_map(|component| {
             std::iter::once(&mut component.domain).chain(&mut component.privileges.domains)
         });
-        for address in xmpp.chain(hosts).chain(components).chain(self.sources.domains_mut()) {
+        for address in xmpp.chain(hosts).chain(components).chain(self.sources.addresses_mut()) {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();
             }

@@ -18,11 +18,17 @@ section! {
 section! {
     /// The XMPP service.
     Xmpp = "xmpp" {
-        /// Domains of this server. A stream without `to` belongs to the first one.
+        /// Domains of this server. A stream without `to` belongs to the first one. `althing domain add` adds further ones without
+        /// a restart.
         domains: Vec<String> = vec!["localhost".to_owned()];
         /// Accounts that can use the commands of XEP-0133 and read statistics: bare JIDs of `domains`, such as
         /// `alice@example.org`. Create them with `althing user add`; clients cannot register them.
         admins: Vec<String> = Vec::new();
+        /// Settings for one of `domains`, each in a table `[[xmpp.hosts]]` with the key `domain`. `rooms`, `pubsub` and `upload` are
+        /// the addresses of its services, in place of `conference.DOMAIN`, `pubsub.DOMAIN` and `upload.DOMAIN`. `admins` are its
+        /// accounts that administer this domain only. `retention_days` replaces `archive.retention_days` for its users and rooms.
+        /// Keep the list the same on all nodes.
+        hosts: Vec<super::Host> = Vec::new();
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use super::Config;
 use super::section::section;
 use super::validate::{Finding, finding};
+use super::{Config, DomainService};
 
 section! {
     /// The SOCKS5 proxy `proxy.DOMAIN` of each domain (XEP-0065). It relays files between two clients that cannot reach each
@@ -35,20 +35,17 @@ section! {
     }
 }
 
-/// The first label of the proxy's domain.
-const LABEL: &str = "proxy.";
-
 impl Config {
     /// The domain whose proxy has the address `domain`, if it is one.
     #[must_use]
-    pub fn proxy65_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(LABEL, domain).filter(|_| self.proxy65.enabled)
+    pub fn proxy65_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
+        self.service_host(DomainService::Proxy, domain).filter(|_| self.proxy65.enabled)
     }
 
     /// The address of the proxy of `host`, if there is one.
     #[must_use]
     pub fn proxy65_service(&self, host: &str) -> Option<String> {
-        let domain = format!("{LABEL}{host}");
+        let domain = self.service_address(DomainService::Proxy, host);
         self.proxy65_host(&domain).is_some().then_some(domain)
     }
 

@@ -1,7 +1,7 @@
 //! Section `[pubsub]`: the publish-subscribe service.
 
-use super::Config;
 use super::section::{section, words};
+use super::{Config, DomainService};
 
 words! {
     /// The users who may create nodes at the publish-subscribe service, or rooms.
@@ -14,8 +14,8 @@ words! {
 }
 
 section! {
-    /// The publish-subscribe service `pubsub.DOMAIN` of each domain (XEP-0060). Keep the section the same on all nodes of a
-    /// cluster.
+    /// The publish-subscribe service of each domain, at `pubsub.DOMAIN` or the address in `xmpp.hosts` (XEP-0060). Keep the
+    /// section the same on all nodes of a cluster.
     Pubsub = "pubsub" {
         /// Whether the domains of `xmpp.domains` have the service. A component with the address `pubsub.DOMAIN` replaces it.
         service: bool = true;
@@ -31,29 +31,18 @@ section! {
     }
 }
 
-/// The first label of the service's domain.
-const LABEL: &str = "pubsub.";
-
 impl Config {
     /// The domain whose publish-subscribe service has the address `domain`, if it is one.
     #[must_use]
-    pub fn pubsub_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(LABEL, domain).filter(|_| self.pubsub.service)
-    }
-
-    /// The served domain that follows `label` in `domain`, unless `domain` is in use for something else.
-    pub(super) fn service_host<'a>(&self, label: &str, domain: &'a str) -> Option<&'a str> {
-        let host = domain.strip_prefix(label)?;
-        let is_served = |domain: &str| self.xmpp.domains.iter().any(|served| served == domain);
-        let is_external = self.components.external.iter().any(|external| external.domain == domain);
-        (is_served(host) && !is_served(domain) && !is_external).then_some(host)
+    pub fn pubsub_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
+        self.service_host(DomainService::Pubsub, domain).filter(|_| self.pubsub.service)
     }
 
     /// The address of the publish-subscribe service of `host`, if there is one.
     #[must_use]
     pub fn pubsub_service(&self, host: &str) -> Option<String> {
-        let domain = format!("{LABEL}{host}");
-        self.pubsub_host(&domain).is_some().then_some(domain)
+        let domain = self.service_address(DomainService::Pubsub, host);
+        (self.pubsub_host(&domain) == Some(host)).then_some(domain)
     }
 }
 

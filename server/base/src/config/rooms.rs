@@ -1,10 +1,11 @@
 //! Section `[rooms]`: chat rooms.
 
 use super::section::section;
-use super::{Config, Creators};
+use super::{Config, Creators, DomainService};
 
 section! {
-    /// The chat rooms of each domain, at `conference.DOMAIN` (XEP-0045). Keep the section the same on all nodes of a cluster.
+    /// The chat rooms of each domain, at `conference.DOMAIN` or the address in `xmpp.hosts` (XEP-0045). Keep the section the same on
+    /// all nodes of a cluster.
     Rooms = "rooms" {
         /// Whether the domains of `xmpp.domains` have rooms. A component with the address `conference.DOMAIN` replaces them.
         service: bool = true;
@@ -49,20 +50,17 @@ section! {
     }
 }
 
-/// The first label of the service's domain.
-const LABEL: &str = "conference.";
-
 impl Config {
     /// The domain whose rooms are at the address `domain`, if it is such an address.
     #[must_use]
-    pub fn rooms_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(LABEL, domain).filter(|_| self.rooms.service)
+    pub fn rooms_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
+        self.service_host(DomainService::Rooms, domain).filter(|_| self.rooms.service)
     }
 
     /// The domain of the rooms of `host`, if it has any.
     #[must_use]
     pub fn rooms_service(&self, host: &str) -> Option<String> {
-        let domain = format!("{LABEL}{host}");
-        self.rooms_host(&domain).is_some().then_some(domain)
+        let domain = self.service_address(DomainService::Rooms, host);
+        (self.rooms_host(&domain) == Some(host)).then_some(domain)
     }
 }

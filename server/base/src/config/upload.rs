@@ -7,7 +7,7 @@ use althing_proto::time::Timestamp;
 
 use super::section::section;
 use super::validate::{Finding, finding};
-use super::{Backend, Config};
+use super::{Backend, Config, DomainService};
 
 section! {
     /// Files that users send to each other (XEP-0363). Clients upload and download them over HTTPS, at the ports of
@@ -92,10 +92,22 @@ impl Config {
         Some(if port == 443 { format!("https://{host}") } else { format!("https://{host}:{port}") })
     }
 
-    /// Why the server cannot have the service `upload.DOMAIN` although there may be a URL. `None` if it can.
+    /// The XMPP address of the upload service of `domain`.
+    #[must_use]
+    pub fn upload_address(&self, domain: &str) -> String {
+        self.service_address(DomainService::Upload, domain)
+    }
+
+    /// The domain whose upload service has this XMPP address, if it is one.
+    #[must_use]
+    pub fn upload_host<'a>(&'a self, address: &'a str) -> Option<&'a str> {
+        self.service_host(DomainService::Upload, address)
+    }
+
+    /// Why `domain` cannot have an upload service although there may be a URL. `None` if it can.
     #[must_use]
     pub fn upload_obstacle(&self, domain: &str) -> Option<Finding> {
-        let address = format!("upload.{domain}");
+        let address = self.upload_address(domain);
         let taken = |key| {
             let what = format!("has {address}, so the upload service of this server is off for {domain}");
             Some(finding(key, what, "another domain, or upload.enabled = false"))

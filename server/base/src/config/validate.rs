@@ -52,6 +52,7 @@ impl Config {
         self.check_node(&mut found);
         self.check_domains(&mut found);
         self.check_admins(&mut found);
+        self.check_xmpp_hosts(&mut found);
         self.check_contact(&mut found);
         self.check_tls(&mut found);
         self.check_acme(&mut found);

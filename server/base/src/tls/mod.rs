@@ -73,6 +73,13 @@ struct AcmeNames {
     ordered: Vec<String>,
 }
 
+impl AcmeNames {
+    fn of(config: &Config) -> Option<Self> {
+        let domains = config.xmpp.domains.iter().map(|domain| a_label(domain).into_owned()).collect();
+        config.acme.enabled.then(|| AcmeNames { domains, ordered: config.acme_names() })
+    }
+}
+
 impl Inputs {
     fn load(tls: &Tls) -> Result<Self, TlsError> {
         let hash = TlsContext::hash_files(tls);
@@ -104,9 +111,13 @@ impl TlsContext {
         if !config.has_certificate() {
             return Ok(None);
         }
-        let domains = config.xmpp.domains.iter().map(|domain| a_label(domain).into_owned()).collect();
-        let acme = config.acme.enabled.then(|| AcmeNames { domains, ordered: config.acme_names() });
-        TlsContext::new(Inputs { issued, acme, ..Inputs::load(&config.tls)? }).map(Some)
+        TlsContext::new(Inputs { issued, acme: AcmeNames::of(config), ..Inputs::load(&config.tls)? })
+            .map(Some)
+    }
+
+    /// The same for the domains of `config`. It reads no files.
+    pub fn with_domains(&self, config: &Config) -> Result<Self, TlsError> {
+        TlsContext::new(Inputs { acme: AcmeNames::of(config), ..self.inputs.clone() })
     }
 
     /// The same with other certificates from ACME. It reads no files.

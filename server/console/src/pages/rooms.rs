@@ -44,10 +44,9 @@ async fn show(visit: Visit) -> Answer {
         (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you create one below."))
         (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
     };
-    let example = format!(
-        "Such as team@conference.{}",
-        visit.node.config().xmpp.domains.first().map_or("", String::as_str)
-    );
+    let service =
+        visit.node.config().xmpp.domains.iter().find_map(|host| visit.node.config().rooms_service(host));
+    let example = format!("Such as team@{}", service.unwrap_or_default());
     let create = post_form("/console/rooms", "create", "Create room")
         .fields(html! {
             (ui::required("Address", "room", "text")) (hint(&example))

@@ -31,9 +31,7 @@ const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
 /// decide each login.
 #[must_use]
 pub fn is_offered(config: &Config, domain: &str) -> bool {
-    config.auth.token_lifetime_s > 0
-        && !config.sources.has(domain)
-        && config.xmpp.domains.iter().any(|served| served == domain)
+    config.auth.token_lifetime_s > 0 && !config.sources.has(domain) && config.serves(domain)
 }
 
 /// A login with a token.

@@ -10,7 +10,7 @@ use minidom::Element;
 
 use althing_proto::form::{Answers, Form};
 use althing_proto::jid::{DomainPart, Jid};
-use althing_proto::stanza::StanzaError;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::context::NodeContext;
 
@@ -46,6 +46,21 @@ pub struct Call {
     pub domain: DomainPart,
     /// The answers to the forms so far.
     pub answers: Vec<Answers>,
+}
+
+impl Call {
+    /// Checks that the asker administers `address`, which is a domain or one of its services.
+    ///
+    /// # Errors
+    /// `forbidden`.
+    pub fn need_admin_of(&self, address: &str) -> Result<(), StanzaError> {
+        match self.node.is_admin_of(&self.asker, address) {
+            true => Ok(()),
+            false => {
+                Err(StanzaError::new(StanzaCondition::Forbidden, format!("you do not administer {address}")))
+            }
+        }
+    }
 }
 
 /// The result of one step of a command.
@@ -149,6 +164,31 @@ impl Command for SimpleCommand {
         match (self.form, call.answers.pop()) {
             (Some(form), None) => Step::ask(form()).ready(),
             (_, answers) => (self.act)(call, answers.unwrap_or_default()),
+        }
+    }
+}
+
+/// Offers a command also to the administrators of the domain to which it is sent. The command has to check each address that it gets
+/// with [`Call::need_admin_of`].
+pub struct ForDomainAdmins<C>(pub C);
+
+impl<C: Command> Command for ForDomainAdmins<C> {
+    fn node(&self) -> &'static str {
+        self.0.node()
+    }
+
+    fn name(&self) -> &'static str {
+        self.0.name()
+    }
+
+    fn may(&self, node: &NodeContext, asker: &Jid) -> bool {
+        node.is_any_admin(asker)
+    }
+
+    fn next(&self, call: Call) -> NextStep {
+        match call.need_admin_of(call.domain.as_str()) {
+            Ok(()) => self.0.next(call),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
 }

@@ -26,6 +26,7 @@ use althing_proto::privacy::SessionKey;
 use althing_proto::time::Timestamp;
 use althing_storage::{PrivacyLimits, RosterLimits, Storage};
 
+use super::directory_admins::DirectoryAdmins;
 use super::own_requests::Requests;
 use super::pipeline::Registry;
 use super::statistics::Statistics;
@@ -35,6 +36,8 @@ use crate::session::stream_management::stream_records::Records;
 /// The shared context of a node.
 pub struct NodeContext {
     pub(crate) config: ArcSwap<Config>,
+    /// Notified after `config` is replaced.
+    pub(crate) config_changes: watch::Sender<()>,
     /// Limits that also change for open sessions when the configuration is reloaded.
     pub bounds: Bounds,
     /// The store.
@@ -93,6 +96,7 @@ impl NodeContext {
     /// Replaces the configuration. [`Bounds::set`] applies its limits to open sessions.
     pub fn set_config(&self, config: Arc<Config>) {
         self.config.store(config);
+        self.config_changes.send_replace(());
     }
 
     /// The current certificate with its TLS configuration, if one is configured.
@@ -124,7 +128,7 @@ impl NodeContext {
     /// Whether this server serves `domain`.
     #[must_use]
     pub fn serves(&self, domain: &str) -> bool {
-        self.config().xmpp.domains.iter().any(|served| served == domain)
+        self.config().serves(domain)
     }
 
     /// Whether stanzas to `jid` go to another server.
@@ -134,11 +138,28 @@ impl NodeContext {
         config.federation.enabled && !config.is_own_domain(jid.domain().as_str())
     }
 
-    /// Whether `jid` is one of `xmpp.admins`, or a resource of one.
+    /// Whether `jid` is one of `xmpp.admins` or of a directory's `admin_group`, or a resource of one.
     #[must_use]
     pub fn is_admin(&self, jid: &Jid) -> bool {
-        let account = jid.as_str().split_once('/').map_or(jid.as_str(), |(bare, _)| bare);
+        let account = account_of(jid);
         self.config().xmpp.admins.iter().any(|admin| admin == account)
+            || self.state::<DirectoryAdmins>().has(account)
+    }
+
+    /// Whether `jid` administers `address`, which is a domain or one of its services: as an administrator of the server, or of that
+    /// domain.
+    #[must_use]
+    pub fn is_admin_of(&self, jid: &Jid, address: &str) -> bool {
+        let config = self.config();
+        self.is_admin(jid)
+            || (config.is_domain_admin(account_of(jid))
+                && config.domain_of(address) == Some(jid.domain().as_str()))
+    }
+
+    /// Whether `jid` administers the server or its own domain. Nobody with fewer rights may get control of such an address.
+    #[must_use]
+    pub fn is_any_admin(&self, jid: &Jid) -> bool {
+        self.is_admin(jid) || self.config().is_domain_admin(account_of(jid))
     }
 
     /// The limits for rosters.
@@ -185,6 +206,11 @@ impl NodeContext {
     pub fn state<T: Any>(&self) -> &T {
         self.state.get()
     }
+}
+
+/// The bare address of `jid`.
+fn account_of(jid: &Jid) -> &str {
+    jid.as_str().split_once('/').map_or(jid.as_str(), |(bare, _)| bare)
 }
 
 /// The runtime state of the parts of a node: one value per type.

@@ -29,7 +29,7 @@ impl Command for Invite {
             && asker.node().is_some()
             && node.serves(asker.domain().as_str())
             && !is_anonymous(&asker.to_bare())
-            && (node.config().invitations.per_user > 0 || node.is_admin(asker))
+            && (node.config().invitations.per_user > 0 || node.is_any_admin(asker))
     }
 
     fn next(&self, call: Call) -> NextStep {
@@ -66,7 +66,7 @@ impl Command for CreateAccount {
         };
         Box::pin(async move {
             let mut draft = draft(&call.asker, InvitationPurpose::Account);
-            // Administrators manage all domains.
+            // The administrators of the server manage all domains.
             if call.node.is_admin(&call.asker) {
                 draft.domain = BareJid::from_parts(None, &call.domain);
             }

@@ -121,7 +121,16 @@ fn is_enabled(node: &NodeContext) -> bool {
 
 /// Whether `creator` is the operator or an administrator.
 fn is_privileged(node: &NodeContext, creator: Option<&BareJid>) -> bool {
-    creator.is_none_or(|creator| node.is_admin(creator))
+    creator.is_none_or(|creator| node.is_any_admin(creator))
+}
+
+/// Whether `creator` may give away the address `user`. That of an administrator needs the same rights.
+fn may_give_away(node: &NodeContext, creator: Option<&BareJid>, user: &BareJid) -> bool {
+    !node.is_any_admin(user)
+        || creator.is_none_or(|creator| match node.is_admin(user) {
+            true => node.is_admin(creator),
+            false => node.is_admin_of(creator, user.domain().as_str()),
+        })
 }
 
 /// Whether the invitations of `creator` can create accounts.
@@ -142,7 +151,7 @@ pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, Invitat
         purpose = InvitationPurpose::Contact;
     }
     let is_privileged = is_privileged(node, creator.as_ref());
-    if !is_privileged && user.as_ref().is_some_and(|user| node.is_admin(user)) {
+    if user.as_ref().is_some_and(|user| !may_give_away(node, creator.as_ref(), user)) {
         return Err(InvitationRefusal::NameTaken.into());
     }
     let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);

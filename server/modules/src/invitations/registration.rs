@@ -17,7 +17,7 @@ use althing_storage::{
     ResetLink,
 };
 
-use super::{InvitationError, Token, find_open, id_of, is_privileged, is_reserved, reset};
+use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset};
 use crate::groups;
 use crate::roster::changed_effects;
 
@@ -65,6 +65,9 @@ pub(super) async fn find_permit(
         }
         found => Permit::Invitation(Box::new(found?)),
     };
+    if !node.serves(permit.domain()) {
+        return Err(InvitationRefusal::Unknown.into());
+    }
     let is_reset = matches!(permit, Permit::Reset(_));
     Ok((permit, Preauth { hash, presented, is_reset }))
 }
@@ -128,9 +131,9 @@ async fn is_taken(
     user: &BareJid,
 ) -> Result<bool, InvitationError> {
     let is_prescribed = invitation.user.is_some();
-    let may_be_admin = is_prescribed && is_privileged(node, invitation.creator.as_ref());
+    let may_be_admin = is_prescribed && may_give_away(node, invitation.creator.as_ref(), user);
     Ok(is_anonymous(user)
-        || (node.is_admin(user) && !may_be_admin)
+        || (node.is_any_admin(user) && !may_be_admin)
         || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some()
         || (!is_prescribed && is_reserved(node, user).await?))
 }

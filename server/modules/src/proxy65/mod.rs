@@ -73,17 +73,18 @@ pub async fn run(node: Arc<NodeContext>) {
     let proxy = &config.proxy65;
     let Some(listen) = proxy.listen.first().filter(|_| proxy.enabled) else { return };
     let port = proxy.port.unwrap_or(listen.port());
-    let services = config.xmpp.domains.iter().map(|domain| {
-        let own_domain = || idna::domain_to_ascii(domain).unwrap_or_else(|_| domain.clone());
-        serve(&node, domain, proxy.host.clone().unwrap_or_else(own_domain), port)
-    });
-    join_all(services).await;
+    host::for_each_domain(&node, |domain| {
+        let own_domain = || idna::domain_to_ascii(&domain).unwrap_or_else(|_| domain.clone());
+        let public_host = proxy.host.clone().unwrap_or_else(own_domain);
+        serve(&node, domain, public_host, port)
+    })
+    .await;
 }
 
 /// Runs the component of `domain` while no other component is configured for its address.
-async fn serve(node: &Arc<NodeContext>, domain: &str, public_host: String, port: u16) {
-    loop {
-        let address = node.config().proxy65_service(domain);
+async fn serve(node: &Arc<NodeContext>, domain: String, public_host: String, port: u16) {
+    while node.serves(&domain) {
+        let address = node.config().proxy65_service(&domain);
         if let Some(address) = address {
             let service = Service { address: address.clone(), host: public_host.clone(), port };
             match host::start(node, &address, service).await {

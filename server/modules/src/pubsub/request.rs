@@ -171,7 +171,7 @@ impl Request {
             && !is_anonymous(&self.node, &self.from);
         match config.pubsub.creators {
             Creators::Users => has_account,
-            Creators::Admins => self.node.is_admin(&self.from),
+            Creators::Admins => self.node.is_admin_of(&self.from, self.owner.domain().as_str()),
         }
     }
 
@@ -383,7 +383,8 @@ pub(super) fn peer_with(
     let requester = Requester::new(from.to_bare());
     if owner.node().is_none() {
         // A service has no presence, and hides no node. The administrators can remove what users have created there.
-        return Requester { is_owner: node.is_admin(from), sees_presence: true, ..requester };
+        let is_owner = node.is_admin_of(from, owner.domain().as_str());
+        return Requester { is_owner, sees_presence: true, ..requester };
     }
     if is_of_account(from, owner) {
         return Requester { is_owner: true, sees_presence: true, ..requester };

@@ -258,7 +258,7 @@ async fn register(
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
         return Err((error, Registration::RateLimited));
     }
-    if node.is_admin(&user) || is_anonymous(&user) {
+    if node.is_any_admin(&user) || is_anonymous(&user) {
         // An account with the name of an administrator would have administrator rights. This check comes after the rate limit,
         // and the error is the same as for any existing account. So nobody can find out the names of administrators by trying.
         return Err((StanzaCondition::Conflict.into(), Registration::Conflict));

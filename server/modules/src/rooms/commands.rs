@@ -1,42 +1,44 @@
 //! Ad-hoc commands (XEP-0050) by which administrators list, inspect, configure and destroy rooms, and change affiliations.
 
-use althing_engine::core::command::{Call, Command, NextStep, NoteKind, SimpleCommand, Step};
+use althing_engine::core::command::{
+    Call, Command, ForDomainAdmins, NextStep, NoteKind, SimpleCommand, Step,
+};
 use althing_proto::form::{Answers, Field, FieldKind, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use super::operator::{self, Change, PASSWORD_OPTION, RoomError, RoomOption};
+use super::operator::{self, Change, PASSWORD_OPTION, RoomError, RoomOption, RoomPage};
 use super::options::{Options, PREFIX};
 use crate::commands::{max_answer_bytes, size_of};
 
 /// The commands, in the order in which they are listed.
 pub(super) const COMMANDS: &[&dyn Command] = &[
-    &SimpleCommand {
+    &ForDomainAdmins(SimpleCommand {
         node: "urn:althing:commands:room-list",
         name: "List Rooms",
         form: Some(list_form),
         act: list,
-    },
-    &SimpleCommand {
+    }),
+    &ForDomainAdmins(SimpleCommand {
         node: "urn:althing:commands:room-show",
         name: "Show Room",
         form: Some(show_form),
         act: show,
-    },
-    &Configure,
-    &SimpleCommand {
+    }),
+    &ForDomainAdmins(Configure),
+    &ForDomainAdmins(SimpleCommand {
         node: "urn:althing:commands:room-affiliate",
         name: "Change Room Affiliation",
         form: Some(affiliate_form),
         act: affiliate,
-    },
-    &SimpleCommand {
+    }),
+    &ForDomainAdmins(SimpleCommand {
         node: "urn:althing:commands:room-destroy",
         name: "Destroy Room",
         form: Some(destroy_form),
         act: destroy,
-    },
+    }),
 ];
 
 /// The room that a command is about.
@@ -54,6 +56,7 @@ impl ChosenRoom {
     /// Reads the room that the answers to this form name.
     async fn load(call: &Call, answers: &Answers) -> Result<Self, StanzaError> {
         let jid = address(answers, "room").ok_or(StanzaCondition::BadRequest)?;
+        call.need_admin_of(jid.domain().as_str())?;
         let options = operator::overview(&call.node, &jid).await.map_err(stanza_error)?.options;
         Ok(ChosenRoom { jid, options })
     }
@@ -96,9 +99,20 @@ fn list_form() -> Form {
     Form::ask("List Rooms").with(Field::jid("after").labelled("Begin after this room (optional)"))
 }
 
+/// A page of the rooms that the asker administers.
+async fn list_page(call: &Call, after: Option<BareJid>) -> Result<RoomPage, StanzaError> {
+    if call.node.is_admin(&call.asker) {
+        return operator::list(&call.node, after).await.map_err(stanza_error);
+    }
+    let service = call.node.config().rooms_service(call.domain.as_str());
+    let after = after.or_else(|| BareJid::new(&service?).ok()).ok_or(StanzaCondition::ItemNotFound)?;
+    call.need_admin_of(after.domain().as_str())?;
+    operator::list_service(&call.node, None, &after, usize::MAX).await.map_err(stanza_error)
+}
+
 fn list(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
-        let page = operator::list(&call.node, address(&answers, "after")).await.map_err(stanza_error)?;
+        let page = list_page(&call, address(&answers, "after")).await?;
         let rooms = page.rooms.iter().map(|room| {
             format!("{} (occupants: {}) {}", room.room, room.occupants, room.name).trim_end().to_owned()
         });

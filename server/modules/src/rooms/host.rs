@@ -101,8 +101,8 @@ pub async fn supervise(node: Arc<NodeContext>) {
 
 /// Refreshes the rooms of this node that have occupants or expired messages.
 async fn refresh_own_rooms(node: &Arc<NodeContext>) -> Result<(), StorageError> {
-    let expiry = node.config().archive.sweep_rules(node.now()).archive_before;
-    let has_work = |head: &RoomHead| {
+    let has_work = |room: &BareJid, head: &RoomHead| {
+        let expiry = node.config().sweep_rules(room.domain().as_str(), node.now()).archive_before;
         head.is_active || head.oldest_message.is_some_and(|at| Some(at.after(EXPIRY_SLACK)) < expiry)
     };
     let mut after = None;
@@ -112,7 +112,7 @@ async fn refresh_own_rooms(node: &Arc<NodeContext>) -> Result<(), StorageError> 
         let due = page
             .rows
             .into_iter()
-            .filter(|(room, head)| has_work(head) && host_of(node, room) == node.node_id);
+            .filter(|(room, head)| has_work(room, head) && host_of(node, room) == node.node_id);
         refresh(node, &due.map(|(room, _)| room).collect::<Vec<_>>()).await;
         if !page.more {
             return Ok(());

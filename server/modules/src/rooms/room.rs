@@ -9,6 +9,7 @@
 //! | `posts.rs` | messages of applications, whose senders need not be in the room |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
 //! | `purge.rs` | the moderation of several messages by an operator |
+//! | `erasure.rs` | the removal of one user from all rows |
 //! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
 //! | `private.rs` | private messages (§7.5) |
 //! | `invitations.rs` | invitations and their refusals (§7.8.2) |
@@ -27,6 +28,7 @@
 
 mod applications;
 mod corrections;
+mod erasure;
 mod event_log;
 mod followers;
 mod forwarding;
@@ -68,6 +70,7 @@ use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequest
 
 use super::stored::Interruption;
 pub(super) use corrections::{Version, versions_of};
+pub use erasure::Erasure;
 pub(super) use followers::Text;
 pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
@@ -127,7 +130,7 @@ pub(super) struct Sender {
     pub(super) user: BareJid,
     /// Its session, if it is a client of this server.
     pub(super) session: Option<BindIndex>,
-    /// Whether it is one of `xmpp.admins`, who can do in every room what an owner can.
+    /// Whether it administers the server or the room's domain, and so can do what an owner can.
     pub(super) is_operator: bool,
     pub(super) may_create: bool,
 }

@@ -4,7 +4,7 @@
 //! |-----------------|-----------------------------------------------------------------|
 //! | `slot.rs`       | PURE: requests for slots, their signatures, names and paths     |
 //! | `media_type.rs` | PURE: which types are valid, and which a browser may show       |
-//! | `service.rs`    | the component `upload.DOMAIN`, which grants slots               |
+//! | `service.rs`    | the component of each domain, which grants slots                |
 //! | `quota.rs`      | the limits of users and components, and the records of files    |
 //! | `http.rs`       | answers to HTTP requests: refusals and downloads                |
 //! | `receive.rs`    | uploads                                                         |
@@ -18,6 +18,7 @@
 //! | `copies.rs`     | copies a new file to the replicas                               |
 //! | `repair.rs`     | makes missing copies, and deletes those that are not needed     |
 //! | `backup.rs`     | reads files for a backup, and writes those of a restore         |
+//! | `imported.rs`   | PURE: the ids of files from another server                      |
 //! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
 //! | `check.rs`      | slots for `althing check`                                       |
 //! | `cleanup.rs`    | deletes old files, and gives back the quota of unused slots     |
@@ -38,6 +39,7 @@ mod copies;
 mod files;
 mod headers;
 mod http;
+mod imported;
 mod media_type;
 mod quota;
 mod range;
@@ -54,7 +56,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use futures_util::future::join_all;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
@@ -73,6 +74,7 @@ use copies::Copies;
 pub use copies::copy_here;
 use files::Files;
 pub use http::answer;
+pub use imported::{imported_file, imported_id};
 pub use remote::{find_here, read_here};
 use repair::Repair;
 pub use repair::lacks;
@@ -136,18 +138,17 @@ impl Uploads {
 
 /// Offers the service to the users of each domain, deletes old files, and makes missing copies. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
-    let domains = node.config().xmpp.domains.clone();
-    let services = domains.iter().map(|domain| serve(&node, domain));
-    tokio::join!(join_all(services), cleanup::run(&node), Box::pin(repair::run(&node)));
+    let services = host::for_each_domain(&node, |domain| serve(&node, domain));
+    tokio::join!(services, cleanup::run(&node), Box::pin(repair::run(&node)));
 }
 
 /// Runs the component of a domain as long as it is configured.
-async fn serve(node: &Arc<NodeContext>, domain: &str) {
-    let address = format!("upload.{domain}");
+async fn serve(node: &Arc<NodeContext>, domain: String) {
     let mut is_warned = false;
-    loop {
-        let service = Service::new(&node.config(), domain);
-        if let Some(service) = service.filter(|_| node.config().upload_obstacle(domain).is_none()) {
+    while node.serves(&domain) {
+        let service = Service::new(&node.config(), &domain);
+        if let Some(service) = service.filter(|_| node.config().upload_obstacle(&domain).is_none()) {
+            let address = service.address.clone();
             let files = &node.state::<Uploads>().files;
             match files.prepare().await {
                 Ok(()) => match host::start(node, &address, service).await {

@@ -1,4 +1,4 @@
-//! The component `upload.DOMAIN`: answers requests for upload slots (§4).
+//! The upload component of a domain: answers requests for upload slots (§4).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ const MAX_PARALLEL: usize = 32;
 pub(super) struct Service {
     /// The domain whose users it serves.
     host: String,
+    /// Its XMPP address.
+    pub(super) address: String,
     settings: Settings,
     /// The URL without a path.
     url: String,
@@ -42,7 +44,12 @@ impl Service {
     /// The service for the users of `host`. `None` if they cannot upload files.
     pub(super) fn new(config: &Config, host: &str) -> Option<Self> {
         let url = config.upload_url(host)?;
-        Some(Service { host: host.to_owned(), settings: config.upload.clone(), url })
+        Some(Service {
+            host: host.to_owned(),
+            address: config.upload_address(host),
+            settings: config.upload.clone(),
+            url,
+        })
     }
 
     /// The answer to a stanza. `None` if nobody expects one.
@@ -173,8 +180,9 @@ impl Component for Service {
 
     /// The description has to change with the configuration, so the component ends, and a new one starts.
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
-        let is_same =
-            config.upload == self.settings && config.upload_url(&self.host).as_ref() == Some(&self.url);
+        let is_same = config.upload == self.settings
+            && config.upload_url(&self.host).as_ref() == Some(&self.url)
+            && config.upload_host(&self.address) == Some(self.host.as_str());
         if is_same { Ok(()) } else { Err(Ending::Gone(Bytes::new())) }
     }
 }

@@ -86,10 +86,15 @@ struct CertificateManager {
 impl CertificateManager {
     /// Returns whether this node has made an attempt, whose result the next round takes up at once.
     async fn round(&mut self) -> Result<bool, RowError> {
+        // Until then, the certificates of added domains would seem to be unused.
+        let has_all_names = crate::domains::are_known(&self.node);
         let config = Arc::clone(&self.node.config());
         let names = config.acme_names();
         self.publish_missing(&names);
         let refreshed = self.rows.refresh(&self.node).await;
+        if !has_all_names {
+            return refreshed.map(|()| false);
+        }
         self.update_copies(&names).await;
         self.serve_copies();
         self.publish_missing(&names);

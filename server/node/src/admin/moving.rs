@@ -1,6 +1,7 @@
 //! The requests of `althing import` and `althing export`. These commands convert the data themselves, and the node passes their
 //! queries and changes to its store.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
 use althing_engine::core::context::NodeContext;
-use althing_storage::{Command, ImportData, Imported, Query};
+use althing_storage::{Change, Command, ImportAction, ImportData, Imported, Query};
 
 use super::protocol::Answer;
 use crate::missing_keys;
@@ -32,6 +33,9 @@ pub struct ImportSettings {
     pub has_archive: bool,
     /// `archive.retention_days`.
     pub retention_days: u32,
+    /// The same for each of `domains` and `room_domains`, which may have their own.
+    #[serde(default)]
+    pub retention_by_domain: BTreeMap<String, u32>,
     /// `archive.max_bytes_per_user`.
     pub archive_bytes: u64,
     /// `rooms.archive_messages`.
@@ -40,6 +44,9 @@ pub struct ImportSettings {
     pub has_offline: bool,
     /// `offline.expiry_days`.
     pub expiry_days: u32,
+    /// `upload.expiry_days`.
+    #[serde(default)]
+    pub upload_days: u32,
     /// `limits.roster_items`.
     pub roster_items: usize,
     /// `limits.pubsub_items`.
@@ -53,8 +60,11 @@ impl ImportSettings {
     #[must_use]
     pub fn of(config: &Config) -> Self {
         let domains = config.xmpp.domains.clone();
+        let room_domains: Vec<_> = domains.iter().filter_map(|domain| config.rooms_service(domain)).collect();
+        let retention = |domain: &String| (domain.clone(), config.retention_days(domain));
         ImportSettings {
-            room_domains: domains.iter().filter_map(|domain| config.rooms_service(domain)).collect(),
+            retention_by_domain: domains.iter().chain(&room_domains).map(retention).collect(),
+            room_domains,
             domains,
             mechanisms: config.auth.mechanisms.clone(),
             scram_iterations: config.auth.scram_iterations,
@@ -64,10 +74,17 @@ impl ImportSettings {
             room_messages: config.rooms.archive_messages,
             has_offline: config.offline.enabled,
             expiry_days: config.offline.expiry_days,
+            upload_days: config.upload.expiry_days,
             roster_items: config.limits.roster_items,
             pubsub_items: config.limits.pubsub_items,
             is_cluster: config.cluster.enabled,
         }
+    }
+
+    /// Days after which the archived messages of one of `domains` or `room_domains` are deleted. 0: never.
+    #[must_use]
+    pub fn retention_of(&self, domain: &str) -> u32 {
+        self.retention_by_domain.get(domain).copied().unwrap_or(self.retention_days)
     }
 }
 
@@ -86,28 +103,53 @@ pub(super) async fn read(node: &NodeContext, query: &[u8]) -> anyhow::Result<Ans
     Ok(Answer::StoreAnswer { bytes: node.storage.backend.ask(query).await?.encode()? })
 }
 
-/// Makes an encoded [`Import`](althing_storage::Import). It can be repeated, even if its result is unknown.
-pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result<Answer> {
-    let command = Command::decode(command).context("the command is of another release than the node")?;
-    check_version(node, command.since())?;
-    let Command::Import(import) = command else { bail!("the change is no import") };
+/// Makes a change. It can be repeated, even if its result is unknown.
+async fn run(
+    node: &NodeContext,
+    change: impl Change<Outcome = Vec<Imported>> + Clone,
+) -> anyhow::Result<Vec<Imported>> {
     let began = Instant::now();
-    let outcomes = loop {
-        match node.storage.run(import.clone()).await {
+    loop {
+        match node.storage.run(change.clone()).await {
             Err(error) if error.is_transient() && began.elapsed() < RETRY_PERIOD => {
                 tokio::time::sleep(RETRY_DELAY).await
             }
-            outcomes => break outcomes?,
+            outcomes => return Ok(outcomes?),
         }
+    }
+}
+
+/// Makes an encoded [`UpdateImport`](althing_storage::UpdateImport), or the [`Import`](althing_storage::Import) of an earlier release.
+pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result<Answer> {
+    let command = Command::decode(command).context("the command is of another release than the node")?;
+    check_version(node, command.since())?;
+    let (outcomes, steps): (_, Vec<_>) = match command {
+        Command::Import(import) => {
+            let outcomes = run(node, import.clone()).await?;
+            (
+                outcomes,
+                import
+                    .entries
+                    .into_iter()
+                    .map(|entry| (entry.owner, ImportAction::Put(entry.data)))
+                    .collect(),
+            )
+        }
+        Command::UpdateImport(import) => {
+            let outcomes = run(node, import.clone()).await?;
+            (outcomes, import.updates.into_iter().map(|update| (update.owner, update.action)).collect())
+        }
+        _ => bail!("the change is no import"),
     };
     let mut has_keys = false;
-    for (entry, _) in import.entries.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
+    for ((owner, action), _) in
+        steps.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
     {
-        match entry.data {
-            ImportData::Account { .. } => {
-                tracing::info!(jid = %entry.owner, "account imported by an operator")
+        match action {
+            ImportAction::Put(ImportData::Account { .. }) => {
+                tracing::info!(jid = %owner, "account imported by an operator")
             }
-            ImportData::Keys(_) => has_keys = true,
+            ImportAction::Put(ImportData::Keys(_)) => has_keys = true,
             _ => {}
         }
     }

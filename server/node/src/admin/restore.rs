@@ -28,7 +28,7 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
     let missing: Vec<_> = head
         .domains
         .iter()
-        .filter(|domain| !config.xmpp.domains.contains(domain))
+        .filter(|domain| !config.configured_domains().contains(domain))
         .map(String::as_str)
         .collect();
     if !missing.is_empty() {
@@ -48,6 +48,9 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
 pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<Answer> {
     let done = step(node, FinishRestore { id }).await?;
     tracing::info!("a backup was restored");
+    if crate::domains::is_supported(node) {
+        crate::domains::reload_everywhere(node).await;
+    }
     crate::webhooks::reload_everywhere(node).await;
     Ok(done)
 }

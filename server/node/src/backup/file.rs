@@ -35,7 +35,7 @@ pub struct Head {
     pub release: String,
     /// The node that made the backup.
     pub node: String,
-    /// `xmpp.domains` of this node.
+    /// `xmpp.domains` of this node. Added domains are among the rows.
     pub domains: Vec<String>,
     /// The version of the row format.
     pub format: u32,

@@ -52,7 +52,7 @@ impl CurrentBackup {
             made: node.now().to_xep0082(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             node: config.node.name.clone(),
-            domains: config.xmpp.domains.clone(),
+            domains: config.configured_domains().to_vec(),
             format: FORMAT,
             index: reader.mark().and_then(|mark| store_machine::index_of(&mark)),
         };

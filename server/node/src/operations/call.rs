@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::new_accounts::Lookup;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 use althing_storage::{GetAccount, StorageError};
 
@@ -78,14 +80,38 @@ impl Call<'_> {
             let explain = |error: Error| Error::new(error.kind, format!("{user} is in xmpp.admins: {error}"));
             self.caller.need(Scope::All).map_err(explain)?;
         }
+        let has_all = self.caller.scopes.contains(&Scope::All);
+        if self.method != Method::Get
+            && !is_limited
+            && !has_all
+            && self.node.config().is_domain_admin(user.as_str())
+        {
+            let detail = format!("{user} administers its domain: this needs a key with the scope all");
+            return Err(Error::new(super::ErrorKind::Forbidden, detail));
+        }
         Ok(())
     }
 
-    /// Checks that an account exists, for queries that would find nothing otherwise.
+    /// Creates the account of a user who has never logged in, if the source of accounts of the domain knows the user.
+    ///
+    /// # Errors
+    /// The source does not answer.
+    pub async fn provide(&self, user: &BareJid) -> Result<(), Error> {
+        if user.node().is_none() || !self.caller.has_domain(user.domain().as_str()) {
+            return Ok(());
+        }
+        match Box::pin(sources::provide(self.node, user)).await {
+            Lookup::Unavailable => Err(Error::unavailable(sources::NO_ANSWER)),
+            Lookup::Exists | Lookup::Missing | Lookup::Unchecked => Ok(()),
+        }
+    }
+
+    /// Checks that an account exists, after [`provide`](Self::provide), for queries that would find nothing otherwise.
     ///
     /// # Errors
     /// It does not, or the store has failed.
     pub async fn need_existing(&self, user: &BareJid) -> Result<(), Error> {
+        self.provide(user).await?;
         match self.node.storage.ask(GetAccount { user: user.clone() }).await? {
             Some(_) => Ok(()),
             None => Err(StorageError::UnknownUser { user: user.clone() }.into()),
@@ -122,7 +148,9 @@ impl Call<'_> {
         let (room, config) = (parse_address(text)?, self.node.config());
         let is_bare = room.node().is_some() && room.resource().is_none();
         let Some(host) = config.rooms_host(room.domain().as_str()).filter(|_| is_bare) else {
-            let detail = format!("\"{text}\" is not a room of this server; a room is name@conference.DOMAIN");
+            let detail = format!(
+                "\"{text}\" is not a room of this server; `althing domain list` shows where rooms are"
+            );
             return Err(Error::invalid(detail));
         };
         self.caller.need_domain(host)?;

@@ -34,7 +34,7 @@ macro_rules! scopes {
 }
 
 scopes! {
-    All = "all", "do everything, also manage keys, and change or act as the accounts in `xmpp.admins`";
+    All = "all", "do everything, also manage keys and domains, and change or act as the accounts in `xmpp.admins`";
     UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersLogin = "users:login", "issue login tokens, and check passwords";
@@ -45,7 +45,7 @@ scopes! {
     ReportsRead = "reports:read", "read the reports of abuse, with their texts";
     ReportsWrite = "reports:write", "close reports of abuse";
     EventsRead = "events:read", "read events, without the texts of messages";
-    ServerRead = "server:read", "read the cluster, other servers, bans, statistics, and with `events:read` the audit log";
+    ServerRead = "server:read", "read the cluster, domains, other servers, bans, statistics, and with `events:read` the audit log";
     ServerWrite = "server:write", "change the cluster and bans";
 }
 

@@ -12,6 +12,8 @@ mod caller;
 pub mod console;
 pub mod contacts;
 mod definition;
+pub mod directories;
+pub mod domains;
 mod error;
 pub mod events;
 pub mod groups;
@@ -66,9 +68,11 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "rooms", entries: rooms::TABLE },
     Subject { name: "reports", entries: reports::TABLE },
     Subject { name: "groups", entries: groups::TABLE },
+    Subject { name: "directories", entries: directories::TABLE },
     Subject { name: "invitations", entries: invitations::TABLE },
     Subject { name: "events", entries: events::TABLE },
     Subject { name: "webhooks", entries: webhooks::TABLE },
+    Subject { name: "domains", entries: domains::TABLE },
     Subject { name: "server", entries: server::TABLE },
     Subject { name: "keys", entries: keys::TABLE },
     Subject { name: "console", entries: console::TABLE },

@@ -37,7 +37,7 @@ pub(super) async fn send(delegate: &Delegate, outer: &Stanza) -> Result<(), Stan
     }
     let to = message.to().unwrap_or(&from);
     // Rooms, services and other components would obey an administrator.
-    if delegate.node.is_admin(&from) && !delegate.owns(to) {
+    if delegate.node.is_any_admin(&from) && !delegate.owns(to) {
         return Err(forbidden(
             "in the name of an administrator, a component writes only to its own addresses",
         ));

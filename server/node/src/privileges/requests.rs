@@ -45,7 +45,7 @@ pub(super) async fn forward(
         return Err(forbidden("the namespace of the request is not in privileges.iq of the component"));
     }
     let to = inner.to().unwrap_or(&from).clone();
-    if node.is_admin(&from) && !is_without_authority(&from, &to, payload) {
+    if node.is_any_admin(&from) && !is_without_authority(&from, &to, payload) {
         return Err(forbidden(
             "for an administrator, a component uses only the account's own nodes, and uploads",
         ));

@@ -1,10 +1,12 @@
 //! The task that runs one component, inside the process or attached from outside: it passes stanzas in and performs the effects.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -45,6 +47,27 @@ pub async fn start(
     let handle = attach(node, domain, false, origin).await?;
     tokio::spawn(run(Arc::clone(node), Arc::clone(&handle), component));
     Ok(handle)
+}
+
+/// Runs `serve` for each domain of the server, also for those that are added later, until it is dropped. `serve` returns when its
+/// domain is no longer served.
+pub async fn for_each_domain<F: Future<Output = ()>>(node: &NodeContext, serve: impl Fn(String) -> F) {
+    let mut changes = node.config_changes.subscribe();
+    let (mut started, mut running) = (HashSet::new(), FuturesUnordered::new());
+    loop {
+        let domains = node.config().xmpp.domains.clone();
+        for domain in domains {
+            if started.insert(domain.clone()) {
+                running.push(serve(domain.clone()).map(move |()| domain));
+            }
+        }
+        tokio::select! {
+            Some(ended) = running.next() => {
+                started.remove(&ended);
+            }
+            _ = changes.changed() => {}
+        }
+    }
 }
 
 /// Runs an attached component until it ends, and detaches it.

@@ -121,8 +121,8 @@ pub struct Statistic {
 
 /// The components that `host` lists for service discovery: domain and name, sorted by domain.
 ///
-/// The list contains components that are attached to any node now. A component below a served domain is listed only by the
-/// longest such domain, any other component by all domains.
+/// The list contains components that are attached to any node now. A service of a domain is listed only by that domain. Another
+/// component below a served domain is listed only by the longest such domain, any other one by all domains.
 #[must_use]
 pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     let config = node.config();
@@ -130,7 +130,8 @@ pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     let mut found: Vec<(String, Option<String>)> =
         external.map(|external| (external.domain.clone(), external.name.clone())).collect();
     for handle in node.components().all() {
-        if !found.iter().any(|(domain, _)| domain == handle.domain()) {
+        let is_of_other = config.domain_of(handle.domain()).is_some_and(|owner| owner != host);
+        if !is_of_other && !found.iter().any(|(domain, _)| domain == handle.domain()) {
             let identity = handle.description.as_ref().and_then(|info| info.identities.first());
             let name = identity.and_then(|identity| identity.name.clone());
             found.push((handle.domain().to_owned(), name));
@@ -141,7 +142,9 @@ pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     if let Some(proxy) = config.proxy65_service(host).filter(is_missing) {
         found.push((proxy, None));
     }
-    found.retain(|(domain, _)| is_listed_by(domain, host, &node.config().xmpp.domains));
+    found.retain(|(domain, _)| {
+        config.domain_of(domain) == Some(host) || is_listed_by(domain, host, &config.xmpp.domains)
+    });
     found.retain(|(domain, _)| node.components().is_attached(node.routes.as_ref(), domain));
     found.sort();
     found

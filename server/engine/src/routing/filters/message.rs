@@ -63,7 +63,7 @@ pub(super) fn receivers(config: &Config, stanza: &Stanza) -> Vec<Receiver> {
     use FilterKind::{Chat, Groupchat, Invitation, Private, Subscription};
 
     let (element, Some(from)) = (stanza.element(), stanza.from()) else { return Vec::new() };
-    let is_served = |jid: &Jid| config.xmpp.domains.iter().any(|domain| domain == jid.domain().as_str());
+    let is_served = |jid: &Jid| config.serves(jid.domain().as_str());
     let receiver = |address: Jid, kinds: &'static [FilterKind]| {
         let is_account = address.node().is_some() && is_served(&address);
         Receiver { address, kinds, is_account }

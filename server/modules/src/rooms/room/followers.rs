@@ -30,8 +30,7 @@ impl Room {
     }
 
     fn is_local_member(&self, user: &BareJid) -> bool {
-        self.affiliation(user) >= Affiliation::Member
-            && self.facts.config.xmpp.domains.iter().any(|domain| domain == user.domain().as_str())
+        self.affiliation(user) >= Affiliation::Member && self.facts.config.serves(user.domain().as_str())
     }
 
     /// Makes the occupant with this nickname a follower.

@@ -326,7 +326,8 @@ impl Room {
 
     /// The time before which messages have expired, if the room may have such messages.
     pub(crate) fn overdue_expiry(&self) -> Option<Timestamp> {
-        let expiry = self.facts.config.archive.sweep_rules(self.facts.now).archive_before?;
+        let expiry =
+            self.facts.config.sweep_rules(self.jid.domain().as_str(), self.facts.now).archive_before?;
         (self.head.oldest_message?.after(EXPIRY_SLACK) < expiry).then_some(expiry)
     }
 

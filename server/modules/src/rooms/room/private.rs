@@ -98,7 +98,7 @@ impl Room {
             is_pending: wanted.is_pending && config.offline.enabled,
             archive: wanted.archive && config.archive.enabled,
         };
-        let is_local = config.xmpp.domains.iter().any(|domain| domain == account.domain().as_str());
+        let is_local = config.serves(account.domain().as_str());
         let is_stored = is_local
             && (policy.is_pending || policy.archive)
             && message.to_standalone().len() <= MAX_MESSAGE_BYTES;

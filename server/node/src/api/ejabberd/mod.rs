@@ -153,7 +153,9 @@ impl Context {
     fn host_of(&self, service: &str) -> Result<String, Error> {
         let prepared = parse_address(service)?;
         let host = self.operations.node.config().rooms_host(prepared.as_str()).map(str::to_owned);
-        host.ok_or_else(|| Error::invalid(format!("{service} has no rooms; they are at conference.DOMAIN")))
+        host.ok_or_else(|| {
+            Error::invalid(format!("{service} has no rooms; `althing domain list` shows where they are"))
+        })
     }
 
     /// An answer that is one number. Version 0 gives it a name.

@@ -1,5 +1,5 @@
 //! XEP-0133: Service Administration. Ad-hoc commands for administrators, to manage accounts and sessions and to send
-//! announcements. All of them act on the whole cluster.
+//! announcements. All of them act on the whole cluster, and for the administrator of a domain on that domain only.
 //!
 //! Some commands of XEP-0133 are missing:
 //!
@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use althing_cluster::task::{DescribeSession, SessionInfo, TaskReply};
-use althing_engine::core::command::{Call, Command, NoteKind, Step};
+use althing_engine::core::command::{Call, Command, ForDomainAdmins, NoteKind, Step};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::{Module, Spec};
 use althing_modules::ADMIN_POSITION;
@@ -64,26 +64,26 @@ const FORM_TYPE: &str = "http://jabber.org/protocol/admin";
 
 /// The commands, in the order in which they are listed.
 const COMMANDS: &[&dyn Command] = &[
-    &add_user::COMMAND,
-    &delete_user::COMMAND,
-    &disable_user::COMMAND,
-    &reenable_user::COMMAND,
-    &change_user_password::COMMAND,
-    &end_user_session::COMMAND,
-    &user_roster::COMMAND,
-    &user_lastlogin::COMMAND,
-    &user_stats::COMMAND,
-    &accounts_num::REGISTERED,
-    &accounts_num::DISABLED,
-    &registered_users_list::COMMAND,
-    &disabled_users_list::COMMAND,
-    &online_users_num::COMMAND,
-    &online_users_list::COMMAND,
-    &active_users::ACTIVE_NUM,
-    &active_users::IDLE_NUM,
-    &active_users::ACTIVE,
-    &active_users::IDLE,
-    &announce::COMMAND,
+    &ForDomainAdmins(add_user::COMMAND),
+    &ForDomainAdmins(delete_user::COMMAND),
+    &ForDomainAdmins(disable_user::COMMAND),
+    &ForDomainAdmins(reenable_user::COMMAND),
+    &ForDomainAdmins(change_user_password::COMMAND),
+    &ForDomainAdmins(end_user_session::COMMAND),
+    &ForDomainAdmins(user_roster::COMMAND),
+    &ForDomainAdmins(user_lastlogin::COMMAND),
+    &ForDomainAdmins(user_stats::COMMAND),
+    &ForDomainAdmins(accounts_num::REGISTERED),
+    &ForDomainAdmins(accounts_num::DISABLED),
+    &ForDomainAdmins(registered_users_list::COMMAND),
+    &ForDomainAdmins(disabled_users_list::COMMAND),
+    &ForDomainAdmins(online_users_num::COMMAND),
+    &ForDomainAdmins(online_users_list::COMMAND),
+    &ForDomainAdmins(active_users::ACTIVE_NUM),
+    &ForDomainAdmins(active_users::IDLE_NUM),
+    &ForDomainAdmins(active_users::ACTIVE),
+    &ForDomainAdmins(active_users::IDLE),
+    &ForDomainAdmins(announce::COMMAND),
 ];
 
 /// Maximum number of addresses in one form.
@@ -128,14 +128,14 @@ fn accounts_field(label: &str) -> Field {
     Field::jids("accountjids").labelled(label).required()
 }
 
-/// Returns the accounts in a field. All must be bare JIDs on domains of this server.
+/// Returns the accounts in a field. All must be bare JIDs on domains that the asker administers.
 fn accounts(call: &Call, answers: &Answers, var: &str) -> Result<Vec<BareJid>, StanzaError> {
     let jids = answers.jids(var);
     if jids.len() > MAX_ADDRESSES {
         return Err(not_acceptable(format!("at most {MAX_ADDRESSES} addresses at a time")));
     }
     let account = |jid: althing_proto::jid::Jid| match is_account(&call.node, &jid) {
-        true => Ok(jid.into_bare()),
+        true => call.need_admin_of(jid.domain().as_str()).map(|()| jid.into_bare()),
         false => Err(not_acceptable(format!("{jid} is no account of this server"))),
     };
     jids.into_iter().map(account).collect()
@@ -149,7 +149,11 @@ fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaE
 /// Performs an operation for the administrator.
 async fn run<O: Operation>(call: &Call, operation: O) -> Result<O::Output, Error> {
     let operations = Operations::of(&call.node)?;
-    operations.run(&Caller::administrator(call.asker.to_bare().to_string()), operation).await
+    let mut caller = Caller::administrator(call.asker.to_bare().to_string());
+    if !call.node.is_admin(&call.asker) {
+        caller.domains = vec![call.asker.domain().as_str().to_owned()];
+    }
+    operations.run(&caller, operation).await
 }
 
 /// Disables or enables the accounts in the field `accountjids`.

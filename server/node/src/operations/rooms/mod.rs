@@ -12,6 +12,7 @@ mod purge;
 mod put;
 mod put_member;
 mod remove_member;
+mod remove_message;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -39,6 +40,7 @@ pub use purge::{PurgeRoomMessages, PurgedRoomMessages};
 pub use put::{NewRoomMember, PutRoom, StoredRoom};
 pub use put_member::{PutRoomMember, StoredRoomMember};
 pub use remove_member::RemoveRoomMember;
+pub use remove_message::RemoveRoomMessage;
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PutRoom>(),
@@ -51,6 +53,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ListOccupants>(),
     Entry::of::<KickOccupant>(),
     Entry::of::<PurgeRoomMessages>(),
+    Entry::of::<RemoveRoomMessage>(),
     Entry::of::<ListUserRooms>(),
 ];
 
@@ -148,7 +151,7 @@ fn parse_member(call: &Call<'_>, text: &str, affiliation: Affiliation) -> Result
     }
     // A key can ban or remove anybody from its own rooms, but adds no accounts of other domains to them.
     let adds_account = affiliation >= Affiliation::Member && call.node.serves(address.domain().as_str());
-    let (is_admin, user) = (call.node.is_admin(&address), address.into_bare());
+    let (is_admin, user) = (call.node.is_any_admin(&address), address.into_bare());
     if adds_account || is_admin {
         call.need_account(&user)?;
     }

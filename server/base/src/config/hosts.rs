@@ -1,0 +1,434 @@
+//! The settings of single domains: the addresses of their services, their administrators and their retention.
+//!
+//! They come from `xmpp.hosts`, or from the store for a domain that was added while the server runs. [`Config::with_added`] puts such
+//! domains into the configuration, so other code does not tell them apart.
+
+use std::collections::HashMap;
+
+use althing_proto::jid;
+use althing_proto::time::Timestamp;
+use althing_storage::{StoredDomain, SweepRules};
+use serde::{Deserialize, Serialize};
+
+use super::section::{Described, Kind};
+use super::validate::{Finding, finding};
+use super::{Archive, Config};
+
+/// The largest value of `archive.retention_days`.
+const MAX_RETENTION_DAYS: u32 = 36_500;
+/// Maximum number of administrators of one domain.
+const MAX_ADMINS: usize = 20;
+
+/// A service that each domain has at an address of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DomainService {
+    /// Chat rooms.
+    Rooms,
+    /// Publish-subscribe.
+    Pubsub,
+    /// File upload.
+    Upload,
+    /// The proxy for file transfers.
+    Proxy,
+}
+
+impl DomainService {
+    const ALL: [Self; 4] = [Self::Rooms, Self::Pubsub, Self::Upload, Self::Proxy];
+
+    fn label(self) -> &'static str {
+        match self {
+            Self::Rooms => "conference.",
+            Self::Pubsub => "pubsub.",
+            Self::Upload => "upload.",
+            Self::Proxy => "proxy.",
+        }
+    }
+
+    /// Its address for `domain`, unless another one is chosen.
+    #[must_use]
+    pub fn default_address(self, domain: &str) -> String {
+        format!("{}{domain}", self.label())
+    }
+}
+
+/// The settings of one domain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Host {
+    /// The domain.
+    pub domain: String,
+    /// The address of its rooms.
+    pub rooms: Option<String>,
+    /// The address of its publish-subscribe service.
+    pub pubsub: Option<String>,
+    /// The address of its upload service.
+    pub upload: Option<String>,
+    /// Its accounts that administer this domain, and no other.
+    #[serde(default)]
+    pub admins: Vec<String>,
+    /// As `archive.retention_days`, for its users and rooms.
+    pub retention_days: Option<u32>,
+}
+
+impl Described for Vec<Host> {
+    const KIND: Kind = Kind::Tables("`domain`, `rooms`, `pubsub`, `upload`, `admins` and `retention_days`");
+}
+
+impl From<&StoredDomain> for Host {
+    fn from(stored: &StoredDomain) -> Self {
+        Host {
+            domain: stored.name.clone(),
+            rooms: Some(stored.rooms.clone()),
+            pubsub: Some(stored.pubsub.clone()),
+            upload: Some(stored.upload.clone()),
+            admins: stored.admins.clone(),
+            retention_days: stored.retention_days,
+        }
+    }
+}
+
+impl Host {
+    fn chosen_address(&self, service: DomainService) -> Option<&str> {
+        match service {
+            DomainService::Rooms => self.rooms.as_deref(),
+            DomainService::Pubsub => self.pubsub.as_deref(),
+            DomainService::Upload => self.upload.as_deref(),
+            DomainService::Proxy => None,
+        }
+    }
+
+    fn address(&self, service: DomainService) -> String {
+        self.chosen_address(service).map_or_else(|| service.default_address(&self.domain), str::to_owned)
+    }
+
+    pub(super) fn addresses_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let services = [&mut self.rooms, &mut self.pubsub, &mut self.upload].into_iter().flatten();
+        services.chain([&mut self.domain]).chain(&mut self.admins)
+    }
+}
+
+/// Why a domain cannot have these settings.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HostError {
+    /// An address is not valid.
+    #[error("\"{0}\" is not a domain name")]
+    NoDomain(String),
+    /// An address would have two meanings.
+    #[error("{address} is in use {usage}")]
+    Taken {
+        /// The address.
+        address: String,
+        /// Its other meaning, in words.
+        usage: String,
+    },
+    /// An administrator is not an account of the domain.
+    #[error("the administrator \"{0}\" is not an account of this domain")]
+    ForeignAdmin(String),
+    /// The list of administrators is too long.
+    #[error("a domain has at most {MAX_ADMINS} administrators")]
+    TooManyAdmins,
+    /// The retention is out of range.
+    #[error("the retention is at most {MAX_RETENTION_DAYS} days; 0 keeps all messages")]
+    Retention,
+}
+
+/// A stored domain whose settings do not apply, because they do not go with the configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RefusedDomain {
+    /// The domain.
+    pub domain: String,
+    /// The reason.
+    pub error: HostError,
+}
+
+/// The part of a configuration that comes from the store.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AddedDomains {
+    hosts: HashMap<String, Host>,
+    /// The service and the domain for each address in `hosts`.
+    services: HashMap<String, (DomainService, String)>,
+    /// The number of entries at the end of `xmpp.domains` that are not in the file.
+    appended: usize,
+}
+
+impl Config {
+    /// Whether `domain` is one of `xmpp.domains`, which include the added ones.
+    #[must_use]
+    pub fn serves(&self, domain: &str) -> bool {
+        self.configured_domains().iter().any(|served| served == domain)
+            || self.added.hosts.contains_key(domain)
+    }
+
+    /// `xmpp.domains` without the added ones.
+    #[must_use]
+    pub fn configured_domains(&self) -> &[String] {
+        let domains = &self.xmpp.domains;
+        domains.split_at(domains.len().saturating_sub(self.added.appended)).0
+    }
+
+    /// The settings of `domain`, if it has any of its own.
+    #[must_use]
+    pub fn host(&self, domain: &str) -> Option<&Host> {
+        self.xmpp.hosts.iter().find(|host| host.domain == domain).or_else(|| self.added.hosts.get(domain))
+    }
+
+    /// The address of a service of `domain`, even if that service is off.
+    pub(super) fn service_address(&self, service: DomainService, domain: &str) -> String {
+        self.host(domain).map_or_else(|| service.default_address(domain), |host| host.address(service))
+    }
+
+    /// The domain whose service has this address, even if something else has it too.
+    fn owner_of<'a>(&'a self, service: DomainService, address: &'a str) -> Option<&'a str> {
+        if let Some((found, domain)) = self.added.services.get(address) {
+            return (*found == service).then_some(domain.as_str());
+        }
+        if let Some(host) = self.xmpp.hosts.iter().find(|host| host.chosen_address(service) == Some(address))
+        {
+            return Some(&host.domain);
+        }
+        let domain = address.strip_prefix(service.label()).filter(|domain| self.serves(domain))?;
+        self.host(domain).is_none_or(|host| host.chosen_address(service).is_none()).then_some(domain)
+    }
+
+    /// The domain whose service has this address, unless a served domain or a component has taken its place.
+    pub(super) fn service_host<'a>(&'a self, service: DomainService, address: &'a str) -> Option<&'a str> {
+        self.owner_of(service, address).filter(|_| !self.serves(address) && !self.is_component(address))
+    }
+
+    fn is_component(&self, address: &str) -> bool {
+        self.components.external.iter().any(|external| external.domain == address)
+    }
+
+    /// The domain that `address` is, or whose service it is.
+    #[must_use]
+    pub fn domain_of<'a>(&'a self, address: &'a str) -> Option<&'a str> {
+        let of_service =
+            || DomainService::ALL.iter().find_map(|service| self.service_host(*service, address));
+        self.serves(address).then_some(address).or_else(of_service)
+    }
+
+    /// Whether the bare address `account` is among the administrators of its own domain.
+    #[must_use]
+    pub fn is_domain_admin(&self, account: &str) -> bool {
+        let host = account.split_once('@').and_then(|(_, domain)| self.host(domain));
+        host.is_some_and(|host| host.admins.iter().any(|admin| admin == account))
+    }
+
+    /// Days after which the archived messages of a domain, or of the rooms at an address, are deleted. 0: never. This is also the
+    /// answer for an address that is not served, whose retention is not known.
+    #[must_use]
+    pub fn retention_days(&self, address: &str) -> u32 {
+        let domain =
+            self.serves(address).then_some(address).or_else(|| self.owner_of(DomainService::Rooms, address));
+        let Some(domain) = domain else { return 0 };
+        self.host(domain).and_then(|host| host.retention_days).unwrap_or(self.archive.retention_days)
+    }
+
+    /// [`Archive::sweep_rules`] with [the retention of `address`](Self::retention_days).
+    #[must_use]
+    pub fn sweep_rules(&self, address: &str, now: Timestamp) -> SweepRules {
+        Archive { retention_days: self.retention_days(address), ..self.archive.clone() }.sweep_rules(now)
+    }
+
+    /// This configuration as it is in the file.
+    #[must_use]
+    pub fn without_added(&self) -> Config {
+        let mut config = Config { added: AddedDomains::default(), ..self.clone() };
+        config.xmpp.domains.truncate(self.configured_domains().len());
+        config
+    }
+
+    /// This configuration with the `stored` domains in place of those that it has, and the ones that do not fit. A stored domain that
+    /// is in the file too keeps its settings, unless `xmpp.hosts` has others.
+    #[must_use]
+    pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
+        let (mut config, mut refused) = (self.without_added(), Vec::new());
+        let applies = |stored: &&StoredDomain| {
+            let is_served = !stored.is_removed || self.configured_domains().contains(&stored.name);
+            is_served && !self.xmpp.hosts.iter().any(|host| host.domain == stored.name)
+        };
+        for host in stored.iter().filter(applies).map(Host::from) {
+            match config.check_host(&host) {
+                Ok(()) => config.add_host(host),
+                Err(error) => refused.push(RefusedDomain { domain: host.domain, error }),
+            }
+        }
+        (config, refused)
+    }
+
+    fn add_host(&mut self, host: Host) {
+        if !self.serves(&host.domain) {
+            self.xmpp.domains.push(host.domain.clone());
+            self.added.appended += 1;
+        }
+        for service in DomainService::ALL {
+            if let Some(address) = host.chosen_address(service) {
+                self.added.services.insert(address.to_owned(), (service, host.domain.clone()));
+            }
+        }
+        self.added.hosts.insert(host.domain.clone(), host);
+    }
+
+    /// Checks the settings for a domain that has none in this configuration.
+    ///
+    /// # Errors
+    /// The first thing that is wrong with them.
+    pub fn check_host(&self, host: &Host) -> Result<(), HostError> {
+        let domain = host.domain.as_str();
+        let is_new = !self.serves(domain);
+        if is_new {
+            self.check_address(domain, domain, false)?;
+        }
+        let mut addresses = vec![domain.to_owned()];
+        for service in DomainService::ALL {
+            let address = host.address(service);
+            if addresses.contains(&address) {
+                return Err(HostError::Taken { address, usage: format!("for another part of {domain}") });
+            }
+            // The file can give the usual address of a service to something else, which then replaces the service.
+            let is_usual = address == service.default_address(domain);
+            if is_new || !is_usual {
+                self.check_address(&address, domain, is_usual)?;
+            }
+            addresses.push(address);
+        }
+        let is_account = |admin: &str| {
+            jid::parse(admin).is_ok_and(|jid| {
+                jid.as_str() == admin
+                    && jid.node().is_some()
+                    && jid.is_bare()
+                    && jid.domain().as_str() == domain
+            })
+        };
+        if let Some(admin) = host.admins.iter().find(|admin| !is_account(admin)) {
+            return Err(HostError::ForeignAdmin(admin.clone()));
+        }
+        if host.admins.len() > MAX_ADMINS {
+            return Err(HostError::TooManyAdmins);
+        }
+        match host.retention_days {
+            Some(days) if days > MAX_RETENTION_DAYS => Err(HostError::Retention),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that `address` is a domain name that is free for a part of `domain`.
+    fn check_address(&self, address: &str, domain: &str, may_be_component: bool) -> Result<(), HostError> {
+        let is_domain = |jid: jid::Jid| jid.domain().as_str() == address;
+        if !jid::parse(address).is_ok_and(is_domain) || super::dns_name(address).is_none() {
+            return Err(HostError::NoDomain(address.to_owned()));
+        }
+        let mut owners = DomainService::ALL.iter().filter_map(|service| self.owner_of(*service, address));
+        let usage = if self.serves(address) {
+            "as a domain of this server".to_owned()
+        } else if let Some(owner) = owners.find(|owner| *owner != domain) {
+            format!("for a service of {owner}")
+        } else if !may_be_component && self.is_component(address) {
+            "in components.external".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(HostError::Taken { address: address.to_owned(), usage })
+    }
+
+    pub(super) fn check_xmpp_hosts(&self, found: &mut Vec<Finding>) {
+        let mut checked = self.without_added();
+        for host in std::mem::take(&mut checked.xmpp.hosts) {
+            let domain = &host.domain;
+            let (what, allowed) = if !checked.serves(domain) {
+                ("it is not in xmpp.domains".to_owned(), self.xmpp.domains.join(", "))
+            } else if checked.host(domain).is_some() {
+                ("it stands there twice".to_owned(), "each domain once".to_owned())
+            } else if let Err(error) = checked.check_host(&host) {
+                let allowed = "an address of its own for each service, and administrators of that domain";
+                (error.to_string(), allowed.to_owned())
+            } else {
+                checked.xmpp.hosts.push(host);
+                continue;
+            };
+            found.push(finding("xmpp.hosts", format!("\"{domain}\": {what}"), allowed));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::External;
+
+    fn config(hosts: &str) -> Config {
+        let text = format!("domains = ['a.example', 'b.example']\nadmins = []\nhosts = [{hosts}]");
+        let mut config = Config { xmpp: toml::from_str(&text).unwrap(), ..Config::default() };
+        config.components.external =
+            vec![External { domain: "irc.example".to_owned(), ..External::default() }];
+        config
+    }
+
+    fn stored(name: &str, rooms: &str) -> StoredDomain {
+        StoredDomain {
+            name: name.to_owned(),
+            rooms: rooms.to_owned(),
+            pubsub: format!("pubsub.{name}"),
+            upload: format!("upload.{name}"),
+            admins: vec![format!("ann@{name}")],
+            retention_days: Some(7),
+            is_removed: false,
+        }
+    }
+
+    #[test]
+    fn a_service_is_at_its_chosen_address_only() {
+        let config = config("{ domain = 'a.example', rooms = 'groups.test', retention_days = 9 }");
+        assert_eq!(config.rooms_service("a.example").as_deref(), Some("groups.test"));
+        assert_eq!(config.rooms_host("groups.test"), Some("a.example"));
+        assert_eq!(config.rooms_host("conference.b.example"), Some("b.example"));
+        assert_eq!(config.pubsub_host("groups.test"), None);
+        assert!(config.is_own_domain("pubsub.a.example") && !config.is_own_domain("conference.a.example"));
+        let addresses = ["a.example", "groups.test", "conference.b.example", "conference.a.example"];
+        assert_eq!(addresses.map(|address| config.retention_days(address)), [9, 9, 365, 0]);
+    }
+
+    #[test]
+    fn wrong_settings_are_named() {
+        for (hosts, expected) in [
+            ("{ domain = 'c.example' }", "not in xmpp.domains"),
+            ("{ domain = 'a.example' }, { domain = 'a.example' }", "twice"),
+            ("{ domain = 'a.example', rooms = 'b.example' }", "as a domain of this server"),
+            ("{ domain = 'a.example', rooms = 'pubsub.a.example' }", "another part of a.example"),
+            ("{ domain = 'a.example', upload = 'conference.b.example' }", "a service of b.example"),
+            (
+                "{ domain = 'a.example', rooms = 'x.test' }, { domain = 'b.example', rooms = 'x.test' }",
+                "a.example",
+            ),
+            ("{ domain = 'a.example', rooms = 'irc.example' }", "components.external"),
+            ("{ domain = 'a.example', rooms = 'x@y' }", "not a domain name"),
+            ("{ domain = 'a.example', admins = ['ann@b.example'] }", "not an account of this domain"),
+            ("{ domain = 'a.example', retention_days = 36501 }", "at most 36500 days"),
+        ] {
+            let mut found = Vec::new();
+            config(hosts).check_xmpp_hosts(&mut found);
+            assert!(found.len() == 1 && found[0].what().contains(expected), "{hosts}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn added_domains_come_and_go_and_take_no_address_of_another() {
+        let file = config("{ domain = 'a.example' }");
+        let (config, refused) = file.with_added(&[
+            stored("a.example", "x.test"),
+            stored("b.example", "groups.b.example"),
+            stored("c.example", "groups.c.example"),
+            stored("conference.a.example", "y.test"),
+            stored("d.example", "groups.c.example"),
+            StoredDomain { is_removed: true, ..stored("e.example", "z.test") },
+        ]);
+        let refused: Vec<_> = refused.iter().map(|refused| refused.domain.as_str()).collect();
+        assert_eq!(refused, ["conference.a.example", "d.example"]);
+        assert_eq!(config.xmpp.domains, ["a.example", "b.example", "c.example"]);
+        let addresses = ["conference.a.example", "groups.b.example", "groups.c.example"];
+        assert_eq!(addresses.map(|address| config.rooms_host(address).unwrap()), *config.xmpp.domains);
+        assert!(config.is_domain_admin("ann@c.example") && !config.is_domain_admin("ann@a.example"));
+        assert_eq!(config.fingerprint(), file.fingerprint());
+        assert_eq!(config.with_added(&[]).0, file);
+    }
+}

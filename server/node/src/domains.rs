@@ -1,0 +1,216 @@
+//! Serves the domains that were added at run time. They are in the store, and each node puts them into its configuration, so a
+//! stanza costs no query.
+//!
+//! The node that changes a domain asks all nodes to read the domains again. A node that misses this reads them a little later.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info, warn};
+
+use althing_base::config::{Config, RefusedDomain};
+use althing_base::tls::ServedCertificate;
+use althing_cluster::task::{ReloadDomains, TaskReply};
+use althing_engine::assembly::stream_config;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::incoming::IncomingStreams;
+use althing_engine::session::handle::EndReason;
+use althing_modules::REGISTRY;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_storage::{ListStoredDomains, Query, StorageError, StoredDomain};
+
+use crate::parts::warn_uncovered_domains;
+
+/// Time between two reads of the domains.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before the first read is repeated. The store of a node that starts may answer at any moment.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay before a later read is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a node has to read the domains.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The stored domains, as this node knows them.
+pub(crate) struct Domains {
+    /// Locked while the configuration is replaced, also by a reload.
+    stored: Mutex<Vec<StoredDomain>>,
+    /// Held while the domains are read, so that an older list never replaces a newer one.
+    reading: tokio::sync::Mutex<()>,
+    /// False from [`expect_read`] to the first read.
+    are_known: watch::Sender<bool>,
+}
+
+impl Default for Domains {
+    fn default() -> Self {
+        Domains { stored: Mutex::default(), reading: Default::default(), are_known: watch::Sender::new(true) }
+    }
+}
+
+/// Returns the stored domains, and keeps others from replacing the configuration.
+pub(crate) fn lock(node: &NodeContext) -> MutexGuard<'_, Vec<StoredDomain>> {
+    node.state::<Domains>().stored.lock()
+}
+
+/// Records that the store of a node that starts may have domains.
+pub(crate) fn expect_read(node: &NodeContext) {
+    node.state::<Domains>().are_known.send_replace(false);
+}
+
+/// Whether the configuration has the added domains. Before, the node would take their rooms and users for those of other servers.
+pub(crate) fn are_known(node: &NodeContext) -> bool {
+    *node.state::<Domains>().are_known.borrow()
+}
+
+/// Waits until [`are_known`].
+pub(crate) async fn known(node: &NodeContext) {
+    // The node owns the sender, so the channel cannot be closed.
+    let _ = node.state::<Domains>().are_known.subscribe().wait_for(|are_known| *are_known).await;
+}
+
+/// As [`known`], for a limited time. Returns whether they are known.
+pub(crate) async fn are_known_soon(node: &NodeContext) -> bool {
+    are_known(node) || timeout(READ_TIMEOUT, known(node)).await.is_ok()
+}
+
+fn first_version() -> u16 {
+    Query::from(ListStoredDomains).since()
+}
+
+/// Whether all nodes know added domains.
+pub(crate) fn is_supported(node: &NodeContext) -> bool {
+    node.storage.engine.has_version(first_version())
+}
+
+/// Reads the domains and serves them.
+///
+/// # Errors
+/// The store does not answer. The domains stay as they are.
+pub(crate) async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
+    let domains = node.state::<Domains>();
+    let _reading = domains.reading.lock().await;
+    let stored = node.storage.ask(ListStoredDomains).await?;
+    // A client whose stream is older than the removal may have logged in since the last read.
+    let may_have_sessions = stored.iter().any(|domain| domain.is_removed);
+    let has_changed = apply(node, stored);
+    domains.are_known.send_replace(true);
+    if has_changed || may_have_sessions {
+        end_sessions(node).await;
+    }
+    Ok(())
+}
+
+/// Returns whether the domains have changed.
+fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>) -> bool {
+    let mut current = lock(node);
+    if *current == stored {
+        return false;
+    }
+    let (config, refused) = node.config().with_added(&stored);
+    for RefusedDomain { domain, error } in refused {
+        warn!(domain, %error, "an added domain does not go with the configuration: see `althing domain list`");
+    }
+    *current = stored;
+    if let Err(error) = serve(node, &Arc::new(config)) {
+        warn!(error = %format!("{error:#}"), "the added domains cannot be served");
+    }
+    true
+}
+
+fn serve(node: &Arc<NodeContext>, config: &Arc<Config>) -> anyhow::Result<()> {
+    let stream = stream_config(config, REGISTRY, node.tls().is_some(), node.decoy_secret)?;
+    set_config(node, config);
+    node.offer(stream);
+    let added = config.xmpp.domains.get(config.configured_domains().len()..).unwrap_or_default();
+    info!(domains = ?added, "added domains are served");
+    // Changed files and ACME replace the certificates too.
+    while let Some(old) = node.tls() {
+        let new = Arc::new(old.with_domains(config)?);
+        if node.state::<ServedCertificate>().replace(&old, Arc::clone(&new)) {
+            warn_uncovered_domains(&new, config);
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the configuration, and notifies components and the streams of other servers.
+pub(crate) fn set_config(node: &NodeContext, config: &Arc<Config>) {
+    node.set_config(Arc::clone(config));
+    node.components().configure(config);
+    node.state::<IncomingStreams>().reloads.send_replace(());
+}
+
+/// Adds the `stored` domains to the configuration that a reload has read.
+///
+/// # Errors
+/// It has an address of an added domain for something else.
+pub(crate) fn add_to_reloaded(
+    node: &NodeContext,
+    reloaded: &Config,
+    stored: &[StoredDomain],
+) -> anyhow::Result<Config> {
+    let (config, refused) = reloaded.with_added(stored);
+    match refused.iter().find(|refused| node.config().host(&refused.domain).is_some()) {
+        Some(RefusedDomain { domain, error }) => {
+            bail!("it does not go with the added domain {domain}: {error}")
+        }
+        None => Ok(config),
+    }
+}
+
+/// Ends the sessions of domains that are no longer served (RFC 6120 §4.9.3.5).
+async fn end_sessions(node: &NodeContext) {
+    let gone =
+        node.sessions.filter_map(|session| (!node.serves(session.jid.domain().as_str())).then_some(session));
+    for session in gone.await {
+        let error = StreamError::new(StreamCondition::HostGone, "this server no longer serves the domain");
+        tokio::spawn(async move { session.end(EndReason::Error(error)).await });
+    }
+}
+
+/// Reads the domains if the cluster can have any. Returns whether they were read.
+pub(crate) async fn try_reload(node: &Arc<NodeContext>) -> bool {
+    if is_supported(node) {
+        return reload(node)
+            .await
+            .inspect_err(|error| debug!(%error, "the domains cannot be read now"))
+            .is_ok();
+    }
+    // A node that starts may only lack the versions of its peers.
+    if !are_known(node) && node.lease.holds() && node.routes.table().metadata().version < first_version() {
+        node.state::<Domains>().are_known.send_replace(true);
+    }
+    false
+}
+
+/// Reads the domains at intervals, until the task is dropped.
+pub(crate) async fn follow(node: Arc<NodeContext>) {
+    loop {
+        let delay = match try_reload(&node).await {
+            true => RELOAD_INTERVAL,
+            false if are_known(&node) => RETRY_DELAY,
+            false => FIRST_RETRY_DELAY,
+        };
+        sleep(delay).await;
+    }
+}
+
+/// Makes all nodes read the domains. Returns the number of those that have not confirmed it.
+pub(crate) async fn reload_everywhere(node: &NodeContext) -> usize {
+    let (task, mut unanswered) = (ReloadDomains {}.into(), 0);
+    for (member, reply) in node.links.ask_each(node.nodes_up(), &task, READ_TIMEOUT).await {
+        let error = match reply {
+            Ok(TaskReply::ReloadDomains(Ok(()))) => continue,
+            Ok(TaskReply::ReloadDomains(Err(error))) => error,
+            Ok(other) => format!("answered as {}", other.kind().label()),
+            Err(error) => error.to_string(),
+        };
+        warn!(member = node.links.name(member), error, "a node may not have read the domains yet");
+        unanswered += 1;
+    }
+    unanswered
+}

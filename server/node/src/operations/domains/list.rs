@@ -1,0 +1,48 @@
+//! Lists the domains.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{Domain, Known};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the domains
+///
+/// They are sorted by name. The list has those of the configuration, the added ones, and removed ones whose data is kept.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListDomains {
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListDomains {
+    type Output = Page<Domain>;
+
+    const SPEC: Spec = Spec {
+        name: "list_domains",
+        method: Method::Get,
+        path: "/v1/domains",
+        scope: Scope::ServerRead,
+        errors: &[],
+        is_long: false,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<Domain>, Error> {
+        let known = Known::read(call.node).await?;
+        let stored = known.stored.iter().map(|stored| &stored.name);
+        let mut names: BTreeSet<&String> = known.config.configured_domains().iter().chain(stored).collect();
+        names.retain(|name| self.after.as_ref().is_none_or(|after| *name > after));
+        let items: Vec<_> =
+            names.iter().take(self.limit.0).map(|name| known.describe(call.node, name)).collect();
+        let next = items.last().filter(|_| names.len() > items.len()).map(|last| last.domain.clone());
+        Ok(Page { items, next })
+    }
+}

@@ -1,0 +1,166 @@
+//! Adds or changes a domain.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_base::config::{DomainService, Host, HostError};
+use althing_storage::{MAX_DOMAINS, StoredDomain, SwapDomain};
+
+use super::{Domain, Known, configured, has_nodes, has_rooms, parse_name, swap};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, parse_address};
+
+/// Add or change a domain
+///
+/// All nodes serve it without a restart, and order its certificates if ACME is on. What the request leaves out stays as it is. A
+/// removed domain is served again, with its data and settings. The domains of the configuration are changed there.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutDomain {
+    /// Its name.
+    pub domain: String,
+    /// The address of its rooms; at first `conference.DOMAIN`. It cannot change while there are rooms.
+    pub rooms: Option<String>,
+    /// The address of its publish-subscribe service; at first `pubsub.DOMAIN`. It cannot change while there are nodes.
+    pub pubsub: Option<String>,
+    /// The XMPP address of its upload service; at first `upload.DOMAIN`.
+    pub upload: Option<String>,
+    /// All accounts of this domain that administer it, and no other domain. They need not exist yet.
+    pub admins: Option<Vec<String>>,
+    /// Days after which archived messages of its users and rooms are deleted; 0 for never.
+    pub retention_days: Option<u32>,
+    /// Whether the retention of the server applies again.
+    #[serde(default)]
+    pub reset_retention: bool,
+    /// With `create`, a domain that is served stays unchanged, and `created` is false. With `change`, any other is an error.
+    pub only: Option<DomainAction>,
+}
+
+/// One of the two things that a request for a domain can do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DomainAction {
+    /// Adds a domain.
+    Create,
+    /// Changes a domain that was added.
+    Change,
+}
+
+/// The result of a request for a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DomainChange {
+    /// Whether this request has added the domain.
+    pub created: bool,
+    /// False if everything was as requested already.
+    pub changed: bool,
+    /// The domain as it is now.
+    pub domain: Domain,
+    /// The number of nodes that have not answered, and learn of it later.
+    pub unanswered: usize,
+}
+
+impl Operation for PutDomain {
+    type Output = DomainChange;
+
+    const SPEC: Spec = Spec {
+        name: "put_domain",
+        method: Method::Put,
+        path: "/v1/domains/{domain}",
+        scope: Scope::All,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"domain": "example.com", "admins": ["kim@example.com"], "retention_days": 90}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<DomainChange, Error> {
+        let (node, name) = (call.node, parse_name(&self.domain)?);
+        call.name_target(&name);
+        let known = Known::read(node).await?;
+        let old = known.row(&name).cloned();
+        let is_new = old.as_ref().is_none_or(|old| old.is_removed);
+        let has_entry = known.config.xmpp.hosts.iter().any(|host| host.domain == name);
+        if known.is_configured(&name) && (old.is_none() || has_entry) {
+            return Err(configured(&name));
+        }
+        let new = match (self.only, &old) {
+            (Some(DomainAction::Change), _) if is_new => {
+                return Err(Error::not_found(format!("{name} is not a domain of this server: add it")));
+            }
+            (Some(DomainAction::Create), Some(old)) if !is_new => old.clone(),
+            _ => self.applied_to(old.clone().unwrap_or_else(|| with_defaults(&name)))?,
+        };
+        let changed = old.as_ref() != Some(&new);
+        if changed {
+            check(&known, &new)?;
+        }
+        if let Some(old) = &old {
+            if old.rooms != new.rooms && has_rooms(node, &old.rooms).await? {
+                return Err(Error::conflict(format!("there are rooms at {}: destroy them first", old.rooms)));
+            }
+            if old.pubsub != new.pubsub && has_nodes(node, &old.pubsub).await? {
+                return Err(Error::conflict(format!("there are nodes at {}: delete them first", old.pubsub)));
+            }
+        }
+        let unanswered = swap(call, SwapDomain { name: name.clone(), old, new: Some(new) }).await?;
+        if is_new {
+            tracing::info!(domain = name, "domain added by {}", call.caller.role);
+        } else if changed {
+            tracing::info!(domain = name, "domain changed by {}", call.caller.role);
+        }
+        let domain = Known::read(node).await?.describe(node, &name);
+        Ok(DomainChange { created: is_new, changed, domain, unanswered })
+    }
+}
+
+impl PutDomain {
+    fn applied_to(&self, mut domain: StoredDomain) -> Result<StoredDomain, Error> {
+        if self.reset_retention && self.retention_days.is_some() {
+            return Err(Error::invalid("give retention_days or reset_retention, not both"));
+        }
+        for (address, wanted) in [
+            (&mut domain.rooms, &self.rooms),
+            (&mut domain.pubsub, &self.pubsub),
+            (&mut domain.upload, &self.upload),
+        ] {
+            if let Some(wanted) = wanted {
+                *address = parse_name(wanted)?;
+            }
+        }
+        if let Some(admins) = &self.admins {
+            let admins = admins.iter().map(|admin| Ok(parse_address(admin)?.into_inner()));
+            domain.admins = admins.collect::<Result<_, Error>>()?;
+            domain.admins.sort();
+            domain.admins.dedup();
+        }
+        domain.retention_days =
+            self.retention_days.or(domain.retention_days).filter(|_| !self.reset_retention);
+        Ok(StoredDomain { is_removed: false, ..domain })
+    }
+}
+
+fn with_defaults(name: &str) -> StoredDomain {
+    StoredDomain {
+        name: name.to_owned(),
+        rooms: DomainService::Rooms.default_address(name),
+        pubsub: DomainService::Pubsub.default_address(name),
+        upload: DomainService::Upload.default_address(name),
+        admins: Vec::new(),
+        retention_days: None,
+        is_removed: false,
+    }
+}
+
+/// Checks `new` against the configuration and the other domains. Removed ones keep their addresses, since their data has them.
+fn check(known: &Known, new: &StoredDomain) -> Result<(), Error> {
+    let others = known.stored.iter().filter(|other| other.name != new.name);
+    let others: Vec<_> = others.map(|other| StoredDomain { is_removed: false, ..other.clone() }).collect();
+    if others.len() >= MAX_DOMAINS {
+        return Err(Error::new(
+            ErrorKind::Full,
+            format!("{MAX_DOMAINS} domains are added, which is the limit"),
+        ));
+    }
+    known.config.with_added(&others).0.check_host(&Host::from(new)).map_err(|error| match error {
+        HostError::Taken { .. } => Error::conflict(error),
+        _ => Error::invalid(error),
+    })
+}

@@ -1,0 +1,185 @@
+//! `althing domain`: the domains of the server.
+
+use anyhow::ensure;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use althing_node::operations::domains::{Domain, DomainState, ListDomains, PutDomain, RemoveDomain};
+
+use super::NodeOptions;
+use super::backup::note;
+use super::console::{Format, print_line, print_next};
+use super::table::table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DomainCommand {
+    /// Serve another domain on all nodes, without a restart; a removed one gets its data back
+    Add(SettingsArgs),
+    /// List the domains, with their services, administrators and retention
+    List(ListArgs),
+    /// Change the settings of an added domain; those that are left out stay
+    Change(ChangeArgs),
+    /// Stop serving an added domain; no data is deleted
+    Remove(RemoveArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SettingsArgs {
+    /// The domain, such as example.com
+    domain: String,
+    /// The address of its rooms; at first conference.DOMAIN
+    #[arg(long, value_name = "ADDRESS")]
+    rooms: Option<String>,
+    /// The address of its publish-subscribe service; at first pubsub.DOMAIN
+    #[arg(long, value_name = "ADDRESS")]
+    pubsub: Option<String>,
+    /// The XMPP address of its upload service; at first upload.DOMAIN
+    #[arg(long, value_name = "ADDRESS")]
+    upload: Option<String>,
+    /// An account of the domain that administers this domain only; can be repeated, and replaces the list
+    #[arg(long = "admin", value_name = "JID")]
+    admins: Vec<String>,
+    /// Days after which archived messages of its users and rooms are deleted, 0 for never; at first archive.retention_days
+    #[arg(long, value_name = "DAYS")]
+    retention_days: Option<u32>,
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ChangeArgs {
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// Remove all its administrators
+    #[arg(long, conflicts_with = "admins")]
+    no_admins: bool,
+    /// Let archive.retention_days apply again
+    #[arg(long, conflicts_with = "retention_days")]
+    reset_retention: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RemoveArgs {
+    /// The domain
+    domain: String,
+    /// Remove it although it has accounts, rooms, pubsub nodes or API keys; they stay in the store and in backups
+    #[arg(long)]
+    keep_data: bool,
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(super) fn domain(command: DomainCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            DomainCommand::Add(settings) => {
+                put(ChangeArgs { settings, no_admins: false, reset_retention: false }, true).await
+            }
+            DomainCommand::Change(args) => put(args, false).await,
+            DomainCommand::List(args) => list(args).await,
+            DomainCommand::Remove(args) => remove(args).await,
+        }
+    })
+}
+
+async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
+    let ChangeArgs { settings, no_admins, reset_retention } = args;
+    let input = json!({
+        "domain": settings.domain,
+        "rooms": settings.rooms,
+        "pubsub": settings.pubsub,
+        "upload": settings.upload,
+        "admins": (no_admins || !settings.admins.is_empty()).then_some(&settings.admins),
+        "retention_days": settings.retention_days,
+        "reset_retention": reset_retention,
+        "only": if is_new { "create" } else { "change" },
+    });
+    let change = settings.node_options.connect().await?.run::<PutDomain>(input).await?;
+    let name = &change.domain.domain;
+    ensure!(change.created || !is_new, "{name} is added already; `althing domain change` changes it");
+    note_unanswered(change.unanswered);
+    if !change.domain.has_certificate {
+        note(format!(
+            "no certificate is for {name}, so clients will refuse it: add one to tls.certificates, and reload"
+        ));
+    }
+    if is_new {
+        note(format!("{name} needs DNS records; `althing check` tests them and names the missing ones"));
+    }
+    let result = match change.changed {
+        true if is_new => "added",
+        true => "changed",
+        false => "unchanged",
+    };
+    settings.format.print(&change, || format!("{name}: {result}"))
+}
+
+async fn remove(RemoveArgs { domain, keep_data, node_options, format }: RemoveArgs) -> anyhow::Result<()> {
+    let input = json!({ "domain": domain, "keep_data": keep_data });
+    let removal = node_options.connect().await?.run::<RemoveDomain>(input).await?;
+    note_unanswered(removal.unanswered);
+    format.print(&removal, || match removal.kept.is_empty() {
+        true => format!("{domain}: removed"),
+        false => format!("{domain}: removed; kept until it is added again: {}", removal.kept.join(", ")),
+    })
+}
+
+fn note_unanswered(nodes: usize) {
+    if nodes > 0 {
+        note(format!("{nodes} nodes have not answered; they read the change from the store"));
+    }
+}
+
+async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
+    let (mut node, mut domains, mut after) = (node_options.connect().await?, Vec::new(), None);
+    loop {
+        let page = node.run::<ListDomains>(json!({ "after": after })).await?;
+        domains.extend(page.items);
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    if format.json {
+        return domains.iter().try_for_each(|domain| print_next(serde_json::to_string(domain)?));
+    }
+    let head = ["DOMAIN", "STATE", "ROOMS", "PUBSUB", "UPLOAD", "RETENTION", "ADMINISTRATORS"];
+    print_line(table(&head, domains.iter().map(row)).trim_end())?;
+    for domain in &domains {
+        if let Some(problem) = &domain.problem {
+            note(format!("{}: {problem}", domain.domain));
+        }
+    }
+    Ok(())
+}
+
+fn row(domain: &Domain) -> Vec<String> {
+    let state = match domain.state {
+        DomainState::Configured => "configured",
+        DomainState::Added => "added",
+        DomainState::Removed => "removed",
+        DomainState::Refused => "refused",
+    };
+    let retention = match domain.retention_days {
+        None => "default".to_owned(),
+        Some(0) => "unlimited".to_owned(),
+        Some(days) => format!("{days}d"),
+    };
+    let mut row = vec![domain.domain.clone(), state.to_owned()];
+    let services = [&domain.rooms, &domain.pubsub, &domain.upload];
+    row.extend(services.map(|address| address.as_deref().unwrap_or("-").to_owned()));
+    row.extend([retention, if domain.admins.is_empty() { "-".to_owned() } else { domain.admins.join(",") }]);
+    row
+}

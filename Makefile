@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-events bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-events bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients directory-test moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -250,8 +250,20 @@ test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pe
 test-check: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test althing check against dnsmasq, nginx and coturn (root; needs these packages)
 	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/check -q
 
+directory-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the synchronization with OpenLDAP and Samba (root; installs them)
+	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python -m pytest tests/directories -q
+
 moving-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the import with real Prosody and ejabberd servers (root; installs them)
 	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/moving/run.py
+
+.PHONY: groups-test
+groups-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test a shared roster group of 5,000 members on both stores
+	ALTHING_GROUP_MEMBERS=5000 $(VENV)/bin/python -m pytest tests/python/test_groups.py -q -rP -k size
+
+.PHONY: bench-import
+bench-import: $(VENV)/.installed ## measure the import of 100,000 and 1,000,000 archived messages from PostgreSQL; MESSAGES
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/moving/bench.py $(MESSAGES) $(OPTIONS)
 
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q -n 2 --dist loadfile

@@ -40,7 +40,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def own_node(tmp_path):
-    with Node(tmp_path, CONFIG + 'limits.roster_items = 1\nlog.format = "json"') as started:
+    with Node(tmp_path, CONFIG + 'log.format = "json"') as started:
         yield started
 
 
@@ -143,14 +143,13 @@ def test_mistakes_with_groups_and_bans_are_named(own_node):
         (["group", "delete", "team"], 'no group "team"'),
         (["group", "add", "Team", "a@elsewhere"], "not a domain of this server"),
         (["group", "add", "Team", a, f"nobody@{DOMAIN}", b], "has no account"),
-        (["group", "add", "Team", c], "limits.roster_items"),
         (["ban", "add", a], "althing user disable"),
         (["ban", "add", "192.0.2.1", "--for", "soon"], "such as 12h"),
         (["ban", "add", "192.0.2.1", "--reason", "x" * 201], "201 bytes"),
         (["ban", "remove", "192.0.2.1"], "no ban"),
     ]:
         assert reason in own_node.run(*words, fails=True), words
-    assert [row["contacts"] for row in own_node.rows("user", "list", "--long")] == [1, 1, 0]
+    assert own_node.rows("group", "list") == [{"name": "Team", "members": 2}]
     line = json.loads(logged(own_node, "group created")[0])
     assert line["roster_group"] == "Team" and line["span"]["by"]
 
@@ -162,7 +161,7 @@ def test_mistakes_with_groups_and_bans_are_named(own_node):
     own_node.start()
     assert is_refused(own_node, "127.200.4.1")
     own_node.run("group", "add", "Team", c)
-    assert [row["contacts"] for row in own_node.rows("user", "list", "--long")] == [1, 1]
+    assert [member["jid"] for member in own_node.rows("group", "show", "Team")[0]["members"]] == [b, c]
 
 
 def stream_from(node, source, proxied=None):

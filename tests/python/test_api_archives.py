@@ -214,6 +214,57 @@ def test_conversations_are_paged_by_their_last_messages_and_not_by_markers(api, 
     assert listed == expected
 
 
+def search(user, text, to=None, paging="", **fields):
+    """One page of a search by XEP-0431: the bodies, and the answer."""
+    fields |= {"FORM_TYPE": "urn:xmpp:mam:2", "{urn:xmpp:fulltext:0}fulltext": text}
+    form = "".join(f"<field var='{var}'><value>{value}</value></field>" for var, value in fields.items())
+    paging = f"<set xmlns='http://jabber.org/protocol/rsm'>{paging}</set>"
+    query = f"<query xmlns='urn:xmpp:mam:2'><x xmlns='jabber:x:data' type='submit'>{form}</x>{paging}</query>"
+    answer = user.client.ask("set", query, to)
+    results = [message.find("{urn:xmpp:mam:2}result") for message in user.client.skipped]
+    return [result.findtext(".//{*}body") for result in results if result is not None], answer
+
+
+def test_a_search_finds_words_in_the_archive_of_a_user(api, ann, ben):
+    texts = ["Lunch in Z\u00fcrich?", "R&amp;D", "no lunch today", "ZURICH, after lunchtime", "100%"]
+    ann.send(ben.jid, *texts, f"<body>x</body><thread>lunch</thread>{STORE}")
+    for text, expected in [
+        ("zurich LUNCH", [texts[0], texts[3]]),
+        ("r&d", ["R&D"]),
+        ("%", ["100%"]),
+        ("amp", []),
+        ("jabber", []),
+    ]:
+        assert bodies(ann.messages(text=text, limit=1)) == expected
+        assert bodies(ann.messages(text=text, limit=1, order="newest_first")) == expected[::-1]
+        found, answer = search(ann, text.replace("&", "&amp;"))
+        assert (found, answer[0].get("complete"), answer.find(".//{*}count")) == (expected, "true", None)
+    assert len(ann.messages(text=" ")) == 6
+    assert search(ann, "lunch", **{"with": "nobody@localhost"})[0] == []
+    found, answer = search(ann, "lunch", paging="<max>2</max><before/>")
+    assert (found, answer[0].get("complete")) == (texts[2:4], None)
+    assert search(ann, "lunch", paging=f"<before>{answer.findtext('.//{*}first')}</before>")[0] == texts[:1]
+    assert outcome(search(ann, "lunch", ben.jid)[1]) == "forbidden"
+    assert outcome(search(ann, "a " * 17)[1]) == "bad-request"
+    assert api.request("GET", f"{ann.path}/messages?text={'a' * 1025}").error == "invalid"
+
+
+def test_a_search_examines_a_part_of_a_long_archive_and_says_where_it_goes_on(api, ann, ben):
+    room = ben.create_room()
+    ben.send(room, "first needle", *["hay"] * 1050, "last needle", kind="groupchat")
+    path = f"/v1/rooms/{room}/messages"
+    page = api.get(path, text="first", order="newest_first")
+    assert page["items"] == [] and page["next"]
+    assert bodies(api.items(path, text="needle")) == ["first needle", "last needle"]
+    assert bodies(api.items(path, text="needle", order="newest_first")) == ["last needle", "first needle"]
+    found, answer = search(ben, "needle", room)
+    assert (found, answer[0].get("complete")) == (["first needle"], None)
+    found, answer = search(ben, "needle", room, f"<after>{answer.findtext('.//{*}last')}</after>")
+    assert (found, answer[0].get("complete")) == (["last needle"], "true")
+    ben.configure(room, membersonly=1)
+    assert outcome(search(ann, "needle", room)[1]) == "forbidden"
+
+
 def test_a_room_has_an_archive_and_is_a_conversation_of_its_members(api, ann, ben):
     room = ben.create_room(ann)
     ben.send(room, "1", "2", "3", "4", kind="groupchat")

@@ -148,7 +148,7 @@ def test_a_token_ends_with_its_time_the_password_and_the_account(nodes, api):
     account = create(api)
     token, short = with_token(api, account), with_token(api, account, lifetime_s=1)
     assert device(nodes[1], token).sasl_result.find(".//{*}token") is None
-    until(lambda: login(nodes[1], short) == "not-authorized")
+    until(lambda: login(nodes[1], short) == "credentials-expired")
     api.put(path(account), {"disabled": True})
     assert login(nodes[1], token) == "account-disabled"
     assert api.request("POST", path(account, "/tokens"), {}).error == "conflict"

@@ -31,7 +31,7 @@ from harness.xmpp import (
     token_message,
 )
 
-JWT, FILE, DOWN, WEB = (f"{label}.{DOMAIN}" for label in ("jwt", "file", "down", "web"))
+JWT, FILE, DOWN, WEB, OPENID = (f"{label}.{DOMAIN}" for label in ("jwt", "file", "down", "web", "openid"))
 ISSUER, DISCOVERY = "https://id.example/", "https://id.example/.well-known/openid-configuration"
 SERVICE_SECRET, SHARED = "the secret of the service", b"a shared secret of 32 characters"
 RSA, EC, ED = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey
@@ -98,7 +98,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.server.requests.append(self.path)
-        self.answer(*((200, {"keys": self.server.keys}) if self.path == "/keys" else (503, b"")))
+        pages = {"/keys": {"keys": self.server.keys}, **self.server.pages}
+        self.answer(*((200, pages[self.path]) if self.path in pages else (503, b"")))
 
     def do_POST(self):
         question = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -121,6 +122,7 @@ class Service(http.server.ThreadingHTTPServer):
         self.socket = node.ca.server_context().wrap_socket(self.socket, server_side=True)
         self.url = f"https://localhost:{self.server_port}"
         self.keys, self.requests, self.users, self.answers = published_keys(), [], {}, {}
+        self.pages = {}
         self.waiting, self.released = threading.Semaphore(0), threading.Event()
 
     def handle_error(self, *_):
@@ -166,7 +168,7 @@ def reload(node, text, fails=False):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    node = Node(tmp_path_factory.mktemp("sources"), domains(JWT, FILE, DOWN, WEB))
+    node = Node(tmp_path_factory.mktemp("sources"), domains(JWT, FILE, DOWN, WEB, OPENID))
     node.service = Service(node)
     threading.Thread(target=node.service.serve_forever, args=[0.05], daemon=True).start()
     (node.directory / "secret").write_text(SERVICE_SECRET + "\n")
@@ -191,6 +193,7 @@ def test_tokens_log_in_by_plain_and_oauthbearer(node):
     assert "SCRAM-SHA-256" in stream_to(node, DOMAIN).mechanisms()
     for good in (
         token("kim"),
+        token("kim", "RS512"),
         token("Kim", "ES256", "ec", EC, aud=["account", "chat"]),
         token(f"kim@{JWT}", "EdDSA", None, OLD_ED),
         token("kim", groups=[f"group-{number}" for number in range(850)]),
@@ -223,7 +226,7 @@ def test_a_wrong_token_is_refused_and_the_check_names_the_step(node):
         ("token", token("kim", header={"crit": ["b64"]})),
         ("signature", f"{head}.{claims}.{token('lou').split('.')[2]}"),
         ("signature", token("kim", "HS256", key=pem)),
-        ("signature", token("kim", "RS512")),
+        ("signature", token("kim", "ES256", "rsa", EC)),
         ("keys", token("kim", kid="enc")),
         ("keys", token("kim", "HS256", "oct", SHARED)),
         *(("keys", token("kim", kid=f"unknown-{number}")) for number in range(4)),
@@ -245,8 +248,8 @@ def test_a_wrong_token_is_refused_and_the_check_names_the_step(node):
 
 @pytest.mark.parametrize(
     "message",
-    [b"n,,\1auth=\1\1", bearer("opaque"), bearer(token("max", exp=1)), bearer(token("max@other.example"))],
-    ids=["discovery", "opaque", "expired", "other domain"],
+    [b"n,,\1auth=\1\1", bearer("opaque"), bearer(token("max@other.example"))],
+    ids=["discovery", "opaque", "other domain"],
 )
 def test_oauthbearer_reports_its_error_in_a_challenge(node, message):
     client = stream_to(node, JWT).begin("OAUTHBEARER", message)
@@ -255,6 +258,69 @@ def test_oauthbearer_reports_its_error_in_a_challenge(node, message):
     client.send(response(SASL, b"\1"))
     assert client.result() == WRONG
     node.run("user", "show", f"max@{JWT}", fails=True)
+
+
+def test_an_expired_token_is_no_wrong_password(node):
+    jid, expired = f"max@{JWT}", token("max", exp=1)
+    # Wrong passwords would be throttled long before.
+    assert {attempt(node, jid, expired) for _ in range(15)} == {"credentials-expired"}
+    client = stream_to(node, JWT).begin("OAUTHBEARER", bearer(expired))
+    assert json.loads(client.challenge())["status"] == "invalid_token"
+    client.send(response(SASL, b"\1"))
+    assert client.result() == "credentials-expired"
+    node.run("user", "show", jid, fails=True)
+    assert failing_step(node, jid, token("lou", exp=1)) == "name"
+    assert failing_step(node, jid, token("max", exp=1, aud="other")) == "audience"
+
+
+def test_a_number_names_a_user(node):
+    assert attempt(node, f"1042@{JWT}", token(1042)) == "success"
+    assert stream_to(node, JWT).begin("OAUTHBEARER", bearer(token(1042))).result() == "success"
+    assert [failing_step(node, f"1042@{JWT}", token(other)) for other in (1043, 1042.5, -1042)] == ["name"] * 3
+
+
+def use_keys(node, place):
+    """Gives the domain OPENID an issuer with these keys."""
+    reload(
+        node, f'{sources(node)}[[sources.jwt]]\ndomain = "{OPENID}"\nissuer = "{ISSUER}"\naudience = "chat"\n{place}'
+    )
+
+
+def test_keys_are_discovered_and_replaced_under_their_old_id(node):
+    jid, service = f"kim@{OPENID}", node.service
+    old, new = (token("kim", "EdDSA", "same", key) for key in (OLD_ED, NEW_ED))
+    service.pages["/found"] = {"keys": [ed_jwk("same", OLD_ED)]}
+    for configuration, step in [
+        ({"issuer": "https://other.example/", "jwks_uri": f"{service.url}/found"}, "keys"),
+        ({"issuer": ISSUER, "jwks_uri": f"{service.url}/found".replace("https", "http")}, "keys"),
+        ({"issuer": ISSUER}, "keys"),
+        ({"issuer": ISSUER, "jwks_uri": f"{service.url}/found"}, None),
+    ]:
+        service.pages["/openid"] = configuration
+        use_keys(node, f'discovery_url = "{service.url}/openid"\nca = "certs/ca.pem"')
+        assert failing_step(node, jid, old) == step
+    service.pages["/found"] = {"keys": [ed_jwk("same", NEW_ED)]}
+    began = time.monotonic()
+    assert attempt(node, jid, new) == "success"
+    assert [failing_step(node, jid, old) for _ in range(3)] == ["signature"] * 3
+    assert service.requests.count("/found") <= 2 + (time.monotonic() - began) / 5
+
+
+def test_keys_in_pem(node):
+    def pem(key, form=serialization.PublicFormat.SubjectPublicKeyInfo):
+        return key.public_key().public_bytes(serialization.Encoding.PEM, form)
+
+    own = serialization.load_pem_private_key((node.ca.directory / "server.key").read_bytes(), None)
+    for text, tokens in [
+        (pem(RSA) + pem(EC) + pem(OLD_ED), [("RS256", "any", RSA), ("ES256", None, EC), ("EdDSA", None, OLD_ED)]),
+        (pem(RSA, serialization.PublicFormat.PKCS1), [("RS384", None, RSA)]),
+        ((node.ca.directory / "server.pem").read_bytes(), [("ES256", None, own)]),
+    ]:
+        (node.directory / "keys.pem").write_bytes(text)
+        use_keys(node, 'keys_file = "keys.pem"')
+        for signer in tokens:
+            assert attempt(node, f"kim@{OPENID}", token("kim", *signer)) == "success"
+        assert failing_step(node, f"kim@{OPENID}", token("kim", "HS256", None, text)) == "signature"
 
 
 def test_keys_in_a_file_and_an_issuer_that_is_down(node):
@@ -271,7 +337,7 @@ def test_a_web_service_checks_passwords(node):
     node.service.users["ann"] = password
     assert attempt(node, f"ann@{WEB}", "pass-word") == WRONG
     assert failing_step(node, f"ann@{WEB}", password) is None
-    node.run("user", "show", f"ann@{WEB}", fails=True)
+    assert f"ann@{WEB}" not in node.run("user", "list")
     assert attempt(node, f"Ann@{WEB}", password) == "success"
     node.run("user", "disable", f"ann@{WEB}")
     assert attempt(node, f"ann@{WEB}", password) == "account-disabled"
@@ -293,6 +359,15 @@ def test_a_web_service_checks_passwords(node):
     assert node.metric('althing_source_failures_total{source="http"}') == 6
 
 
+def test_commands_know_users_before_their_first_login(node):
+    node.service.users.update(fay="pass-word", gus="pass-word")
+    node.run("user", "show", f"fay@{WEB}")
+    for jid, secret in [(f"gus@{WEB}", "pass-word"), (f"gus@{JWT}", token("gus"))]:
+        node.run("user", "disable", jid)
+        assert attempt(node, jid, secret) == "account-disabled"
+    node.run("user", "disable", f"unknown@{WEB}", fails=True)
+
+
 def test_a_message_or_request_creates_the_account(node):
     node.service.users.update(bea="pass-word", cay="pass-word", dee="pass-word")
     sender, texts = available(node, f"local@{DOMAIN}", "of local"), [str(number) for number in range(10)]
@@ -309,7 +384,7 @@ def test_a_message_or_request_creates_the_account(node):
     sender.chat(f"broken@{WEB}", "one", "two")
     assert [outcome(sender.message()), outcome(sender.message())] == ["resource-constraint"] * 2
     sender.sync()
-    node.run("user", "show", f"nobody@{WEB}", fails=True)
+    assert f"nobody@{WEB}" not in node.run("user", "list")
     assert [node.service.requests.count(("user_exists", user)) for user in ("bea", "nobody")] == [1, 1]
     room = f"team@conference.{DOMAIN}"
     sender.send(f"<presence to='{room}/local'><x xmlns='{MUC}'/></presence>")
@@ -389,7 +464,7 @@ def test_mistakes_in_the_configuration_are_named(node):
     good = sources(node)
     for text, words in [
         (good.replace('"secret"', '"gone"'), "secret_file"),
-        (good.replace('"key.json"', '"secret"'), "the keys are not JSON"),
+        (good.replace('"key.json"', '"secret"'), "there is no JWK"),
         (good.replace('"certs/ca.pem"', '"empty"'), "has no certificate"),
         (good.replace("https://localhost", "https://user:pass-word@localhost"), "url is invalid"),
         (good.replace('audience = "chat"', ""), "audience"),
@@ -397,6 +472,10 @@ def test_mistakes_in_the_configuration_are_named(node):
         (ldap.replace(DOMAIN, "other.example"), "does not serve the domain"),
         (ldap.replace("ldap://", ""), "invalid URL"),
         (ldap + 'filter = "(uid=%u)"', "placeholder"),
+        (ldap + 'name_pattern = "%u@corp.example"', "name_pattern is invalid"),
+        (ldap + 'sync.roster_groups = "cn=*"', "roster_groups is invalid"),
+        (ldap + 'sync.rooms = { sales = "cn=sales" }', "no room of this server"),
+        ('sources.local_accounts = ["bot@other.example"]', "no account of a domain with a source"),
         (ldap + 'filter = "(a=b"', "filter is invalid"),
         (ldap + 'bind_dn = "cn=chat"\nbind_password_file = "empty"', "the file is empty"),
     ]:

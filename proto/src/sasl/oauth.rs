@@ -72,6 +72,13 @@ pub fn unverified_claims(token: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
 }
 
+/// The name of a user in a claim: its text, or the digits of an integer, which some issuers send against RFC 7519 §4.1.2.
+#[must_use]
+pub fn claimed_name(claims: &Map<String, Value>, claim: &str) -> Option<String> {
+    let value = claims.get(claim)?;
+    value.as_str().map(str::to_owned).or_else(|| value.as_u64().map(|number| number.to_string()))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -4,7 +4,7 @@ use super::action::{Action, Output};
 use super::config::BearerLogin;
 use super::machine::StreamMachine;
 use super::state::State;
-use crate::sasl::{SaslFailure, oauth};
+use crate::sasl::{SaslCondition, SaslFailure, oauth};
 
 impl StreamMachine {
     /// The settings for tokens, if the domain of the stream takes them.
@@ -16,11 +16,10 @@ impl StreamMachine {
     pub(super) fn bearer_message(&mut self, message: &[u8], out: &mut Output<'_>) -> Result<(), SaslFailure> {
         let message = oauth::parse(message)?;
         let claimed = message.token.as_ref().zip(self.bearer_login()).and_then(|(token, login)| {
-            let claims = oauth::unverified_claims(token.expose())?;
-            Some(claims.get(&login.user_claim)?.as_str()?.to_owned())
+            oauth::claimed_name(&oauth::unverified_claims(token.expose())?, &login.user_claim)
         });
         let (Some(token), Some(claimed)) = (message.token, claimed) else {
-            self.refuse_bearer(out);
+            self.refuse_bearer(SaslCondition::NotAuthorized, out);
             return Ok(());
         };
         // The claim only selects the account. The check of the token compares all of it with this account.
@@ -37,9 +36,9 @@ impl StreamMachine {
     }
 
     /// Sends the error as a challenge. The failure follows the client's answer (§3.2.2, §3.2.3).
-    pub(super) fn refuse_bearer(&mut self, out: &mut Output<'_>) {
+    pub(super) fn refuse_bearer(&mut self, condition: SaslCondition, out: &mut Output<'_>) {
         let error = oauth::error_challenge(self.bearer_login().and_then(|login| login.discovery.as_deref()));
         self.send_challenge(&error, out);
-        self.state = State::BearerRefused;
+        self.state = State::BearerRefused(condition);
     }
 }

@@ -73,7 +73,7 @@ impl StreamMachine {
             ("response", State::ScramProof { challenge, user, known, bar }) => {
                 response().map(|message| self.hold_result(user, known, bar, challenge.finish(&message), out))
             }
-            ("response", State::BearerRefused) => Err(SaslCondition::NotAuthorized.into()),
+            ("response", State::BearerRefused(condition)) => Err(condition.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
             ("auth", _) if !is_sasl2 => Err(malformed("a login is under way")),
             ("response", _) => Err(malformed("no challenge was sent")),
@@ -241,13 +241,15 @@ impl StreamMachine {
         };
         let condition = match verdict {
             PasswordVerdict::Right => return self.logged_in(user, None, out),
-            PasswordVerdict::Wrong if self.mechanism == Some(Mechanism::OAuthBearer) => {
-                return self.refuse_bearer(out);
-            }
             PasswordVerdict::Wrong => SaslCondition::NotAuthorized,
             PasswordVerdict::Barred(bar) => bar.condition(),
             PasswordVerdict::Unavailable => SaslCondition::TemporaryAuthFailure,
         };
+        let needs_new_token =
+            matches!(condition, SaslCondition::NotAuthorized | SaslCondition::CredentialsExpired);
+        if needs_new_token && self.mechanism == Some(Mechanism::OAuthBearer) {
+            return self.refuse_bearer(condition, out);
+        }
         self.login_failed(&condition.into(), out);
     }
 

@@ -2,7 +2,7 @@
 
 use crate::jid::{BareJid, FullJid};
 use crate::sasl::server::{ScramChallenge, ScramStart};
-use crate::sasl::{Mechanism, SaslFailure};
+use crate::sasl::{Mechanism, SaslCondition, SaslFailure};
 use crate::time::Timestamp;
 
 use super::input::AccountRestriction;
@@ -24,8 +24,8 @@ pub(super) enum State {
     ScramKeys { start: Box<ScramStart>, user: BareJid },
     /// A challenge was sent. The client must send its proof. `known` is false if the keys are fake.
     ScramProof { challenge: Box<ScramChallenge>, user: BareJid, known: bool, bar: Option<AccountRestriction> },
-    /// The error about a token was sent as a challenge. The client must answer, and then gets the failure.
-    BearerRefused,
+    /// The error about a token was sent as a challenge. The client must answer, and then gets this failure.
+    BearerRefused(SaslCondition),
     /// The proof is checked. The machine waits until it may send `result`: the last message of SCRAM, or the failure.
     ScramResult { user: BareJid, result: Result<Vec<u8>, SaslFailure> },
     /// The machine waits for the result of a password check.

@@ -6,6 +6,7 @@ pub use archive::metadata_at_bind as archive_metadata;
 pub use archive::preferences::read as read_archive_preferences;
 pub use archive::preferences::written as write_archive_preferences;
 pub use archive::results::archived_id;
+pub use archive::search::{ArchiveOf, MessagePage, SearchTooLong, Words};
 pub use privacy::rules::item as write_privacy_rule;
 pub use privacy::rules::list as read_privacy_list;
 pub use register::{anonymous, before_login, new_address, remove_account};

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use althing_base::config::Config;
+use althing_base::rules::contacts::Groups;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, RosterChanged, SessionChange, UserEvent};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use althing_engine::routing::nodes::account_events;
+use althing_engine::session::state::SessionState;
 use althing_engine::session::state::roster_pushes::{item_element, missed_pushes, push};
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{RosterChange, RosterError, RosterItem, SubscriptionKind};
@@ -20,7 +22,9 @@ use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition,
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_proto::{jid, ns};
-use althing_storage::{ChangeRoster, Changed, GetRosterUpdates, LoadRoster, RosterUpdates, StorageError};
+use althing_storage::{
+    ChangeRoster, Changed, GetRosterUpdates, LoadOwnRoster, LoadRoster, RosterUpdates, StorageError,
+};
 
 use super::{Module, Spec};
 
@@ -88,6 +92,9 @@ pub fn privileged_component<'a>(packet: &'a Packet, config: &Config) -> Option<&
 /// §2.2: answers with the roster. From then on, the session gets pushes. If the client names the version that it has
 /// (§2.6.2), it gets only the changes since then: nothing, pushes, or the whole roster if this is less.
 fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>) -> Outcome {
+    if let Some((session, groups)) = view.session.and_then(|session| Some((session, session.groups()?))) {
+        return get_with_groups(packet, session, groups, version, view);
+    }
     let has: Option<u64> = version.and_then(|version| version.parse().ok());
     let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
     let Some(session) = view.session else { return Outcome::refuse(&packet, StanzaCondition::Forbidden) };
@@ -126,11 +133,54 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
     })
 }
 
+/// As [`get`], for an account that is or was in a shared group. The version also names the members of its groups. Their changes are
+/// not stored, so the client gets nothing or the whole roster.
+fn get_with_groups(
+    packet: &Packet,
+    session: &SessionState,
+    groups: &Groups,
+    has: Option<&str>,
+    view: &View<'_>,
+) -> Outcome {
+    let with_groups = |version: u64, groups: &Groups| format!("{version}-{:x}", groups.version());
+    let version = session.roster_version();
+    if has == Some(with_groups(version, groups).as_str()) {
+        let interested = Effect::Session(SessionChange::Interested { version });
+        return Outcome::Done(vec![
+            Effect::Route(packet.stanza.result(None)),
+            interested,
+            groups_sent(groups.clone()),
+        ]);
+    }
+    let (storage, owner) = (view.node.storage.clone(), session.account().clone());
+    let (groups, packet) = (groups.clone(), packet.clone());
+    Outcome::later(async move {
+        match storage.ask(LoadOwnRoster { owner }).await {
+            Ok(Some(roster)) => {
+                let query = query_element(&roster.items(&groups.0), &with_groups(roster.version, &groups));
+                let interested = Effect::Session(SessionChange::Interested { version: roster.version });
+                vec![Effect::Route(packet.stanza.result(Some(query))), interested, groups_sent(groups)]
+            }
+            // The account was deleted.
+            Ok(None) => refusal(&packet, StanzaCondition::ItemNotFound),
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+fn groups_sent(groups: Groups) -> Effect {
+    Effect::Session(SessionChange::GroupsSent(groups))
+}
+
 /// §2.1.4: the payload of the answer with a whole roster.
 #[must_use]
 pub fn roster_element(items: &[RosterItem], version: u64) -> Element {
+    query_element(items, &version.to_string())
+}
+
+fn query_element(items: &[RosterItem], version: &str) -> Element {
     let items = items.iter().filter(|item| item.listed).map(item_element);
-    Element::builder("query", ns::ROSTER).set(name!("ver"), version.to_string()).append_all(items).build()
+    Element::builder("query", ns::ROSTER).set(name!("ver"), version).append_all(items).build()
 }
 
 /// §2.3 to §2.5: adds, updates or removes one item.
@@ -285,7 +335,6 @@ pub(super) fn storage_failed(packet: &Packet, error: &StorageError) -> Effects {
 mod tests {
     use althing_cluster::routes::BindIndex;
     use althing_engine::core::pipeline::Pass;
-    use althing_engine::session::state::SessionState;
     use althing_proto::jid::FullJid;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! `althing group`: manages shared roster groups, whose members have each other as contacts.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -105,21 +105,17 @@ async fn create(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<
 
 async fn delete(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<()> {
     let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
-    // Another command may add a member meanwhile.
-    loop {
-        let members = members(&mut node, &group).await?;
-        let all = members.len();
-        for (done, member) in members.into_iter().enumerate() {
-            progress.report(|| format!("{done} of {all} members removed"));
-            let remove = GroupRequest::SetMember { group: group.clone(), jid: member.jid, is_member: false };
-            ask(&mut node, remove).await.context("the group is not deleted yet; repeat the command")?;
-        }
-        let answer = ask(&mut node, GroupRequest::Delete { group: group.clone() }).await?;
-        if answer == (GroupAnswer::Done { changed: true }) {
-            drop(progress);
-            return Ok(print_line(format_args!("{group}: deleted"))?);
-        }
+    let mut left = members(&mut node, &group).await?.len();
+    // Each request removes members for some seconds.
+    while ask(&mut node, GroupRequest::Delete { group: group.clone() }).await?
+        != (GroupAnswer::Done { changed: true })
+    {
+        let before = std::mem::replace(&mut left, members(&mut node, &group).await?.len());
+        ensure!(left < before, "the group is not deleted, because it still has members; repeat the command");
+        progress.report(|| format!("{left} members are left"));
     }
+    drop(progress);
+    Ok(print_line(format_args!("{group}: deleted"))?)
 }
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.

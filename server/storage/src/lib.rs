@@ -63,8 +63,8 @@ pub use engine::Engine;
 pub use error::StorageError;
 pub use metered::{Meter, Work};
 pub use outcomes::{
-    Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported,
-    InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
+    Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated,
+    Imported, InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
 };
 pub use reply::{Outcome, Refusal, Reply};
 pub use request::{Asked, Change, Paged, Question};

@@ -94,6 +94,21 @@ pub enum GroupMemberOutcome {
     GroupFull,
     /// The user has [`MAX_GROUPS_OF_USER`](crate::MAX_GROUPS_OF_USER).
     TooManyGroups,
+    /// The user has no account.
+    NoAccount,
+}
+
+/// The result of [`ChangeGroupMembers`](crate::ChangeGroupMembers).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct GroupMembersChanged {
+    /// The result for each user.
+    pub outcomes: Vec<GroupMemberOutcome>,
+    /// The users for whom [`UpdateGroupRosters`](crate::UpdateGroupRosters) has to follow.
+    pub unfinished: Vec<BareJid>,
+    /// The [version](crate::MemberList::version) of the group before the change.
+    pub before: u64,
+    /// Its version after the change.
+    pub after: u64,
 }
 
 /// The result of [`UpdateGroupRosters`](crate::UpdateGroupRosters).

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::embedded::fault::Fault;
 use crate::error::StorageError;
 use crate::outcomes::{
-    Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported,
-    InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RestoreRefusal, RoomCopiesStored, Swept,
+    Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated,
+    Imported, InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RestoreRefusal, RoomCopiesStored, Swept,
     Withdrawal,
 };
 use crate::tagged::tagged;
@@ -87,6 +87,8 @@ tagged! {
         322 GroupMember(GroupMemberOutcome), since 4;
         /// The roster items that a shared roster group has changed.
         323 GroupRosters(GroupRostersUpdated), since 4;
+        /// The outcome of a change of several members of a shared roster group.
+        550 GroupMembers(GroupMembersChanged), since 5;
         /// The outcome of a change of pubsub items.
         176 ItemsChanged(ItemsChanged), since 4;
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
@@ -141,6 +143,7 @@ outcomes! {
     Withdrawn(Vec<Withdrawal>),
     GroupMember(GroupMemberOutcome),
     GroupRosters(GroupRostersUpdated),
+    GroupMembers(GroupMembersChanged),
     ItemsChanged(ItemsChanged),
     Imported(Vec<Imported>),
     RoomSent(Option<Vec<RoomCopiesStored>>),

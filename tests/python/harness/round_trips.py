@@ -25,11 +25,11 @@ def _read(source: socket.socket, buffer: bytearray) -> Iterator[tuple[bytes, lis
 
 
 class CountingProxy:
-    """Leaves out the connection of the writer, which also has periodic work."""
+    """The connection of the writer, which also has periodic work, is counted apart."""
 
     def __init__(self, server: Postgres) -> None:
         self.address, self._server = free_address(), server
-        self.round_trips = self.statements = 0
+        self.round_trips = self.statements = self.writer_round_trips = 0
         self._lock = threading.Lock()
         listener = socket.create_server((self.address, PORT))
         threading.Thread(target=self._accept, args=[listener], daemon=True).start()
@@ -59,7 +59,9 @@ class CountingProxy:
                 is_writer |= b"althing_meta" in data
                 requests = types.count(QUERY) + types.count(SYNC)
                 with self._lock:
-                    if not is_writer:
+                    if is_writer:
+                        self.writer_round_trips += requests > 0 and unanswered == 0
+                    else:
                         self.round_trips += requests > 0 and unanswered == 0
                         self.statements += types.count(QUERY) + types.count(EXECUTE)
                     unanswered += requests

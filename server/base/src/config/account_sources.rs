@@ -1,11 +1,13 @@
 //! Section `[sources]`: domains whose accounts come from a directory, an issuer of tokens or a web service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
+
+use althing_proto::jid::BareJid;
 
 use super::Config;
 use super::section::{Described, Kind, section};
@@ -13,22 +15,32 @@ use super::validate::{Finding, finding};
 use super::warnings::host_and_port;
 
 section! {
-    /// Sources of accounts (`docs/directories.md`). A domain has at most one. Its users log in by PLAIN, whatever
-    /// `auth.mechanisms` contains. In each table, `ca` is a PEM file with certificate authorities to trust besides those of the
-    /// system.
+    /// Sources of accounts (`docs/directories.md`). A domain can have a directory or a web service, an issuer of tokens, or both.
+    /// Its users log in by PLAIN, whatever `auth.mechanisms` contains. In each table, `ca` is a PEM file with certificate
+    /// authorities to trust besides those of the system. With a `name_pattern` such as `"{user}@corp.example"`, the source names
+    /// users by addresses of another domain.
     Sources = "sources" {
         /// LDAP directories, each in a table `[[sources.ldap]]`. `servers` is a list of `ldaps://` or `ldap://` URLs; the latter
         /// use StartTLS unless `starttls = false`. The server binds as `bind_dn` with the password in `bind_password_file`, or
         /// anonymously. It searches below `base` for the entry whose `name_attribute` (default `uid`) is the user name or the
-        /// JID, and that matches `filter`.
+        /// JID, and that matches `filter`. An account belongs to the entry with the same value of `id_attributes` (default
+        /// `["objectGUID", "entryUUID"]`; the first that the entry has). With a table `[sources.ldap.sync]`, one node reads the
+        /// directory every `interval_s` (default 300): it creates accounts, disables those of leavers, and copies names and
+        /// photos unless `profiles = false`. Of the groups below `group_base` (default `base`), those that match the filter
+        /// `roster_groups` become shared roster groups, the members of the DN `admin_group` become administrators, and the table
+        /// `rooms` has the DN of a group for the address of each room.
         ldap: Vec<LdapSource> = Vec::new();
-        /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` has the keys as a JWK Set. A
+        /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` has the keys, as JWKs or in PEM. A
         /// token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients
-        /// whose token is refused get `discovery_url`, the URL of the issuer's OpenID configuration.
+        /// whose token is refused get `discovery_url`, the URL of the issuer's OpenID configuration. If neither of
+        /// the two is set, the server finds the keys there.
         jwt: Vec<JwtSource> = Vec::new();
         /// Web services that check passwords, each in a table `[[sources.http]]`. The server sends its requests to `url`, with
         /// the content of `secret_file` as a bearer token.
         http: Vec<HttpSource> = Vec::new();
+        /// Accounts on a domain with a source that have a password on this server, such as bots. The source is never asked
+        /// about them.
+        local_accounts: Vec<String> = Vec::new();
         /// Seconds until a login ends with `internal-server-error` if the source does not answer. The servers of a directory
         /// get equal shares of this time.
         timeout_s: u64 = 10, in 1..=25;
@@ -61,6 +73,45 @@ pub struct LdapSource {
     pub name_attribute: String,
     /// A further condition for entries (RFC 4515).
     pub filter: Option<String>,
+    /// The form of the values of `name_attribute`, if they are addresses of another domain.
+    pub name_pattern: Option<String>,
+    /// The attributes that identify an entry for life. The first that an entry has counts.
+    #[serde(default = "default_id_attributes")]
+    pub id_attributes: Vec<String>,
+    /// The settings of the periodic synchronization; `None` if there is none.
+    pub sync: Option<LdapSync>,
+}
+
+/// The periodic synchronization with a directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LdapSync {
+    /// Seconds from the end of one round to the next.
+    pub interval_s: u64,
+    /// Whether names and photos are copied into profiles.
+    pub profiles: bool,
+    /// The entry below which the groups are, if it is not the base of the users.
+    pub group_base: Option<String>,
+    /// The filter for the groups that become shared roster groups.
+    pub roster_groups: Option<String>,
+    /// The DN of the group of administrators.
+    pub admin_group: Option<String>,
+    /// The DN of the group of members, by the address of their room.
+    pub rooms: BTreeMap<String, String>,
+}
+
+impl Default for LdapSync {
+    fn default() -> Self {
+        let rooms = BTreeMap::new();
+        LdapSync {
+            interval_s: 300,
+            profiles: true,
+            group_base: None,
+            roster_groups: None,
+            admin_group: None,
+            rooms,
+        }
+    }
 }
 
 /// An issuer of JSON Web Tokens (RFC 7519).
@@ -82,7 +133,9 @@ pub struct JwtSource {
     /// The claim with the user name or the JID.
     #[serde(default = "default_user_claim")]
     pub user_claim: String,
-    /// The URL of the issuer's OpenID configuration, for clients.
+    /// The form of the values of `user_claim`, if they are addresses of another domain.
+    pub name_pattern: Option<String>,
+    /// The URL of the issuer's OpenID configuration: for clients, and for the keys if they have no other place.
     pub discovery_url: Option<String>,
 }
 
@@ -108,19 +161,23 @@ fn default_name_attribute() -> String {
     "uid".to_owned()
 }
 
+fn default_id_attributes() -> Vec<String> {
+    vec!["objectGUID".to_owned(), "entryUUID".to_owned()]
+}
+
 fn default_user_claim() -> String {
     "sub".to_owned()
 }
 
 impl Described for Vec<LdapSource> {
     const KIND: Kind = Kind::Tables(
-        "`domain`, `servers` and `base`; optionally `bind_dn`, `bind_password_file`, `name_attribute`, `filter`, `starttls` and `ca`",
+        "`domain`, `servers` and `base`; optionally `bind_dn`, `bind_password_file`, `name_attribute`, `name_pattern`, `id_attributes`, `filter`, `starttls`, `ca` and `sync`",
     );
 }
 
 impl Described for Vec<JwtSource> {
     const KIND: Kind = Kind::Tables(
-        "`domain`, `issuer`, `audience`, and `keys_file` or `keys_url`; optionally `user_claim`, `discovery_url` and `ca`",
+        "`domain`, `issuer`, `audience`, and `keys_file`, `keys_url` or `discovery_url`; optionally `user_claim`, `name_pattern` and `ca`",
     );
 }
 
@@ -146,16 +203,28 @@ impl Sources {
         self.domains().any(|(_, own)| own == domain)
     }
 
+    /// Whether a source decides about `user`: its domain has one, and it is not in `local_accounts`.
+    #[must_use]
+    pub fn manages(&self, user: &BareJid) -> bool {
+        self.has(user.domain().as_str()) && !self.local_accounts.iter().any(|local| local == user.as_str())
+    }
+
+    /// The directories that are synchronized.
+    pub fn synchronized(&self) -> impl Iterator<Item = (&LdapSource, &LdapSync)> {
+        self.ldap.iter().filter_map(|source| Some((source, source.sync.as_ref()?)))
+    }
+
     /// Whether some source can tell which users exist. An issuer of tokens cannot.
     #[must_use]
     pub fn has_lookups(&self) -> bool {
         !self.ldap.is_empty() || !self.http.is_empty()
     }
 
-    pub(super) fn domains_mut(&mut self) -> impl Iterator<Item = &mut String> {
+    pub(super) fn addresses_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let ldap = self.ldap.iter_mut().map(|source| &mut source.domain);
         let jwt = self.jwt.iter_mut().map(|source| &mut source.domain);
-        ldap.chain(jwt).chain(self.http.iter_mut().map(|source| &mut source.domain))
+        let http = self.http.iter_mut().map(|source| &mut source.domain);
+        ldap.chain(jwt).chain(http).chain(&mut self.local_accounts)
     }
 
     pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
@@ -181,7 +250,7 @@ impl Sources {
         for source in self.http.iter().filter(|source| is_exposed(&source.url)) {
             found.push(finding(HTTP, passwords(&source.domain), "https://"));
         }
-        for source in self.jwt.iter().filter(|source| source.keys_url.as_deref().is_some_and(is_exposed)) {
+        for source in self.jwt.iter().filter(|source| source.url_for_keys().is_some_and(is_exposed)) {
             let what =
                 format!("\"{}\": without TLS, others on the network can replace the keys", source.domain);
             found.push(finding(JWT, what, "https://"));
@@ -212,15 +281,64 @@ fn mistakes<const N: usize>(rules: [(bool, InvalidSetting); N]) -> Vec<InvalidSe
     rules.into_iter().filter_map(|(is_wrong, mistake)| is_wrong.then_some(mistake)).collect()
 }
 
+const INVALID_PATTERN: InvalidSetting =
+    ("name_pattern is invalid", "\"{user}@\" and a domain, such as \"{user}@corp.example\"");
+
+fn is_pattern(pattern: &str) -> bool {
+    let is_domain = |domain: &str| {
+        !domain.is_empty() && domain.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    };
+    pattern.strip_prefix("{user}@").is_some_and(is_domain)
+}
+
+fn is_attribute(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+fn is_filter(filter: &str) -> bool {
+    filter.starts_with('(') && ldap3::parse_filter(filter).is_ok()
+}
+
+impl LdapSync {
+    fn mistakes(&self, config: &Config) -> Vec<InvalidSetting> {
+        let mut names = self.group_base.iter().chain(&self.admin_group).chain(self.rooms.values());
+        let is_room = |text: &String| {
+            BareJid::new(text).is_ok_and(|room| {
+                room.node().is_some() && config.rooms_host(room.domain().as_str()).is_some()
+            })
+        };
+        mistakes([
+            (
+                !(1..=86_400).contains(&self.interval_s),
+                ("sync.interval_s is out of range", "a whole number from 1 to 86400"),
+            ),
+            (
+                !names.all(|name| name.contains('=')),
+                (
+                    "sync has a group or group_base that is no distinguished name",
+                    "a name such as \"cn=sales,ou=groups,dc=example,dc=org\"",
+                ),
+            ),
+            (
+                !self.roster_groups.as_deref().is_none_or(is_filter),
+                ("sync.roster_groups is invalid", "a filter in parentheses, such as \"(cn=*)\""),
+            ),
+            (
+                !self.rooms.keys().all(is_room),
+                ("sync.rooms has a key that is no room of this server", "the address of a room, in quotes"),
+            ),
+        ])
+    }
+}
+
 impl LdapSource {
     fn mistakes(&self) -> Vec<InvalidSetting> {
         let is_server = |url: &String| {
             parse_url(url, ["ldap", "ldaps"])
                 .is_some_and(|uri| uri.path().len() <= 1 && uri.query().is_none())
         };
-        let name = &self.name_attribute;
-        let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        let is_name = is_attribute(&self.name_attribute);
         let filter = self.filter.as_deref().unwrap_or("(objectClass=*)");
         mistakes([
             (
@@ -242,8 +360,13 @@ impl LdapSource {
                 ("base is no distinguished name", "a name such as \"dc=example,dc=org\""),
             ),
             (!is_name, ("name_attribute is no attribute", "a name such as \"uid\" or \"sAMAccountName\"")),
+            (!self.name_pattern.as_deref().is_none_or(is_pattern), INVALID_PATTERN),
             (
-                !filter.starts_with('(') || ldap3::parse_filter(filter).is_err(),
+                !self.id_attributes.iter().all(|name| is_attribute(name)),
+                ("id_attributes has a text that is no attribute", "names such as \"entryUUID\""),
+            ),
+            (
+                !is_filter(filter),
                 ("filter is invalid", "a filter in parentheses, such as \"(objectClass=person)\""),
             ),
             (
@@ -258,15 +381,24 @@ impl LdapSource {
 }
 
 impl JwtSource {
+    /// The URL that the server requests for the keys.
+    fn url_for_keys(&self) -> Option<&str> {
+        self.keys_url.as_deref().or(self.discovery_url.as_deref().filter(|_| self.keys_file.is_none()))
+    }
+
     fn mistakes(&self) -> Vec<InvalidSetting> {
         mistakes([
             (
-                self.keys_file.is_some() == self.keys_url.is_some(),
-                ("needs one place for its keys", "keys_file or keys_url, not both"),
+                self.keys_file.is_some() == self.url_for_keys().is_some(),
+                ("needs one place for its keys", "keys_file or keys_url, not both; or else discovery_url"),
             ),
+            (!self.name_pattern.as_deref().is_none_or(is_pattern), INVALID_PATTERN),
             (!self.keys_url.as_deref().is_none_or(is_web_url), ("keys_url is invalid", WEB_URL)),
             (!self.discovery_url.as_deref().is_none_or(is_web_url), ("discovery_url is invalid", WEB_URL)),
-            (self.ca.is_some() && self.keys_url.is_none(), ("ca has no effect", "ca with keys_url only")),
+            (
+                self.ca.is_some() && self.url_for_keys().is_none(),
+                ("ca has no effect", "ca with keys from a URL only"),
+            ),
             (
                 self.issuer.is_empty() || self.audience.is_empty() || self.user_claim.is_empty(),
                 ("issuer, audience or user_claim is empty", "the values that the tokens have"),
@@ -285,12 +417,24 @@ impl Config {
         for (key, domain) in sources.domains() {
             if !self.xmpp.domains.contains(domain) {
                 refuse(key, domain, ("this server does not serve the domain", "a domain of xmpp.domains"));
-            } else if !seen.insert(domain) {
-                refuse(key, domain, ("the domain has two sources", "one source for each domain"));
+            } else if !seen.insert((domain, key == JWT)) {
+                let allowed = "one directory or web service, and one issuer of tokens";
+                refuse(key, domain, ("the domain has two sources", allowed));
             }
         }
         for source in &sources.ldap {
             source.mistakes().into_iter().for_each(|mistake| refuse(LDAP, &source.domain, mistake));
+        }
+        for (source, sync) in sources.synchronized() {
+            sync.mistakes(self).into_iter().for_each(|mistake| refuse(LDAP, &source.domain, mistake));
+        }
+        for account in &sources.local_accounts {
+            let is_beside_source =
+                |user: BareJid| user.node().is_some() && sources.has(user.domain().as_str());
+            if !BareJid::new(account).is_ok_and(is_beside_source) {
+                let mistake = ("it is no account of a domain with a source", "NAME@DOMAIN");
+                refuse("sources.local_accounts", account, mistake);
+            }
         }
         for source in &sources.jwt {
             source.mistakes().into_iter().for_each(|mistake| refuse(JWT, &source.domain, mistake));

@@ -1,6 +1,7 @@
 //! Decisions without I/O, and the values that they work on: delivery, privacy, presence and the events of rooms.
 
 pub mod alerts;
+pub mod contacts;
 pub mod copies;
 pub mod delivery_rules;
 pub mod event_order;
@@ -9,5 +10,6 @@ pub mod occupant_presence;
 pub mod own_xml;
 pub mod privacy_rules;
 pub mod published_presence;
+pub mod removed_messages;
 pub mod room_events;
 pub mod shared_stanza;

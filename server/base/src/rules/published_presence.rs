@@ -1,6 +1,5 @@
 //! PURE: the presence that a session publishes, with the hash of the account's avatar (XEP-0153; for servers XEP-0398).
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,14 +16,12 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_storage::DocumentHead;
 
+pub use super::contacts::Contacts;
 use super::event_order::EventOrder;
 use super::privacy_rules::{Decision, Rules};
 
 /// A client counts as idle when this time has passed since its last message or presence.
 pub const IDLE_AFTER: Duration = Duration::from_secs(600);
-
-/// The contacts of an account with a subscription in either direction.
-pub type Contacts = HashMap<BareJid, Subscription>;
 
 /// The presence of an available session, and who may see it.
 #[derive(Debug)]
@@ -79,13 +76,13 @@ impl PresenceView {
         if asker == self.account {
             return from.as_str() != self.jid.as_str();
         }
-        let Some(subscription) = self.contacts.get(&asker).filter(|subscription| subscription.is_from())
-        else {
+        let subscription = self.contacts.subscription(&asker);
+        if !subscription.is_from() {
             return false;
-        };
+        }
         // The probe of a blocked user is not answered. Neither is one whose answer would be presence that the list denies.
         self.rules.as_ref().is_none_or(|rules| {
-            let allows = |kind| rules.decide(from, || *subscription, kind) == Decision::Allow;
+            let allows = |kind| rules.decide(from, || subscription, kind) == Decision::Allow;
             allows(Kinds::OTHER) && allows(Kinds::PRESENCE_OUT)
         })
     }
@@ -174,7 +171,10 @@ impl PublishedPresence {
     /// Whether the session is available, and has a subscription with `account` in either direction.
     #[must_use]
     pub fn has_contact(&self, account: &BareJid) -> bool {
-        self.visible.read().as_ref().is_some_and(|view| view.contacts.contains_key(account))
+        self.visible
+            .read()
+            .as_ref()
+            .is_some_and(|view| view.contacts.subscription(account) != Subscription::None)
     }
 
     /// Publishes a new presence.

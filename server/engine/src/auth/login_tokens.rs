@@ -10,7 +10,7 @@ use serde_json::Map;
 
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Secret, oauth};
-use althing_proto::stream::PasswordVerdict;
+use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_proto::time::Timestamp;
 use althing_storage::{Account, GetAccountStatus};
 
@@ -50,10 +50,10 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         }
         (Ok(_), None) => PasswordVerdict::Unavailable,
         (Ok(Some(standing)), Some(key))
-            if hmac::verify(&key, &signed_bytes(head, user, &standing.account), &signature).is_ok()
-                && node.now() < expires =>
+            if hmac::verify(&key, &signed_bytes(head, user, &standing.account), &signature).is_ok() =>
         {
-            login_bar(&standing).map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
+            let expired = (node.now() >= expires).then_some(AccountRestriction::Expired);
+            expired.or(login_bar(&standing)).map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
         }
         (Ok(_), Some(_)) => PasswordVerdict::Wrong,
     };

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use tracing::{Span, debug_span};
 
+use althing_base::rules::contacts::Groups;
 use althing_base::rules::privacy_rules::{Decision, Rules};
 use althing_base::rules::published_presence::Avatar;
 use althing_cluster::routes::BindIndex;
@@ -219,6 +220,8 @@ pub enum SessionChange {
         /// The version that the client then has. Later changes are pushed, including those that happened in the meantime.
         version: u64,
     },
+    /// The roster that was just sent has the members of these shared groups.
+    GroupsSent(Groups),
     /// A roster push is missing before the last one (RFC 6121 §2.6.3). The changes after this version are read from the store.
     MissingPush {
         /// The version that the client has.
@@ -302,6 +305,8 @@ pub enum UserEvent {
     Drain,
     /// The archive settings of the account have changed. The sessions read them again (XEP-0441).
     Archive,
+    /// A shared roster group of the account has changed. The sessions read their groups again.
+    Groups,
 }
 
 /// Selects sessions of an account.

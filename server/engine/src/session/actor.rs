@@ -384,6 +384,7 @@ impl Session {
                 self.take_receipt(receipt);
                 Next::NOTHING
             }
+            SessionChange::GroupsSent(groups) => Next::Effects(self.state.groups_sent(groups.clone())),
             SessionChange::MissingPush { since } => Next::Wait(self.missing_pushes(*since)),
             SessionChange::Invisible(invisible) => return self.change_visibility(*invisible),
             SessionChange::Privacy(_)

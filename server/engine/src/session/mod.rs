@@ -8,6 +8,7 @@
 //! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
 //! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
+//! | `member_lists` | the members of shared roster groups, once for all sessions |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
 //!
 //! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
@@ -24,6 +25,7 @@ pub mod handoff;
 pub mod inbox_checks;
 pub mod last_logins;
 pub mod logouts;
+pub mod member_lists;
 pub mod node_loss;
 pub mod outbox;
 pub mod overview;

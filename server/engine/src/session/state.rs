@@ -4,6 +4,7 @@ pub mod archive;
 pub mod carbons;
 pub mod carried;
 pub mod directed;
+mod groups;
 pub mod invisible;
 pub mod occupants;
 pub mod privacy;
@@ -18,9 +19,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use althing_base::rules::contacts::{Contacts, Groups};
 use althing_base::rules::known_presences::{KnownPresences, Lost};
 use althing_base::rules::privacy_rules::Decision;
-use althing_base::rules::published_presence::{Avatar, Contacts, PresenceView};
+use althing_base::rules::published_presence::{Avatar, PresenceView};
 use althing_base::rules::{known_presences, published_presence};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid, Jid};
@@ -64,6 +66,10 @@ pub struct SessionState {
     avatar: Avatar,
     /// Contacts with a subscription in either direction.
     contacts: Arc<Contacts>,
+    /// Whether the account is or was in a shared roster group.
+    has_groups: bool,
+    /// The groups in the client's roster, if they are older than those of `contacts`.
+    outdated_groups: Option<Groups>,
     /// Subscription requests that the user has not answered, as XML.
     pending: BTreeMap<BareJid, Bytes>,
     /// The version of the roster that the session has loaded.
@@ -101,15 +107,13 @@ impl SessionState {
     #[must_use]
     pub fn new(jid: FullJid, index: BindIndex, version: u64, roster: Vec<RosterItem>) -> Self {
         let account = jid.to_bare();
-        let mut contacts = Contacts::with_capacity(roster.len());
+        let mut contacts = Contacts::default();
         let mut pending = BTreeMap::new();
         for item in roster {
             if let Some(request) = item.pending_in {
                 pending.insert(item.jid.clone(), Bytes::from(request));
             }
-            if item.subscription != Subscription::None {
-                contacts.insert(item.jid, item.subscription);
-            }
+            contacts.set(item.jid, item.subscription);
         }
         SessionState {
             jid,
@@ -120,6 +124,8 @@ impl SessionState {
             client_presence: None,
             avatar: Avatar::default(),
             contacts: Arc::new(contacts),
+            has_groups: false,
+            outdated_groups: None,
             pending,
             loaded_version: version,
             recent: VecDeque::new(),
@@ -177,7 +183,7 @@ impl SessionState {
     /// The number of contacts with a subscription.
     #[must_use]
     pub fn contact_count(&self) -> usize {
-        self.contacts.len()
+        self.contacts.iter().count()
     }
 
     /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198. If something has to be
@@ -195,7 +201,7 @@ impl SessionState {
     /// The user's subscription with a contact.
     #[must_use]
     pub fn subscription(&self, contact: &BareJid) -> Subscription {
-        self.contacts.get(contact).copied().unwrap_or_default()
+        self.contacts.subscription(contact)
     }
 
     /// The accounts whose presence the session asks for when it becomes available: contacts whose presence the user receives, and
@@ -274,6 +280,7 @@ impl SessionState {
             | SessionChange::ReloadBlocks
             | SessionChange::BlocksLoaded(_)
             | SessionChange::Interested { .. }
+            | SessionChange::GroupsSent(_)
             | SessionChange::MissingPush { .. }
             | SessionChange::Drain
             | SessionChange::Receipt(_)
@@ -317,7 +324,7 @@ impl SessionState {
             }
             UserEvent::Privacy(change) => vec![Effect::Session(SessionChange::Privacy(change))],
             // Handled by the session actor.
-            UserEvent::Drain | UserEvent::Archive => Vec::new(),
+            UserEvent::Drain | UserEvent::Archive | UserEvent::Groups => Vec::new(),
         }
     }
 
@@ -382,12 +389,10 @@ impl SessionState {
             // The roster that the session has loaded already contains the change.
             return effects;
         }
-        let before = match change.subscription {
-            now if now == self.subscription(&change.contact) => Some(now),
-            Subscription::None => Arc::make_mut(&mut self.contacts).remove(&change.contact),
-            now => Arc::make_mut(&mut self.contacts).insert(change.contact.clone(), now),
+        let before = self.subscription(&change.contact);
+        if before != change.subscription {
+            Arc::make_mut(&mut self.contacts).set(change.contact.clone(), change.subscription);
         }
-        .unwrap_or_default();
         if before != change.subscription || change.push.is_some() {
             self.recent.push_back((change.version, change.contact.clone()));
             if self.recent.len() > MAX_RECENT {

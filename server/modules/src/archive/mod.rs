@@ -8,6 +8,7 @@ pub(super) mod preferences;
 pub(super) mod query;
 pub(super) mod results;
 mod retraction;
+pub(super) mod search;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec, Stage};
 use query::Query;
 pub use results::json_payload;
+use search::{ArchiveOf, FULL_TEXT};
 
 /// The module.
 pub(super) const MODULE: Archive = Archive;
@@ -37,7 +39,7 @@ const SPEC: Spec = Spec {
     name: "archive",
     document: "XEP-0313",
     version: "1.1.3",
-    title: "Message Archive Management, with XEP-0441 and the tombstones of XEP-0424",
+    title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424",
 };
 
 /// §8: supports the fields `before-id`, `after-id` and `ids`, flipped pages and metadata.
@@ -70,8 +72,8 @@ impl Module for Archive {
         if !view.node.config().archive.enabled {
             return Vec::new();
         }
-        let own =
-            [ns::MAM, EXTENDED, GROUPCHAT_FIELD, TOMBSTONES].map(|var| Feature { var, at: At::OWN_ACCOUNT });
+        let own = [ns::MAM, EXTENDED, GROUPCHAT_FIELD, TOMBSTONES, FULL_TEXT]
+            .map(|var| Feature { var, at: At::OWN_ACCOUNT });
         own.into_iter().chain([Feature { var: ns::RETRACTION, at: At::SERVER }]).collect()
     }
 
@@ -117,7 +119,7 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
         }
         let (storage, account) = (&node.storage, jid.to_bare());
         let (page, counted) = join(
-            storage.ask(ReadArchive { user: account.clone(), query: query.archive.clone() }),
+            ArchiveOf::User(&account).read(storage, &query.archive, &query.words),
             count(storage, &account, &query),
         )
         .await;
@@ -127,7 +129,7 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
                     page.count = counted;
                 }
                 let most = results::most_bytes(node.config().limits.outbox_bytes);
-                let (results, fin) = results::of(page, &query, &jid, most);
+                let (results, fin) = results::of(page.into(), &query, &jid, most);
                 answer(&packet, results, fin)
             }
             Ok(Err(_)) => {

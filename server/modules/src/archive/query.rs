@@ -10,6 +10,8 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_storage::ArchiveQuery;
 
+use super::search::{FULL_TEXT_FIELD, Words};
+
 /// Maximum number of messages in a page. It is also the default if the client requests no number.
 pub(crate) const PAGE: u32 = 250;
 
@@ -20,7 +22,9 @@ pub(crate) struct Query {
     pub(crate) id: Option<String>,
     /// The messages that the client wants.
     pub(crate) archive: ArchiveQuery,
-    /// The filter without the limits of the page, to count all messages that match. `None` if there is no filter.
+    /// The words that they must contain (XEP-0431).
+    pub(crate) words: Words,
+    /// The filter without the limits of the page, to count all messages that match. `None` without a filter, and in a search.
     pub(crate) count: Option<ArchiveQuery>,
     /// Whether the page is sent in reverse order (§4.3.5).
     pub(crate) flipped: bool,
@@ -30,14 +34,14 @@ impl Query {
     /// Reads the `<query/>` of a request.
     pub(crate) fn read(query: &Element) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
-        let mut archive = ArchiveQuery::default();
+        let (mut archive, mut words) = (ArchiveQuery::default(), Words::default());
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
             if form.kind != FormKind::Submit || form.form_type() != Some(ns::MAM) {
                 return Err(bad(format!("the form is no submitted one of {}", ns::MAM)));
             }
-            filter(&form, &mut archive)?;
+            filter(&form, &mut archive, &mut words)?;
         }
-        let count = (archive != ArchiveQuery::default()).then(|| archive.clone());
+        let count = (archive != ArchiveQuery::default() && words.is_empty()).then(|| archive.clone());
         let page = PageRequest::find(query).map_err(|error| bad(error.to_string()))?;
         if page.index.is_some() {
             // XEP-0059 §2.6: pages cannot be requested by their index.
@@ -51,6 +55,7 @@ impl Query {
         Ok(Query {
             id: query.attr("queryid").map(str::to_owned),
             archive,
+            words,
             count,
             flipped: query.get_child("flip-page", ns::MAM).is_some(),
         })
@@ -58,7 +63,7 @@ impl Query {
 }
 
 /// §4.1: reads the fields of the form. All fields are optional, and unknown ones are refused (§4.1.5).
-fn filter(form: &Form, archive: &mut ArchiveQuery) -> Result<(), StanzaError> {
+fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<(), StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
     let time = |text: &str| Timestamp::from_xep0082(text).ok_or_else(|| bad("a time is not as in XEP-0082"));
     for field in &form.fields {
@@ -80,6 +85,9 @@ fn filter(form: &Form, archive: &mut ArchiveQuery) -> Result<(), StanzaError> {
             ("end", Some(end)) => archive.end = Some(time(end)?),
             ("after-id", Some(after)) => archive.after.push(StanzaId::named(after)),
             ("before-id", Some(before)) => archive.before.push(StanzaId::named(before)),
+            (FULL_TEXT_FIELD, text) => {
+                *words = Words::parse(text.unwrap_or_default()).map_err(|error| bad(&error.to_string()))?;
+            }
             ("include-groupchat", Some("true" | "false" | "1" | "0")) => {}
             ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' is true or false")),
             ("with" | "start" | "end" | "after-id" | "before-id" | "include-groupchat", None) => {}
@@ -103,7 +111,8 @@ pub(crate) fn form() -> Element {
         .with(line("before-id"))
         .with(line("after-id"))
         .with(Field::new(FieldKind::ListMulti, "ids"))
-        .with(Field::new(FieldKind::Boolean, "include-groupchat"));
+        .with(Field::new(FieldKind::Boolean, "include-groupchat"))
+        .with(line(FULL_TEXT_FIELD));
     let mut form = form.to_element();
     for field in form.children_mut().filter(|field| field.attr("var") == Some("ids")) {
         field.append_child(rsm::open_list());

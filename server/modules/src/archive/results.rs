@@ -140,7 +140,7 @@ mod tests {
 
     fn query(backwards: bool, flipped: bool) -> Query {
         let archive = ArchiveQuery { backwards, ..ArchiveQuery::default() };
-        Query { id: Some("q".to_owned()), archive, count: None, flipped }
+        Query { id: Some("q".to_owned()), archive, words: Default::default(), count: None, flipped }
     }
 
     fn sent(query: &Query, most: usize) -> (Vec<String>, String) {

@@ -21,6 +21,7 @@ use althing_storage::{
 };
 
 use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted};
+use crate::archive::search::ArchiveOf;
 use crate::archive::{described, results};
 
 /// The history is searched for in this many pages of up to 500 messages. The others are reactions, markers and the like.
@@ -228,11 +229,7 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
             (Vec::new(), described(first.zip(last).map(|(first, last)| ArchiveEnds { first, last }).as_ref()))
         }
         Wanted::ArchivePage(query, authors) => {
-            match node
-                .storage
-                .ask(ReadRoomArchive { room: room.clone(), query: query.archive.clone() })
-                .await?
-            {
+            match ArchiveOf::Room(room).read(&node.storage, &query.archive, &query.words).await? {
                 // With the room as their address, the results come from it. Each session addresses its own copies.
                 Ok(mut page) => {
                     page.messages.iter_mut().for_each(|message| authors.apply_to(message));

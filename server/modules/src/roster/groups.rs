@@ -1,7 +1,9 @@
 //! Shared roster groups: changes their members, and notifies the sessions whose rosters change. Groups have no protocol of
 //! their own, because clients see ordinary roster items (RFC 6121 §2).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::join_all;
 
@@ -9,15 +11,24 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::UserEvent;
 use althing_engine::routing;
 use althing_engine::routing::nodes::account_events;
+use althing_engine::session::member_lists::MemberLists;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ChangeGroupMember, CreateGroup, GetGroupMembers, GroupMemberOutcome, GroupRostersUpdated,
-    MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, Query, StorageError, SummarizeAccounts,
-    UpdateGroupRosters, current_cause, with_cause,
+    ChangeGroupMember, ChangeGroupMembers, Command, CreateGroup, DeleteGroup, GetGroupMembers, GroupMember,
+    GroupMemberOutcome, GroupRostersUpdated, MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES,
+    MAX_GROUPS_OF_USER, MemberList, Query, StorageError, SummarizeAccounts, UpdateGroupRosters,
+    current_cause, with_cause,
 };
 
 use super::event;
 use crate::pubsub::last_items_for;
+
+/// Number of accounts whose sessions read the store at the same time after a change. Other queries get their turns between them.
+const ACCOUNTS_AT_ONCE: usize = 32;
+
+/// If a change gives connected users more new contacts than this, they get the last items of these (XEP-0163 §4.3.4) at their next
+/// login, and not at once.
+const MAX_LAST_ITEM_PAIRS: usize = 500;
 
 /// Why a group was not changed. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +47,9 @@ pub enum GroupError {
     #[error("{0} has no account; `althing user add` creates one")]
     NoAccount(BareJid),
     /// The group with this name is full.
-    #[error("the group \"{0}\" has {MAX_GROUP_MEMBERS} members, which is the limit")]
+    #[error(
+        "the group \"{0}\" is full: the limit is {MAX_GROUP_MEMBERS} members, and 500 while a node has an earlier release"
+    )]
     Full(String),
     /// The user is in too many groups.
     #[error("a user can be in at most {MAX_GROUPS_OF_USER} groups")]
@@ -60,8 +73,20 @@ impl From<StorageError> for GroupError {
 pub struct MemberChanged {
     /// `false` if the user was a member already, or was none.
     pub is_changed: bool,
-    /// Number of members that are not contacts of the user, because one of the two rosters is full.
+    /// Number of members that are not contacts of the user, because one of the two rosters is full. This happens only while a
+    /// node has an earlier release.
     pub skipped: u32,
+}
+
+/// The result of [`set_members`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MembersSet {
+    /// Number of new members.
+    pub added: u32,
+    /// Number of members that were removed.
+    pub removed: u32,
+    /// The users who were not added: they have no account or too many groups, or the group is full.
+    pub refused: Vec<BareJid>,
 }
 
 /// Checks the name of a group, which clients get as XML.
@@ -74,8 +99,7 @@ pub fn check_name(group: &str) -> Result<(), GroupError> {
 
 /// Whether the group exists.
 pub async fn has_group(node: &NodeContext, group: &str) -> Result<bool, GroupError> {
-    check_name(group)?;
-    Ok(node.storage.ask(GetGroupMembers { name: group.to_owned() }).await?.is_some())
+    Ok(read_members(node, group).await?.is_some())
 }
 
 /// Adds a user to a group, as [`change_member`] does. With `create`, a missing group is created. Returns `false` if the user
@@ -92,8 +116,8 @@ pub(crate) async fn add_member(
     Ok(change_member(node, group, user, true).await?.is_changed)
 }
 
-/// Adds or removes a member, updates the rosters, and notifies the sessions on all nodes. The change continues if the caller
-/// stops waiting for it. After an error, a repetition completes it.
+/// Adds or removes a member, and notifies the sessions on all nodes. The change continues if the caller stops waiting for it. After
+/// an error, a repetition completes it.
 pub async fn change_member(
     node: &Arc<NodeContext>,
     group: &str,
@@ -101,34 +125,255 @@ pub async fn change_member(
     is_member: bool,
 ) -> Result<MemberChanged, GroupError> {
     check_name(group)?;
-    let change = ChangeGroupMember { name: group.to_owned(), user: user.clone(), is_member };
-    let changed = tokio::spawn(with_cause(current_cause(), perform(Arc::clone(node), change))).await;
-    changed.unwrap_or(Err(GroupError::Storage(StorageError::Closed)))
-}
-
-async fn perform(node: Arc<NodeContext>, change: ChangeGroupMember) -> Result<MemberChanged, GroupError> {
-    let (name, user) = (change.name.clone(), change.user.clone());
-    let is_changed = match node.storage.run(change).await? {
+    let mut update = Update::new(node, group, None).run(vec![(user.clone(), is_member)], true).await?;
+    let is_changed = match update.outcomes.pop().unwrap_or(GroupMemberOutcome::Unchanged) {
         GroupMemberOutcome::Changed => true,
         GroupMemberOutcome::Unchanged => false,
-        GroupMemberOutcome::NoGroup => return Err(GroupError::NoGroup(name)),
-        GroupMemberOutcome::GroupFull => return Err(GroupError::Full(name)),
+        GroupMemberOutcome::NoGroup => return Err(GroupError::NoGroup(update.name)),
+        GroupMemberOutcome::GroupFull => return Err(GroupError::Full(update.name)),
         GroupMemberOutcome::TooManyGroups => return Err(GroupError::TooMany),
+        GroupMemberOutcome::NoAccount => return Err(GroupError::NoAccount(user.clone())),
     };
-    let (step, mut skipped) = (UpdateGroupRosters { name, user, limits: node.roster_limits() }, 0);
-    loop {
-        let updated = node.storage.run(step.clone()).await?;
-        Box::pin(notify(&node, &step.user, &updated)).await;
-        skipped += updated.skipped;
-        if !updated.more {
-            break;
+    Ok(MemberChanged { is_changed, skipped: update.skipped })
+}
+
+/// Brings a group to exactly these members, and creates it if it is missing. Without a difference, this only reads. Otherwise it is
+/// like [`change_member`], with one commit for many users, and one notification of each session.
+pub async fn set_members(
+    node: &Arc<NodeContext>,
+    group: &str,
+    members: &BTreeSet<BareJid>,
+) -> Result<MembersSet, GroupError> {
+    let present = read_members(node, group).await?;
+    if present.is_none() {
+        node.storage.run(CreateGroup { name: group.to_owned() }).await?;
+    }
+    let (stay, leave): (Vec<_>, Vec<_>) =
+        present.into_iter().flatten().partition(|member| members.contains(&member.user));
+    let complete: BTreeSet<_> =
+        stay.iter().filter(|member| member.is_complete).map(|member| &member.user).collect();
+    let join = members.iter().filter(|user| !complete.contains(user)).map(|user| (user.clone(), true));
+    let changes: Vec<_> = leave.into_iter().map(|member| (member.user, false)).chain(join).collect();
+    let update = Update::new(node, group, None).run(changes.clone(), false).await?;
+    let mut set = MembersSet::default();
+    for ((user, is_member), outcome) in changes.into_iter().zip(update.outcomes) {
+        match outcome {
+            GroupMemberOutcome::Changed if is_member => set.added += 1,
+            GroupMemberOutcome::Changed => set.removed += 1,
+            GroupMemberOutcome::Unchanged => {}
+            GroupMemberOutcome::NoGroup => return Err(GroupError::NoGroup(update.name)),
+            GroupMemberOutcome::GroupFull
+            | GroupMemberOutcome::TooManyGroups
+            | GroupMemberOutcome::NoAccount => {
+                set.refused.push(user);
+            }
         }
     }
-    if skipped > 0 {
-        let (jid, roster_group) = (step.user.as_str(), step.name.as_str());
-        tracing::warn!(jid, roster_group, "members of a group are missing in a roster: limits.roster_items");
+    Ok(set)
+}
+
+/// Removes all members, and then the group. A missing group is no error.
+pub async fn delete_group(node: &Arc<NodeContext>, group: &str) -> Result<(), GroupError> {
+    while !delete_group_until(node, group, None).await? {}
+    Ok(())
+}
+
+/// As [`delete_group`], but begins the removal of no further member after `deadline`. Returns `false` if the group still has members.
+pub async fn delete_group_until(
+    node: &Arc<NodeContext>,
+    group: &str,
+    deadline: Option<Instant>,
+) -> Result<bool, GroupError> {
+    let members = read_members(node, group).await?.into_iter().flatten();
+    let changes = members.map(|member| (member.user, false)).collect();
+    Update::new(node, group, deadline).run(changes, false).await?;
+    Ok(node.storage.run(DeleteGroup { name: group.to_owned() }).await?)
+}
+
+async fn read_members(node: &NodeContext, group: &str) -> Result<Option<Vec<GroupMember>>, GroupError> {
+    check_name(group)?;
+    Ok(node.storage.ask(GetGroupMembers { name: group.to_owned() }).await?)
+}
+
+/// Changes of the members of one group, while they are made.
+struct Update {
+    node: Arc<NodeContext>,
+    name: String,
+    deadline: Option<Instant>,
+    /// The result for each user so far.
+    outcomes: Vec<GroupMemberOutcome>,
+    skipped: u32,
+    /// The version of the group after the last commit. `None` while the items of all pairs are stored.
+    version: Option<u64>,
+}
+
+impl Update {
+    fn new(node: &Arc<NodeContext>, name: &str, deadline: Option<Instant>) -> Self {
+        let (node, name) = (Arc::clone(node), name.to_owned());
+        Update { node, name, deadline, outcomes: Vec::new(), skipped: 0, version: None }
     }
-    Ok(MemberChanged { is_changed, skipped })
+
+    /// Makes each user a member or not, in a task of its own. With `may_be_repeated`, the sessions are also notified if nothing has
+    /// changed, because an earlier attempt may have ended before it did that.
+    async fn run(
+        mut self,
+        changes: Vec<(BareJid, bool)>,
+        may_be_repeated: bool,
+    ) -> Result<Self, StorageError> {
+        let task = async move {
+            let committed = Box::pin(self.commit(&changes)).await;
+            if may_be_repeated || committed.is_err() || self.outcomes.contains(&GroupMemberOutcome::Changed) {
+                Box::pin(self.notify_members(&changes)).await?;
+            }
+            committed.map(|()| self)
+        };
+        tokio::spawn(with_cause(current_cause(), task)).await.unwrap_or(Err(StorageError::Closed))
+    }
+
+    async fn commit(&mut self, changes: &[(BareJid, bool)]) -> Result<(), StorageError> {
+        let batches: Vec<&[(BareJid, bool)]> = changes
+            .chunk_by(|one, next| one.1 == next.1)
+            .flat_map(|same| same.chunks(MAX_CHANGED_MEMBERS))
+            .collect();
+        for batch in batches {
+            let is_member = batch.iter().all(|(_, is_member)| *is_member);
+            let users: Vec<BareJid> = batch.iter().map(|(user, _)| user.clone()).collect();
+            let nonce = u64::from_be_bytes(self.node.random().ok_or(StorageError::Busy)?);
+            let change = ChangeGroupMembers { name: self.name.clone(), users, is_member, nonce };
+            let is_known = self.node.storage.engine.has_version(Command::from(change.clone()).since());
+            let unfinished = if is_known { self.change_derived(change).await? } else { change.users };
+            for user in unfinished {
+                if !is_known {
+                    self.change_stored(&user, is_member).await?;
+                }
+                self.update_rosters(user).await?;
+                if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the users who have stored items to update.
+    async fn change_derived(&mut self, change: ChangeGroupMembers) -> Result<Vec<BareJid>, StorageError> {
+        let changed = self.node.storage.run(change.clone()).await?;
+        let update = |list: &mut MemberList| {
+            list.version = changed.after;
+            for (user, outcome) in change.users.into_iter().zip(&changed.outcomes) {
+                match (outcome, change.is_member) {
+                    (GroupMemberOutcome::Changed, true) => list.members.insert(user),
+                    (GroupMemberOutcome::Changed, false) => list.members.remove(&user),
+                    _ => false,
+                };
+            }
+        };
+        self.node.state::<MemberLists>().change(&self.name, changed.before, update).await;
+        self.version = Some(changed.after);
+        self.outcomes.extend(changed.outcomes);
+        Ok(changed.unfinished)
+    }
+
+    /// The first step in a cluster with a node that cannot derive items.
+    async fn change_stored(&mut self, user: &BareJid, is_member: bool) -> Result<(), StorageError> {
+        let change = ChangeGroupMember { name: self.name.clone(), user: user.clone(), is_member };
+        let outcome = match self.node.storage.run(change).await {
+            Err(StorageError::UnknownUser { .. }) => GroupMemberOutcome::NoAccount,
+            other => other?,
+        };
+        self.outcomes.push(outcome);
+        Ok(())
+    }
+
+    /// Updates the stored items between a user and the other members.
+    async fn update_rosters(&mut self, user: BareJid) -> Result<(), StorageError> {
+        let step = UpdateGroupRosters { name: self.name.clone(), user, limits: self.node.roster_limits() };
+        let mut skipped = 0;
+        loop {
+            let updated = self.node.storage.run(step.clone()).await?;
+            Box::pin(notify(&self.node, &step.user, &updated)).await;
+            skipped += updated.skipped;
+            if !updated.more {
+                break;
+            }
+        }
+        if skipped > 0 {
+            let (jid, roster_group) = (step.user.as_str(), step.name.as_str());
+            tracing::warn!(
+                jid,
+                roster_group,
+                "members of a group are missing in a roster: limits.roster_items"
+            );
+        }
+        self.skipped += skipped;
+        Ok(())
+    }
+
+    /// Has the sessions of the changed users, and then those of the other members, read their groups again.
+    async fn notify_members(&self, changes: &[(BareJid, bool)]) -> Result<(), StorageError> {
+        let (node, Some(version)) = (&self.node, self.version) else { return Ok(()) };
+        // After the barrier, the route table has each session that may have loaded the old members.
+        let _ = node.routes.barrier().await;
+        let changed: BTreeSet<&BareJid> = changes.iter().map(|(user, _)| user).collect();
+        let connected: Vec<&BareJid> = changed.iter().copied().filter(|user| is_online(node, user)).collect();
+        notify_accounts(node, &connected).await;
+        let list = node.state::<MemberLists>().get(&node.storage, &self.name, version).await?;
+        let connected: Vec<&BareJid> = list.members.iter().filter(|user| is_online(node, user)).collect();
+        let others: Vec<&BareJid> =
+            connected.iter().copied().filter(|user| !changed.contains(user)).collect();
+        notify_accounts(node, &others).await;
+
+        let mut joined = BTreeSet::new();
+        for ((user, is_member), outcome) in changes.iter().zip(&self.outcomes) {
+            if *is_member && *outcome == GroupMemberOutcome::Changed {
+                joined.insert(user);
+            }
+        }
+        for pairs in new_pairs(&list, &joined, &connected).chunks(ACCOUNTS_AT_ONCE) {
+            let mut sending = Vec::new();
+            for &(owner, receiver) in pairs {
+                sending.push(async move {
+                    routing::drive(node, last_items_for(node, owner, receiver).await).await
+                });
+            }
+            join_all(sending).await;
+        }
+        Ok(())
+    }
+}
+
+async fn notify_accounts(node: &Arc<NodeContext>, accounts: &[&BareJid]) {
+    for accounts in accounts.chunks(ACCOUNTS_AT_ONCE) {
+        let mut waiting = Vec::new();
+        for &account in accounts {
+            waiting.push(
+                async move { account_events::notify_and_wait(node, account, &UserEvent::Groups).await },
+            );
+        }
+        join_all(waiting).await;
+    }
+}
+
+/// Each new contact of a connected member, with that member. There are none if they exceed [`MAX_LAST_ITEM_PAIRS`].
+fn new_pairs<'a>(
+    list: &'a MemberList,
+    joined: &BTreeSet<&'a BareJid>,
+    connected: &[&'a BareJid],
+) -> Vec<(&'a BareJid, &'a BareJid)> {
+    let mut pairs = Vec::new();
+    for &receiver in connected {
+        let contacts: Vec<&BareJid> = match joined.contains(receiver) {
+            true => list.members.iter().collect(),
+            false => joined.iter().copied().collect(),
+        };
+        pairs.extend(
+            contacts.into_iter().filter(|contact| *contact != receiver).map(|contact| (contact, receiver)),
+        );
+        if pairs.len() > MAX_LAST_ITEM_PAIRS {
+            return Vec::new();
+        }
+    }
+    pairs
 }
 
 /// Notifies the sessions of the changes of one step. Each session sends the roster push, and its presence to the contact.

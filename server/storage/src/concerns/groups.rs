@@ -1,7 +1,12 @@
 //! Shared roster groups: the members of a group are in each other's rosters, with subscriptions in both directions.
 //!
-//! They are ordinary roster items. For each, a [`Grant`] records what the groups have added, so that only this is removed.
-//! The rosters are changed in steps, both items of two members in the same step. The row of a member says how far they are.
+//! For each stored item, a [`Grant`] records what the groups have added, so that only this is removed. Stored items are changed in
+//! steps, both items of two members in the same step. The row of a member says how far they are.
+//!
+//! Most items are not stored, see `derived.rs`. Only while a node of protocol version 4 is in the cluster, [`ChangeGroupMember`]
+//! stores an item for each pair of members.
+
+mod derived;
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -16,14 +21,18 @@ use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Ro
 use crate::keyspace::{Keyspace, push_user};
 use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
-/// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`].
+pub use derived::*;
+
+/// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%');
-/// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`].
+/// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`]. `&` user 2: the names of its derived groups.
 pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&');
 pub(crate) const ROWS: &[Keyspace] = &[GROUPS, MEMBERSHIPS];
 
-/// Maximum number of members of a group. The number of roster items grows with its square.
-pub const MAX_GROUP_MEMBERS: usize = 500;
+/// Maximum number of members of a group. Each of them gets all others in one stanza.
+pub const MAX_GROUP_MEMBERS: usize = 10_000;
+/// Maximum number of members of a group that is not derived. The number of its rows grows with the square.
+const MAX_STORED_MEMBERS: usize = 500;
 /// Maximum number of groups of a user.
 pub const MAX_GROUPS_OF_USER: usize = 32;
 /// Maximum length of the name of a group, in bytes.
@@ -194,6 +203,7 @@ impl Apply for DeleteGroup {
             return Ok(false);
         }
         rows.take(key)?;
+        rows.take(version_key(&self.name))?;
         Ok(true)
     }
 }
@@ -218,6 +228,10 @@ impl Apply for ChangeGroupMember {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupMemberOutcome, Refusal> {
         let ChangeGroupMember { name, user, is_member } = self;
+        if rows.get(&version_key(&name))?.is_some() {
+            let change = ChangeGroupMembers { name, users: vec![user], is_member, nonce: 0 };
+            return Ok(change.apply(rows)?.outcomes.pop().unwrap_or(GroupMemberOutcome::NoGroup));
+        }
         let Some(mut group) = rows.read::<Group>(&group_key(&name))? else {
             return Ok(GroupMemberOutcome::NoGroup);
         };
@@ -228,7 +242,7 @@ impl Apply for ChangeGroupMember {
             Some(_) => GroupMemberOutcome::Changed,
             None => {
                 rows.need_account(&user)?;
-                if group.members as usize >= MAX_GROUP_MEMBERS {
+                if group.members as usize >= MAX_STORED_MEMBERS {
                     return Ok(GroupMemberOutcome::GroupFull);
                 }
                 if rows.keys(&membership_key(&user, ""), MAX_GROUPS_OF_USER)?.len() >= MAX_GROUPS_OF_USER {
@@ -245,8 +259,8 @@ impl Apply for ChangeGroupMember {
     }
 }
 
-/// The next step after [`ChangeGroupMember`]: updates the items between the user and some other members. The last step
-/// removes a member that is leaving. A step after the last one does nothing.
+/// The next step after [`ChangeGroupMember`] or [`ChangeGroupMembers`]: updates the stored items between the user and some other
+/// members. The last step removes a member that is leaving. A step after the last one does nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateGroupRosters {
     /// The name of the group.
@@ -267,33 +281,49 @@ impl Apply for UpdateGroupRosters {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupRostersUpdated, Refusal> {
         let UpdateGroupRosters { name, user, limits } = self;
         let (key, mut updated) = (member_key(&name, &user), GroupRostersUpdated::default());
+        let is_derived = rows.get(&version_key(&name))?.is_some();
         let Some(member) = rows.read::<GroupMember>(&key)?.filter(|member| !member.is_complete) else {
             return Ok(updated);
         };
-        let others = next_members(rows, &name, member.after.as_ref())?;
-        for other in others.iter().filter(|other| other.user != user) {
-            let (contact, is_shared) = (&other.user, !member.is_leaving && !other.is_leaving);
-            if is_shared
-                && !(rosters::can_add_item(rows, &user, contact, limits)?
-                    && rosters::can_add_item(rows, contact, &user, limits)?)
-            {
-                updated.skipped += 1;
-                continue;
-            }
-            let own = update_item(rows, &name, &user, contact, is_shared)?;
-            updated.own.extend(own.map(|changed| (contact.clone(), changed)));
-            let theirs = update_item(rows, &name, contact, &user, is_shared)?;
-            updated.others.extend(theirs.map(|changed| (contact.clone(), changed)));
-        }
+        let mut others = match is_derived {
+            true => update_settled(rows, &name, &member, &mut updated)?,
+            false => update_all(rows, &name, &member, limits, &mut updated)?,
+        };
         updated.more = others.len() == MEMBERS_PER_STEP;
         if member.is_leaving && !updated.more {
             remove_member(rows, &name, &user)?;
         } else {
-            let after = others.last().filter(|_| updated.more).map(|last| last.user.clone());
+            let after = others.pop().filter(|_| updated.more);
             rows.put(key, &GroupMember { is_complete: !updated.more, after, ..member })?;
         }
         Ok(updated)
     }
+}
+
+/// A step for a group that is not derived: updates the items between a member and the next members. Returns these.
+fn update_all(
+    rows: &mut Tx<'_, '_>,
+    name: &str,
+    member: &GroupMember,
+    limits: RosterLimits,
+    updated: &mut GroupRostersUpdated,
+) -> Result<Vec<BareJid>, Fault> {
+    let (user, others) = (&member.user, next_members(rows, name, member.after.as_ref())?);
+    for other in others.iter().filter(|other| other.user != *user) {
+        let (contact, is_shared) = (&other.user, !member.is_leaving && !other.is_leaving);
+        if is_shared
+            && !(rosters::can_add_item(rows, user, contact, limits)?
+                && rosters::can_add_item(rows, contact, user, limits)?)
+        {
+            updated.skipped += 1;
+            continue;
+        }
+        let own = update_item(rows, name, user, contact, is_shared)?;
+        updated.own.extend(own.map(|changed| (contact.clone(), changed)));
+        let theirs = update_item(rows, name, contact, user, is_shared)?;
+        updated.others.extend(theirs.map(|changed| (contact.clone(), changed)));
+    }
+    Ok(others.into_iter().map(|other| other.user).collect())
 }
 
 fn next_members(rows: &Tx<'_, '_>, name: &str, after: Option<&BareJid>) -> Result<Vec<GroupMember>, Fault> {
@@ -330,6 +360,7 @@ fn update_item(
 }
 
 fn remove_member(rows: &mut Tx<'_, '_>, name: &str, user: &BareJid) -> Result<(), Fault> {
+    end_derived(rows, name, user)?;
     rows.remove(membership_key(user, name));
     if rows.take(member_key(name, user))?
         && let Some(group) = rows.read::<Group>(&group_key(name))?
@@ -370,10 +401,14 @@ pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Res
         if let Some(name) = rows.read::<String>(key)? {
             remove_member(rows, &name, user)?;
         }
-    } else if let Some(grant) = rows.read::<Grant>(key)? {
-        for name in &grant.shared {
-            update_item(rows, name, &grant.contact, user, false)?;
+    } else if key != derived_groups_key(user)
+        && let Some(Grant { contact, .. }) = rows.read(key)?
+        && let Some(theirs) = rows.read::<Grant>(&grant_key(&contact, user))?
+    {
+        for name in &theirs.shared {
+            update_item(rows, name, &contact, user, false)?;
         }
+        rows.take(grant_key(&contact, user))?;
     }
     Ok(true)
 }
@@ -450,6 +485,8 @@ mod tests {
         an_interrupted_change_is_completed,
         a_deleted_account_leaves,
         a_full_roster_is_left_out,
+        a_stored_group_is_converted,
+        a_deleted_account_leaves_a_derived_group,
     );
 
     fn user(number: usize) -> BareJid {
@@ -551,6 +588,69 @@ mod tests {
         assert_eq!(storage.run(step).await, Ok(expected));
         set(&storage, "A", 1, true).await;
         assert_eq!(roster(&storage, 1).await, ["u00 both A"]);
+    }
+
+    async fn set_derived(storage: &Storage, name: &str, numbers: &[usize], is_member: bool) {
+        let (name, users) = (name.to_owned(), numbers.iter().copied().map(user).collect());
+        let change = ChangeGroupMembers { name: name.clone(), users, is_member, nonce: 7 };
+        for user in storage.run(change).await.unwrap().unfinished {
+            let step = UpdateGroupRosters { name: name.clone(), user, limits: RosterLimits::default() };
+            while storage.run(step.clone()).await.unwrap().more {}
+        }
+    }
+
+    async fn rows_of(storage: &Storage, number: usize) -> Option<u64> {
+        let usage = storage.ask(MeasureAccount { user: user(number) }).await.unwrap();
+        usage.iter().find(|usage| usage.concern == "groups").map(|usage| usage.rows)
+    }
+
+    async fn a_stored_group_is_converted(storage: Storage) {
+        prepare(&storage, 4).await;
+        for number in 0..3 {
+            set(&storage, "A", number, true).await;
+        }
+        edit(&storage, 0, 1, RosterChange::Remove).await;
+        set_derived(&storage, "A", &[3], true).await;
+        assert_eq!(roster(&storage, 0).await, ["u02 both A", "u03 both A"]);
+        assert_eq!(roster(&storage, 3).await, ["u00 both A", "u01 both A", "u02 both A"]);
+        assert_eq!(rows_of(&storage, 3).await, Some(2));
+
+        set_derived(&storage, "AB", &[0, 2], true).await;
+        set_derived(&storage, "A", &[0], false).await;
+        assert_eq!(roster(&storage, 0).await, ["u02 both AB"]);
+        assert_eq!(roster(&storage, 2).await, ["u00 both AB", "u01 both A", "u03 both A"]);
+        // A node that has not seen the new protocol version yet.
+        set(&storage, "A", 1, false).await;
+        assert_eq!(roster(&storage, 3).await, ["u02 both A"]);
+    }
+
+    async fn a_deleted_account_leaves_a_derived_group(storage: Storage) {
+        prepare(&storage, 3).await;
+        set_derived(&storage, "A", &[0, 1, 2], true).await;
+        edit(&storage, 2, 0, RosterChange::Set { name: None, groups: vec!["B".to_owned()] }).await;
+        let list = || storage.ask(GetMemberList { name: "A".to_owned() });
+        let before = list().await.unwrap();
+        assert_eq!(storage.run(DeleteAccount { user: user(0) }).await, Ok(true));
+        assert_eq!(roster(&storage, 2).await, ["u00 none B", "u01 both A"]);
+        assert_eq!(rows_of(&storage, 2).await, Some(2));
+        assert_ne!(list().await.unwrap().version, before.version);
+    }
+
+    #[test]
+    fn golden_bytes_of_derived_groups() {
+        let (name, user) = (|| "g".to_owned(), || jid("j@d"));
+        let change = ChangeGroupMembers { name: name(), users: vec![user()], is_member: true, nonce: 7 };
+        assert_golden!(Command, [("0226016701036a40640107", Command::from(change))]);
+        let queries: [(&str, Query); 2] = [
+            ("0226036a4064", LoadOwnRoster { owner: user() }.into()),
+            ("02270167", GetMemberList { name: name() }.into()),
+        ];
+        assert_golden!(Query, queries);
+        let list = MemberList { name: name(), version: 7, members: [user()].into() };
+        assert_golden!(Answer, [("022701670701036a4064", Answer::GetMemberList(list))]);
+        let outcomes = vec![GroupMemberOutcome::NoAccount];
+        let changed = crate::GroupMembersChanged { outcomes, unfinished: Vec::new(), before: 7, after: 8 };
+        assert_golden!(Reply, [("02260105000708", Reply::GroupMembers(changed))]);
     }
 
     #[test]

@@ -7,12 +7,13 @@ use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::Direction::{self, Inbound, Outbound};
 use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
-use althing_proto::roster::{RosterChange, RosterItem, Subscription, SubscriptionEvent};
+use althing_proto::roster::{RosterChange, Subscription, SubscriptionEvent};
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, CreateAccount, DISABLED};
-use super::rosters::{ChangeRoster, RosterLimits, item_key};
+use super::groups::roster_item;
+use super::rosters::{ChangeRoster, RosterLimits};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, push_user};
@@ -341,7 +342,7 @@ impl Apply for ApproveInvitee {
         if let Err(refusal) = invitation.check_subscription(&inviter, now) {
             return Ok(Err(refusal));
         }
-        let item: Option<RosterItem> = rows.read(&item_key(&inviter, &invitee))?;
+        let item = roster_item(rows, &inviter, &invitee)?;
         if inviter == invitee || item.is_some_and(|item| item.subscription == Subscription::Both) {
             return Ok(Err(InvitationRefusal::Unsuitable));
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{ACCOUNTS, DISABLED};
 use super::documents::{DocumentHead, document_head};
 use super::privacy::{LoadPrivacy, WhichList};
-use super::rosters::{LoadRoster, Roster};
+use super::rosters::{Roster, stored_roster};
 use crate::concern::{Fault, Lookup, Rows};
 use crate::keyspace::Keyspace;
 use crate::{ArchivePreferences, GetArchivePreferences};
@@ -19,7 +19,7 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 pub struct LoginData {
     /// Whether the account exists and is not disabled.
     pub account: bool,
-    /// Its roster.
+    /// Its roster, without what derived groups give: see [`LoadOwnRoster`](crate::LoadOwnRoster).
     pub roster: Roster,
     /// The heads of the requested documents, in the same order.
     pub documents: Vec<Option<DocumentHead>>,
@@ -47,7 +47,7 @@ impl Lookup for Login {
         let is_disabled = tree.contains_key(DISABLED.of(user))?;
         Ok(LoginData {
             account: exists && !is_disabled,
-            roster: LoadRoster { owner: user.clone() }.read(rows)?,
+            roster: stored_roster(rows, user)?,
             documents: (self.documents.iter())
                 .map(|name| rows.between_batches(|rows| document_head(rows, user, name)))
                 .collect::<Result<_, _>>()?,

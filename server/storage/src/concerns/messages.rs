@@ -13,7 +13,6 @@ use std::ops::{Deref, DerefMut};
 use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::roster::RosterItem;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::DISABLED;
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
 use super::events::{self, Fact};
+use super::groups::{derived_groups_key, roster_item};
 use super::inbox::{AcknowledgeMessages, DeliverySession, InboxAck, InboxRow, InboxSummary, find_waiting};
 use super::privacy::denies_messages;
 use super::retention::SweepRules;
@@ -224,7 +224,7 @@ impl Apply for StoreMessage {
                 keys.push(super::push::LEDGERS.of(user));
             }
             if owner.archive == Some(ArchiveDefault::Roster) {
-                keys.push(item_key(user, &owner.peer.to_bare()));
+                keys.extend([item_key(user, &owner.peer.to_bare()), derived_groups_key(user)]);
             }
         }
     }
@@ -339,7 +339,7 @@ impl Scope<'_, '_, '_> {
             ArchiveDefault::Always => true,
             ArchiveDefault::Never => false,
             ArchiveDefault::Roster => {
-                let item: Option<RosterItem> = self.read(&item_key(&owner.owner, &owner.peer.to_bare()))?;
+                let item = roster_item(&**self, &owner.owner, &owner.peer.to_bare())?;
                 item.is_some_and(|item| item.listed)
             }
         })

@@ -13,7 +13,7 @@ use althing_proto::roster::RosterItem;
 
 use serde::{Deserialize, Serialize};
 
-use super::rosters::item_key;
+use super::groups::roster_item;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, user};
@@ -144,7 +144,7 @@ pub(crate) fn denies_messages(rows: &Tx<'_, '_>, user: &BareJid, peer: &Jid) -> 
     if rows.get(&PRIVACY.of(user))?.is_none() {
         return Ok(false);
     }
-    let item = rows.read(&item_key(user, &peer.to_bare()))?;
+    let item = roster_item(rows, user, &peer.to_bare())?;
     Ok(policy_for(rows, user, peer, item)?.denied.meets(Kinds::MESSAGE))
 }
 
@@ -180,7 +180,7 @@ impl Lookup for CheckPeer {
 
     fn read(&self, rows: &Rows) -> Result<PeerPolicy, Fault> {
         rows.between_batches(|source| {
-            let item = source.read(&item_key(&self.owner, &self.peer.to_bare()))?;
+            let item = roster_item(source, &self.owner, &self.peer.to_bare())?;
             policy_for(source, &self.owner, &self.peer, item)
         })
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
 use super::events::{self, Fact};
-use super::groups;
+use super::groups::{self, Unsettled, roster_item};
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
 use crate::outcomes::{Changed, ContactChanged};
@@ -124,12 +124,24 @@ impl Apply for ChangeRoster {
             ACCOUNTS.of(&self.owner),
             ROSTERS.of(&self.owner),
             item_key(&self.owner, &self.contact),
+            groups::derived_groups_key(&self.owner),
         ]);
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
         let ChangeRoster { owner, contact, change, limits } = self;
         rows.need_account(&owner)?;
+        if let Some(unsettled) = Unsettled::find(rows, &owner, &contact)? {
+            match apply(Some(unsettled.item.clone()), &contact, change.clone()) {
+                // Requests of other members must not fill the roster.
+                Ok(outcome) if !outcome.push && outcome.item.as_ref() == Some(&unsettled.item) => {
+                    let version = head(rows, &owner)?.unwrap_or_default().version;
+                    return Ok(Ok(Changed { version, outcome }));
+                }
+                Ok(_) => unsettled.settle(rows, &owner)?,
+                Err(error) => return Ok(Err(error)),
+            }
+        }
         let head = head(rows, &owner)?.unwrap_or_default();
         let before: Option<RosterItem> = rows.read(&item_key(&owner, &contact))?;
         let (new_head, outcome) = match head.change(before.clone(), &contact, change, limits) {
@@ -230,6 +242,10 @@ impl Apply for SetContact {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
         rows.need_account(&self.owner)?;
         let (forth, back) = ((&self.owner, &self.contact), (&self.contact, &self.owner));
+        groups::settle_item(rows, &self.owner, &self.contact)?;
+        if self.is_mutual {
+            groups::settle_item(rows, &self.contact, &self.owner)?;
+        }
         let mirrored = self.fields.as_ref().filter(|_| self.is_mutual).map(|fields| ContactFields {
             subscription: fields.subscription.map(|own| Subscription::new(own.is_from(), own.is_to())),
             ..ContactFields::default()
@@ -300,6 +316,19 @@ pub(crate) fn add_item(
     Ok(existing)
 }
 
+/// Writes an item that clients know already: without a new version, an event, and limits.
+pub(crate) fn put_unannounced(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    item: &RosterItem,
+) -> Result<(), Fault> {
+    let key = item_key(owner, &item.jid);
+    let before: Option<RosterItem> = rows.read(&key)?;
+    let Some(head) = head(rows, owner)? else { return Ok(()) };
+    rows.put(ROSTERS.of(owner), &head.recounted(before.as_ref(), Some(item)))?;
+    rows.put(key, item)
+}
+
 /// Whether `contact` is in the roster of `owner`, or can be added.
 pub(crate) fn can_add_item(
     rows: &Tx<'_, '_>,
@@ -325,12 +354,8 @@ pub(crate) fn replace_item(
     if item == before {
         return Ok(None);
     }
-    let ((old_items, old_requests), (items, requests)) = (count(before.as_ref()), count(item.as_ref()));
-    let head = RosterHead {
-        version: old_head.version + 1,
-        items: (old_head.items + items).saturating_sub(old_items),
-        requests: (old_head.requests + requests).saturating_sub(old_requests),
-    };
+    let head =
+        RosterHead { version: old_head.version + 1, ..old_head.recounted(before.as_ref(), item.as_ref()) };
     put_item(rows, owner, contact, (old_head, before.as_ref()), (head, item.as_ref()))?;
     let [old, new] =
         [&before, &item].map(|item| item.as_ref().map(|item| item.subscription).unwrap_or_default());
@@ -344,7 +369,7 @@ pub(crate) fn replace_item(
     Ok(Some(Changed { version: head.version, outcome }))
 }
 
-/// The number of contacts that the owner sees in the roster.
+/// The number of contacts in the roster, without those that only derived groups give.
 pub(crate) fn count_contacts(rows: &Rows, owner: &BareJid) -> Result<u32, Fault> {
     Ok(rows.read::<RosterHead>(&ROSTERS.of(owner))?.map_or(0, |head| head.items))
 }
@@ -365,7 +390,7 @@ pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, item: &RosterItem)
     put_item(rows, contact, user, (old_head, old.as_ref()), (head, now.as_ref()))
 }
 
-/// The roster of a user. It is empty if it never had an item, and has version 0 if there is no account.
+/// The roster of a user, with the members of its groups. It is empty if it never had an item, and has version 0 if there is no account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadRoster {
     /// The owner of the roster.
@@ -376,24 +401,29 @@ impl Lookup for LoadRoster {
     type Answer = Roster;
 
     fn read(&self, rows: &Rows) -> Result<Roster, Fault> {
-        let prefix = ROSTERS.of(&self.owner);
-        let found = rows.scan(&prefix, None, usize::MAX, |key, value| Ok((key, value)))?;
-        // Decoded without the lock, because this is most of the work.
-        let mut roster = Roster::default();
-        if found.first().is_none_or(|(key, _)| *key != prefix) {
-            // The roster had no head when it was scanned. A head that was written since then belongs to items that the
-            // scan did not see, so it is not read.
-            roster.version = rows.between_batches(|rows| new_head(rows, &self.owner))?.version;
-        }
-        for (key, value) in found {
-            if key == prefix {
-                roster.version = decode::<RosterHead>(&key, &value)?.version;
-            } else {
-                roster.items.push(decode(&key, &value)?);
-            }
-        }
-        Ok(roster)
+        groups::derived_roster(rows, &self.owner)?.map_or_else(|| stored_roster(rows, &self.owner), Ok)
     }
+}
+
+/// The roster of a user, without what derived groups give.
+pub(crate) fn stored_roster(rows: &Rows, owner: &BareJid) -> Result<Roster, Fault> {
+    let prefix = ROSTERS.of(owner);
+    let found = rows.scan(&prefix, None, usize::MAX, |key, value| Ok((key, value)))?;
+    // Decoded without the lock, because this is most of the work.
+    let mut roster = Roster::default();
+    if found.first().is_none_or(|(key, _)| *key != prefix) {
+        // The roster had no head when it was scanned. A head that was written since then belongs to items that the
+        // scan did not see, so it is not read.
+        roster.version = rows.between_batches(|rows| new_head(rows, owner))?.version;
+    }
+    for (key, value) in found {
+        if key == prefix {
+            roster.version = decode::<RosterHead>(&key, &value)?.version;
+        } else {
+            roster.items.push(decode(&key, &value)?);
+        }
+    }
+    Ok(roster)
 }
 
 /// The head of a roster that never had an item.
@@ -423,6 +453,10 @@ impl Lookup for ListRosterItems {
             // After the head, and before each domain.
             None => [prefix.as_slice(), &[0]].concat(),
         };
+        if let Some(roster) = groups::derived_roster(rows, &self.owner)? {
+            let rest = roster.items.into_iter().skip_while(|item| item_key(&self.owner, &item.jid) <= after);
+            return Ok(rest.take(self.limit.into()).collect());
+        }
         rows.scan(&prefix, Some(&after), self.limit.into(), |key, value| decode(&key, &value))
     }
 }
@@ -440,7 +474,7 @@ impl Lookup for GetRosterItem {
     type Answer = Option<RosterItem>;
 
     fn read(&self, rows: &Rows) -> Result<Option<RosterItem>, Fault> {
-        rows.read(&item_key(&self.owner, &self.contact))
+        rows.between_batches(|rows| roster_item(rows, &self.owner, &self.contact))
     }
 }
 
@@ -486,7 +520,7 @@ impl GetRosterUpdates {
         let Some(noted) = missed(head, *version, noted, *most) else { return Ok(None) };
         let mut changes = Vec::with_capacity(noted.len());
         for (version, contact) in noted {
-            let item: Option<RosterItem> = rows.read(&item_key(owner, &contact))?;
+            let item = roster_item(rows, owner, &contact)?;
             changes.push(ItemChange { version, contact, item: item.filter(|item| item.listed) });
         }
         Ok(Some(RosterUpdates::Changes { version: head.version, changes }))
@@ -551,6 +585,16 @@ impl RosterHead {
             requests: (self.requests + new_requests).saturating_sub(old_requests),
         };
         Ok((head, outcome))
+    }
+
+    /// The head after the item `before` is replaced, with the same version.
+    fn recounted(self, before: Option<&RosterItem>, after: Option<&RosterItem>) -> Self {
+        let ((old_items, old_requests), (items, requests)) = (count(before), count(after));
+        RosterHead {
+            version: self.version,
+            items: (self.items + items).saturating_sub(old_items),
+            requests: (self.requests + requests).saturating_sub(old_requests),
+        }
     }
 
     /// Whether all changes since `version` can still be stored.

@@ -7,13 +7,12 @@
 use std::time::Duration;
 
 use althing_proto::jid::BareJid;
-use althing_proto::roster::RosterItem;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::groups::roster_item;
 use super::inbox::{MAX_EXAMINED_ROWS, waiting_after};
 use super::messages::{InboxQuota, MAILBOXES, MAX_MESSAGE_BYTES, MailboxTotals, MessageName, StoreMessage};
-use super::rosters::item_key;
 use super::streams::{Handled, StoreStreamMessage};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
@@ -261,7 +260,7 @@ fn is_stranger(rows: &Tx<'_, '_>, user: &BareJid, sender: &BareJid) -> Result<bo
     if sender == user || sender.node().is_none() && sender.domain() == user.domain() {
         return Ok(false);
     }
-    Ok(!rows.read::<RosterItem>(&item_key(user, sender))?.is_some_and(|item| item.listed))
+    Ok(!roster_item(rows, user, sender)?.is_some_and(|item| item.listed))
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@
 //! - `SealDocument` finds that its upload is the current document, or that another upload has cancelled it.
 //! - `NoteLogouts`, `NoteLogins` and `PutBan` store the same rows again.
 //! - `ChangeGroupMember` begins with the first roster again. `UpdateGroupRosters` makes the next step.
+//! - `ChangeGroupMembers` reports the users as unchanged, or begins with their first settled item again.
 //! - `DeletePrivate` finds no row and returns `false`.
 //! - `StoreMessage` finds the message by its id and returns the same numbers. If all owners have deleted the message
 //!   since, it is stored and delivered again.
@@ -64,7 +65,7 @@
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.
-//! - `Import` finds its marks. `CompleteKeys` finds other keys and returns `false`.
+//! - `Import` and `UpdateImport` find their marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` and `RevokeDevices` find no tokens.
 //! - `SettlePushes` and `RecordRoomNotified` lead to the same rows. `OweRoomPush` may cause one more notification.
 //! - `SwapAcmeRow` finds its own version and returns `true`.

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use althing_base::config::JwtSource;
 use althing_proto::jid::BareJid;
-use althing_proto::sasl::oauth::unverified_claims;
+use althing_proto::sasl::oauth::{claimed_name, unverified_claims};
 
 use super::keys::{Key, KeySet};
 use super::name::is_name_of;
@@ -21,6 +21,9 @@ use super::steps::{Step, quote};
 const LEEWAY_S: u64 = 60;
 /// Maximum number of keys that are tried for one token.
 const MAX_KEYS_TRIED: usize = 8;
+
+/// The step that refuses a token of which only the time is wrong.
+pub(super) const EXPIRY: &str = "expiry";
 
 type Claims = Map<String, Value>;
 
@@ -70,40 +73,47 @@ impl Issuer {
                 "Check that sources.jwt has the keys of the token's issuer.",
             ));
         };
-        let claims = self.verify(token, &header, &keys)?;
-        steps.push(Step::passed("token", "signature, issuer, audience and time are right"));
+        let mut claims = self.verify(token, &header, &keys)?;
+        // Some issuers give a new key the id of the old one, or have no ids.
+        if claims.is_none()
+            && let Some(keys) = self.keys.find_newer(&keys, time_limit, steps).await
+        {
+            claims = self.verify(token, &header, &keys)?;
+        }
+        let Some(claims) = claims else {
+            let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
+            return Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure));
+        };
+        steps.push(Step::passed("token", "signature, issuer and audience are right"));
         self.check_user(&claims, user)?;
         steps.push(Step::passed("name", format!("{} names {user}", self.config.user_claim)));
-        Ok(())
+        check_time(&claims, jsonwebtoken::get_current_timestamp())
     }
 
-    fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Claims, Step> {
+    /// Checks all but the time and the user. Returns `None` if no key verifies the signature.
+    fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Option<Claims>, Step> {
         let mut validation = Validation::new(header.alg);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         validation.set_issuer(&[&self.config.issuer]);
         validation.set_audience(&[&self.config.audience]);
-        validation.validate_nbf = true;
-        validation.leeway = LEEWAY_S;
-        let fitting =
-            keys.iter().filter(|key| key.algorithm == header.alg && key.has_id(header.kid.as_deref()));
+        validation.validate_exp = false;
+        let fitting = keys
+            .iter()
+            .filter(|key| key.algorithms.contains(&header.alg) && key.has_id(header.kid.as_deref()));
         for key in fitting.take(MAX_KEYS_TRIED) {
             match jsonwebtoken::decode::<Claims>(token, &key.material, &validation) {
-                // The library skips a start time that it cannot read.
-                Ok(verified) if verified.claims.get("nbf").is_some_and(|start| !is_time(start)) => {
-                    return Err(refusal(&ErrorKind::ImmatureSignature, token));
-                }
-                Ok(verified) => return Ok(verified.claims),
+                Ok(verified) => return Ok(Some(verified.claims)),
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
                 Err(error) => return Err(refusal(error.kind(), token)),
             }
         }
-        let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
-        Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure))
+        Ok(None)
     }
 
     fn check_user(&self, claims: &Claims, user: &BareJid) -> Result<(), Step> {
         let claim = &self.config.user_claim;
-        if !claims.get(claim).and_then(Value::as_str).is_some_and(|name| is_name_of(name, user)) {
+        let pattern = self.config.name_pattern.as_deref();
+        if !claimed_name(claims, claim).is_some_and(|name| is_name_of(&name, user, pattern)) {
             let cure = "Set user_claim in sources.jwt to a claim with the user name or the JID.";
             return Err(Step::refused("name", describe(claims, claim), cure));
         }
@@ -117,9 +127,21 @@ impl Issuer {
     }
 }
 
-/// Whether a claim is a number of seconds that the library compares with the clock (RFC 7519 §2).
-fn is_time(claim: &Value) -> bool {
-    claim.as_f64().is_some_and(|seconds| (0.0..1e18).contains(&seconds))
+/// RFC 7519 §4.1.4, §4.1.5. `now` is in seconds since 1970.
+fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
+    let (earliest, latest) = (now.saturating_sub(LEEWAY_S) as f64, now.saturating_add(LEEWAY_S) as f64);
+    if claims.get("exp").and_then(Value::as_f64).is_none_or(|end| end < earliest) {
+        let cure = "The token has expired. Get a new one, and check the clocks.";
+        return Err(Step::refused(EXPIRY, describe(claims, "exp"), cure));
+    }
+    if claims.get("nbf").is_some_and(|start| start.as_f64().is_none_or(|start| start > latest)) {
+        return Err(Step::refused(
+            EXPIRY,
+            describe(claims, "nbf"),
+            "The token is not valid yet. Check the clocks.",
+        ));
+    }
+    Ok(())
 }
 
 fn describe(claims: &Claims, name: &str) -> String {
@@ -136,10 +158,6 @@ fn malformed() -> Step {
 
 fn refusal(error: &ErrorKind, token: &str) -> Step {
     let (name, claim, cure) = match error {
-        ErrorKind::ExpiredSignature => {
-            ("expiry", "exp", "The token has expired. Get a new one, and check the clocks.")
-        }
-        ErrorKind::ImmatureSignature => ("expiry", "nbf", "The token is not valid yet. Check the clocks."),
         ErrorKind::InvalidIssuer => {
             ("issuer", "iss", "It must equal issuer in sources.jwt, also in a final slash.")
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use hyper::{Request, Uri};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;
@@ -16,8 +17,8 @@ use tokio::time::{Instant, timeout};
 use althing_base::config::JwtSource;
 use althing_base::runtime::http_client::{HttpClient, empty};
 
-use super::steps::Step;
-use super::web;
+use super::steps::{Step, quote};
+use super::{pem, web};
 
 /// Keys of this age are read again, so that a withdrawn key stops working.
 const REFRESH_AGE: Duration = Duration::from_secs(5 * 60);
@@ -30,10 +31,10 @@ const MIN_RSA_BYTES: usize = 256;
 /// The size of the smallest shared secret (RFC 7518 §3.2), in bytes.
 const MIN_SECRET_BYTES: usize = 32;
 
-/// A key with the only algorithm that it verifies (RFC 8725 §3.1).
+/// A key with the algorithms that it verifies. They are all of its own type (RFC 8725 §3.1).
 pub(super) struct Key {
     pub(super) id: Option<String>,
-    pub(super) algorithm: Algorithm,
+    pub(super) algorithms: Vec<Algorithm>,
     pub(super) material: DecodingKey,
 }
 
@@ -50,7 +51,6 @@ impl Key {
         if text("use").is_some_and(|purpose| purpose != "sig") || !may_verify {
             return None;
         }
-        // The first algorithm is that of a key without `alg`.
         let (algorithms, material) = match (text("kty")?, text("crv")) {
             ("RSA", _) => {
                 // Some issuers write the modulus as a signed number.
@@ -70,11 +70,11 @@ impl Key {
             }
             _ => return None,
         };
-        let algorithm = match text("alg") {
-            Some(name) => name.parse::<Algorithm>().ok().filter(|named| algorithms.contains(named))?,
-            None => *algorithms.first()?,
+        let algorithms = match text("alg") {
+            Some(name) => vec![name.parse::<Algorithm>().ok().filter(|named| algorithms.contains(named))?],
+            None => algorithms,
         };
-        Some(Key { id: text("kid").map(str::to_owned), algorithm, material })
+        Some(Key { id: text("kid").map(str::to_owned), algorithms, material })
     }
 
     /// Whether a token with this `kid` may be signed by the key.
@@ -83,14 +83,18 @@ impl Key {
     }
 }
 
-/// Reads a JWK Set, or a single JWK. Keys that cannot be used are skipped (RFC 7517 §5).
-fn parse(json: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
-    let set: Value = serde_json::from_slice(json).context("the keys are not JSON")?;
-    let all = set.get("keys").and_then(Value::as_array).map_or(std::slice::from_ref(&set), Vec::as_slice);
+/// Reads a JWK Set, a single JWK, or public keys in PEM. Keys that cannot be used are skipped (RFC 7517 §5).
+fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
+    let all = if text.trim_ascii_start().starts_with(b"{") {
+        let set: Value = serde_json::from_slice(text).context("the keys are not JSON")?;
+        set.get("keys").and_then(Value::as_array).cloned().unwrap_or_else(|| vec![set.clone()])
+    } else {
+        pem::read_keys(text)
+    };
     let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
     ensure!(
         !keys.is_empty(),
-        "there is no JWK for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more"
+        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more"
     );
     Ok(keys)
 }
@@ -98,7 +102,48 @@ fn parse(json: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
 enum KeyLocation {
     File(PathBuf),
     /// A published secret would let everybody sign, so only public keys count here.
-    Url(Uri, HttpClient),
+    Url(KeyUrl, HttpClient),
+}
+
+#[derive(PartialEq, Eq)]
+enum KeyUrl {
+    Keys(Uri),
+    /// The OpenID configuration of this issuer, which has the URL of the keys.
+    Discovery {
+        url: Uri,
+        issuer: String,
+    },
+}
+
+impl KeyUrl {
+    async fn fetch(&self, client: &HttpClient, time_limit: Duration) -> anyhow::Result<Bytes> {
+        let deadline = Instant::now() + time_limit;
+        let keys = match self {
+            KeyUrl::Keys(url) => url.clone(),
+            KeyUrl::Discovery { url, issuer } => {
+                let answer = web::fetch(client, Request::get(url.clone()).body(empty())?, time_limit).await?;
+                url_of_keys(&answer, url, issuer)?
+            }
+        };
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        web::fetch(client, Request::get(keys).body(empty())?, time_left).await
+    }
+}
+
+/// Reads the OpenID configuration that came from `url` (OpenID Connect Discovery §3, §4.3).
+fn url_of_keys(json: &[u8], url: &Uri, issuer: &str) -> anyhow::Result<Uri> {
+    let configuration: Value =
+        serde_json::from_slice(json).context("the answer of discovery_url is not JSON")?;
+    let text = |name: &str| configuration.get(name).and_then(Value::as_str).unwrap_or_default();
+    ensure!(
+        text("issuer") == issuer,
+        "discovery_url describes another issuer: \"{}\"",
+        quote(text("issuer"))
+    );
+    let keys: Uri = text("jwks_uri").parse().context("the answer of discovery_url has no valid jwks_uri")?;
+    let is_safe = keys.scheme_str() == Some("https") || keys.scheme() == url.scheme();
+    ensure!(is_safe, "the jwks_uri in the answer of discovery_url does not begin with https://");
+    Ok(keys)
 }
 
 #[derive(Clone, Default)]
@@ -112,6 +157,10 @@ struct Cache {
 }
 
 impl Cache {
+    fn is_paused(&self) -> bool {
+        self.paused_until.is_some_and(|until| Instant::now() < until)
+    }
+
     /// The keys, if they are younger than `age` and one of them has this id.
     fn matching(&self, id: Option<&str>, age: Duration) -> Option<Arc<[Key]>> {
         let (keys, read) = self.keys.as_ref()?;
@@ -139,7 +188,16 @@ impl KeySet {
                 KeyLocation::File(file.clone())
             }
             None => {
-                let url = config.keys_url.as_deref().unwrap_or_default().parse().context("keys_url")?;
+                let url = match &config.keys_url {
+                    Some(url) => KeyUrl::Keys(url.parse().context("keys_url")?),
+                    None => {
+                        let url = config.discovery_url.as_deref().unwrap_or_default();
+                        KeyUrl::Discovery {
+                            url: url.parse().context("discovery_url")?,
+                            issuer: config.issuer.clone(),
+                        }
+                    }
+                };
                 KeyLocation::Url(url, web::client(config.ca.as_deref())?)
             }
         };
@@ -177,9 +235,8 @@ impl KeySet {
             (Err(_), None) => self.reading.lock().await,
         };
         let now = self.cached();
-        let is_paused = now.paused_until.is_some_and(|until| Instant::now() < until);
         let mut failure = None;
-        if !is_paused && now.matching(id, REFRESH_AGE).is_none() {
+        if !now.is_paused() && now.matching(id, REFRESH_AGE).is_none() {
             failure = self.refresh(id, time_limit).await;
         }
         let after = self.cached();
@@ -193,6 +250,23 @@ impl KeySet {
         }
     }
 
+    /// Returns keys that were read after the `old` ones, which do not verify a token. Everybody can send such a token, so the reads
+    /// are as rare as for an unknown key.
+    pub(super) async fn find_newer(
+        &self,
+        old: &Arc<[Key]>,
+        time_limit: Duration,
+        steps: &mut Vec<Step>,
+    ) -> Option<Arc<[Key]>> {
+        let newer = |cache: Cache| cache.matching(None, MAX_AGE).filter(|keys| !Arc::ptr_eq(keys, old));
+        let _turn = self.reading.lock().await;
+        if !self.cached().is_paused() && newer(self.cached()).is_none() {
+            steps.extend(self.refresh(None, time_limit).await);
+            self.cache.lock().paused_until = Some(Instant::now() + MIN_READ_INTERVAL);
+        }
+        newer(self.cached())
+    }
+
     /// Reads the keys into the cache. Returns the failure, if there is one.
     async fn refresh(&self, id: Option<&str>, time_limit: Duration) -> Option<Step> {
         let read = self.read(time_limit).await;
@@ -203,7 +277,7 @@ impl KeySet {
                 None
             }
             Err(error) => {
-                let cure = "Check keys_url and ca, or keys_file, in sources.jwt.";
+                let cure = "Check keys_url or discovery_url and ca, or keys_file, in sources.jwt.";
                 Some(Step::unavailable("keys", error.to_string(), cure))
             }
         };
@@ -216,10 +290,7 @@ impl KeySet {
     async fn read(&self, time_limit: Duration) -> anyhow::Result<Arc<[Key]>> {
         match &self.location {
             KeyLocation::File(file) => parse(&timeout(time_limit, tokio::fs::read(file)).await??, true),
-            KeyLocation::Url(url, client) => {
-                let request = Request::get(url.clone()).body(empty())?;
-                parse(&web::fetch(client, request, time_limit).await?, false)
-            }
+            KeyLocation::Url(url, client) => parse(&Box::pin(url.fetch(client, time_limit)).await?, false),
         }
     }
 }

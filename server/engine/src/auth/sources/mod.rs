@@ -1,23 +1,30 @@
 //! Sources of accounts: for some domains, another system decides who exists and who may log in.
 //!
-//! The store still has an account for each user, with all data but without keys. It is created at the first login, or when a
-//! message for the user arrives (`server/engine/src/routing/new_accounts.rs`).
+//! The store still has an account for each user, with all data but without keys. It is created at the first login, when a
+//! message for the user arrives (`server/engine/src/routing/new_accounts.rs`), when an operation names the user, or by the
+//! synchronization of a directory (`server/node/src/directory/mod.rs`).
 //!
 //! | file       | content                                                |
 //! |------------|--------------------------------------------------------|
 //! | `ldap`     | LDAP directories                                       |
+//! | `entry`    | their entries                                          |
+//! | `reader`   | searches for many of them                              |
 //! | `jwt`      | JSON Web Tokens                                        |
 //! | `keys`     | the keys of their issuers                              |
+//! | `pem`      | such keys in PEM                                       |
 //! | `callback` | web services                                           |
 //! | `name`     | whether a name from a source is that of an account     |
 //! | `steps`    | the steps of a request, for the log and the operator   |
 //! | `web`      | TLS, HTTP and files with secrets                       |
 
 mod callback;
+mod entry;
 mod jwt;
 mod keys;
 mod ldap;
 mod name;
+mod pem;
+mod reader;
 mod steps;
 mod web;
 
@@ -34,16 +41,21 @@ use tracing::{info, warn};
 use althing_base::config::Config;
 use althing_base::metrics::{SourceAnswer, SourceKind};
 use althing_proto::jid::BareJid;
+use althing_proto::sasl::oauth::unverified_claims;
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
-use althing_storage::{Account, CreateAccount, GetAccount, GetAccountStatus, StorageError};
+use althing_storage::{
+    Account, CreateAccount, GetAccount, GetAccountStatus, GetEntryLink, LinkAccount, StorageError,
+};
 
 use super::anonymous::is_anonymous;
 use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
 use callback::Callback;
+pub use entry::{Entry, user_attributes};
 use jwt::Issuer;
 use ldap::Directory;
+pub use reader::Reader;
 pub use steps::{Step, StepResult};
 
 /// Lookups of recipients that one source gets at the same time. Strangers can cause them, so logins have their own limit.
@@ -56,16 +68,23 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(200);
 pub const MANAGED_ELSEWHERE: &str =
     "the accounts and passwords of this domain are managed outside this server";
 
+/// The error text for an operation on a user without an account while the source does not answer.
+pub const NO_ANSWER: &str = "the user has no account yet, and the source of accounts does not answer";
+
+/// The advice if an account belongs to another entry than the one that has its name now.
+pub const OTHER_ENTRY_CURE: &str = "For a new person, run `althing user delete USER`. For the same person, run `althing directory adopt USER`.";
+
+/// A system that checks passwords, and knows which users exist.
 enum Backend {
-    Ldap(Box<Directory>),
-    Jwt(Box<Issuer>),
+    Ldap(Arc<Directory>),
     Http(Box<Callback>),
 }
 
 /// The source of one domain.
 pub struct Source {
     domain: String,
-    backend: Backend,
+    backend: Option<Backend>,
+    issuer: Option<Issuer>,
     time_limit: Duration,
     logins: Semaphore,
     lookups: Semaphore,
@@ -82,24 +101,21 @@ impl AccountSources {
     pub fn load(config: &Config) -> anyhow::Result<Self> {
         let settings = &config.sources;
         let mut all = Vec::new();
-        let mut add = |key: &str, domain: &str, backend: anyhow::Result<Backend>| -> anyhow::Result<()> {
+        for domain in config.xmpp.domains.iter().filter(|domain| settings.has(domain)) {
+            let key = |name: &str| format!("sources.{name}: \"{domain}\"");
+            let ldap = settings.ldap.iter().find(|source| source.domain == *domain);
+            let jwt = settings.jwt.iter().find(|source| source.domain == *domain);
+            let http = settings.http.iter().find(|source| source.domain == *domain);
+            let ldap = ldap.map(Directory::load).transpose().with_context(|| key("ldap"))?.map(Arc::new);
+            let http = http.map(Callback::load).transpose().with_context(|| key("http"))?.map(Box::new);
             all.push(Arc::new(Source {
-                domain: domain.to_owned(),
-                backend: backend.with_context(|| format!("sources.{key}: \"{domain}\""))?,
+                domain: domain.clone(),
+                backend: ldap.map(Backend::Ldap).or(http.map(Backend::Http)),
+                issuer: jwt.map(Issuer::load).transpose().with_context(|| key("jwt"))?,
                 time_limit: Duration::from_secs(settings.timeout_s),
                 logins: Semaphore::new(settings.logins_at_once),
                 lookups: Semaphore::new(LOOKUPS_AT_ONCE),
             }));
-            Ok(())
-        };
-        for source in &settings.ldap {
-            add("ldap", &source.domain, Directory::load(source).map(Box::new).map(Backend::Ldap))?;
-        }
-        for source in &settings.jwt {
-            add("jwt", &source.domain, Issuer::load(source).map(Box::new).map(Backend::Jwt))?;
-        }
-        for source in &settings.http {
-            add("http", &source.domain, Callback::load(source).map(Box::new).map(Backend::Http))?;
         }
         Ok(AccountSources(ArcSwap::from_pointee(all)))
     }
@@ -109,7 +125,7 @@ impl AccountSources {
         let sources = new.0.load_full();
         for source in sources.iter() {
             if let Some(old) = self.find(&source.domain)
-                && let (Backend::Jwt(issuer), Backend::Jwt(before)) = (&source.backend, &old.backend)
+                && let (Some(issuer), Some(before)) = (&source.issuer, &old.issuer)
             {
                 issuer.keys.inherit(&before.keys);
             }
@@ -117,39 +133,80 @@ impl AccountSources {
         self.0.store(sources);
     }
 
-    fn find(&self, domain: &str) -> Option<Arc<Source>> {
+    /// The source of `domain`, if it has one.
+    #[must_use]
+    pub fn find(&self, domain: &str) -> Option<Arc<Source>> {
         self.0.load().iter().find(|source| source.domain == domain).cloned()
     }
 }
 
-/// The source of the domain of `user`, if it has one.
+/// The source that decides about `user`: that of the domain, unless the user is in `sources.local_accounts`.
 #[must_use]
 pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
-    node.state::<AccountSources>().find(user.domain().as_str())
+    node.state::<AccountSources>()
+        .find(user.domain().as_str())
+        .filter(|_| node.config().sources.manages(user))
 }
 
 impl Source {
-    fn kind(&self) -> SourceKind {
-        match self.backend {
-            Backend::Ldap(_) => SourceKind::Ldap,
-            Backend::Jwt(_) => SourceKind::Jwt,
-            Backend::Http(_) => SourceKind::Http,
+    /// Whether it can tell which users exist. An issuer of tokens cannot.
+    #[must_use]
+    pub fn has_lookups(&self) -> bool {
+        self.backend.is_some()
+    }
+
+    /// Whether it is an LDAP directory.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        matches!(self.backend, Some(Backend::Ldap(_)))
+    }
+
+    /// Connects to the directory.
+    ///
+    /// # Errors
+    /// No server answers, or the source is no directory.
+    pub async fn open_reader(&self) -> Result<Reader, Step> {
+        match &self.backend {
+            Some(Backend::Ldap(directory)) => Box::pin(directory.open_reader(self.time_limit)).await,
+            _ => Err(Step::unavailable("connect", "the domain has no directory", "Check sources.ldap.")),
         }
     }
 
-    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the result with all
-    /// steps, within `sources.timeout_s`. Unless the result is `Passed`, it is that of the last step.
-    async fn ask(&self, user: &BareJid, password: Option<&Secret>) -> (StepResult, Vec<Step>) {
-        let mut steps = Vec::new();
+    /// Asks whether `user` exists. Returns the id of the user's entry, which is empty if the source shows none.
+    ///
+    /// # Errors
+    /// The step at which the source has refused the user, or has failed.
+    pub async fn find_entry(&self, node: &NodeContext, user: &BareJid) -> Result<Vec<u8>, Step> {
+        Box::pin(self.ask_and_count(node, user, None)).await
+    }
+
+    /// The issuer, if it has to check `secret`. Beside another source it gets what has the form of a token, so that a token
+    /// never counts as a wrong password there.
+    fn issuer_for(&self, secret: Option<&Secret>) -> Option<&Issuer> {
+        let is_token = || secret.is_some_and(|secret| unverified_claims(secret.expose()).is_some());
+        self.issuer.as_ref().filter(|_| self.backend.is_none() || is_token())
+    }
+
+    fn kind(&self, secret: Option<&Secret>) -> SourceKind {
+        match (self.issuer_for(secret), &self.backend) {
+            (None, Some(Backend::Ldap(_))) => SourceKind::Ldap,
+            (None, Some(Backend::Http(_))) => SourceKind::Http,
+            _ => SourceKind::Jwt,
+        }
+    }
+
+    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the id of the user's
+    /// entry or the step that has ended the request, within `sources.timeout_s`. Adds all steps to `steps`.
+    async fn ask(
+        &self,
+        user: &BareJid,
+        password: Option<&Secret>,
+        steps: &mut Vec<Step>,
+    ) -> Result<Vec<u8>, Step> {
         let answer =
-            timeout(self.time_limit + TIMEOUT_MARGIN, Box::pin(self.ask_backend(user, password, &mut steps)))
+            timeout(self.time_limit + TIMEOUT_MARGIN, Box::pin(self.ask_backend(user, password, steps)))
                 .await;
-        let Err(failure) = answer.unwrap_or_else(|_| Err(self.overloaded())) else {
-            return (StepResult::Passed, steps);
-        };
-        let result = failure.result;
-        steps.push(failure);
-        (result, steps)
+        answer.unwrap_or_else(|_| Err(self.overloaded())).inspect_err(|failure| steps.push(failure.clone()))
     }
 
     fn overloaded(&self) -> Step {
@@ -160,9 +217,9 @@ impl Source {
     async fn ask_backend(
         &self,
         user: &BareJid,
-        password: Option<&Secret>,
+        mut password: Option<&Secret>,
         steps: &mut Vec<Step>,
-    ) -> Result<(), Step> {
+    ) -> Result<Vec<u8>, Step> {
         // A directory takes a bind without a password as anonymous, and reports success (RFC 4513 §5.1.2).
         if password.is_some_and(|password| password.expose().is_empty()) {
             return Err(Step::refused("input", "the password is empty", "Enter a password."));
@@ -175,43 +232,42 @@ impl Source {
             ));
         }
         let permits = if password.is_some() { &self.logins } else { &self.lookups };
-        match &self.backend {
-            Backend::Ldap(directory) => {
-                let _permit = permits.acquire().await;
-                directory.ask(user, password, self.time_limit, steps).await
-            }
+        // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
+        if let Some(issuer) = self.issuer_for(password) {
+            issuer.check(user, password.take().map_or("", Secret::expose), self.time_limit, steps).await?;
+        }
+        // The user of a valid token must still exist.
+        let Some(backend) = &self.backend else { return Ok(Vec::new()) };
+        let _permit = permits.acquire().await;
+        match backend {
+            Backend::Ldap(directory) => directory.ask(user, password, self.time_limit, steps).await,
             Backend::Http(callback) => {
-                let _permit = permits.acquire().await;
-                callback.ask(user, password, self.time_limit, steps).await
-            }
-            // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
-            Backend::Jwt(issuer) => {
-                issuer.check(user, password.map_or("", Secret::expose), self.time_limit, steps).await
+                callback.ask(user, password, self.time_limit, steps).await.map(|()| Vec::new())
             }
         }
     }
 
-    /// As [`Source::ask`], with metrics and a log of the source's failures. Returns the step that has ended the request.
+    /// As [`Source::ask`], with metrics and a log of the source's failures.
     async fn ask_and_count(
         &self,
         node: &NodeContext,
         user: &BareJid,
         password: Option<&Secret>,
-    ) -> Result<(), Step> {
-        let began = Instant::now();
-        let (result, mut steps) = self.ask(user, password).await;
+    ) -> Result<Vec<u8>, Step> {
+        let (began, kind, mut steps) = (Instant::now(), self.kind(password), Vec::new());
+        let result = self.ask(user, password, &mut steps).await;
         for step in steps.iter().filter(|step| step.result == StepResult::Unavailable) {
-            node.metrics.sources.failure(self.kind());
+            node.metrics.sources.failure(kind);
             let (domain, reason, error) = (self.domain.as_str(), step.name.as_str(), step.text.as_str());
             warn!(domain, reason, error, "a source of accounts fails: run `althing check login USER`");
         }
-        let answer = match result {
-            StepResult::Passed => SourceAnswer::Accepted,
-            StepResult::Refused => SourceAnswer::Refused,
-            StepResult::Unavailable => SourceAnswer::Unavailable,
+        let answer = match &result {
+            Ok(_) => SourceAnswer::Accepted,
+            Err(step) if step.result == StepResult::Refused => SourceAnswer::Refused,
+            Err(_) => SourceAnswer::Unavailable,
         };
-        node.metrics.sources.request(self.kind(), answer, began.elapsed().as_secs_f64());
-        steps.pop().filter(|_| result != StepResult::Passed).map_or(Ok(()), Err)
+        node.metrics.sources.request(kind, answer, began.elapsed().as_secs_f64());
+        result
     }
 
     /// Checks a login, and creates the account at the first one. Returns the verdict, and whether the user is known to exist.
@@ -222,7 +278,7 @@ impl Source {
         password: &Secret,
     ) -> (PasswordVerdict, bool) {
         match self.ask_and_count(node, user, Some(password)).await {
-            Ok(()) => match admit(node, user).await {
+            Ok(entry) => match Box::pin(self.admit(node, user, entry)).await {
                 Ok(verdict) => (verdict, true),
                 Err(error) => {
                     warn!(%error, "storage could not answer: a login fails");
@@ -235,26 +291,48 @@ impl Source {
                     reason = step.name.as_str(),
                     "a source of accounts refuses a login"
                 );
-                let is_in_directory = self.kind() == SourceKind::Ldap && step.name == "password";
+                let is_in_directory = self.is_directory() && step.name == "password";
                 let is_known = is_in_directory
                     || matches!(node.storage.ask(GetAccount { user: user.clone() }).await, Ok(Some(_)));
-                (PasswordVerdict::Wrong, is_known)
+                // A genuine token is no guess, and must not slow down the logins of its account and address.
+                let expired = (step.name == jwt::EXPIRY).then_some(AccountRestriction::Expired);
+                (expired.map_or(PasswordVerdict::Wrong, PasswordVerdict::Barred), is_known)
             }
             Err(_) => (PasswordVerdict::Unavailable, false),
         }
     }
-}
 
-/// The verdict for a user whom the source has accepted.
-async fn admit(node: &NodeContext, user: &BareJid) -> Result<PasswordVerdict, StorageError> {
-    match node.storage.ask(GetAccountStatus { user: user.clone() }).await? {
-        Some(standing) if standing.disabled.is_some() => {
-            return Ok(PasswordVerdict::Barred(AccountRestriction::Disabled));
-        }
-        Some(_) => {}
-        None => create_account(node, user).await?,
+    /// Whether accounts are linked to entries.
+    fn has_links(&self, node: &NodeContext) -> bool {
+        self.is_directory() && node.storage.has_directories()
     }
-    Ok(PasswordVerdict::Right)
+
+    /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account.
+    async fn admit(
+        &self,
+        node: &NodeContext,
+        user: &BareJid,
+        entry: Vec<u8>,
+    ) -> Result<PasswordVerdict, StorageError> {
+        let barred = PasswordVerdict::Barred(AccountRestriction::Disabled);
+        if self.has_links(node) {
+            let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
+            if !link.is_some_and(|link| link.is_current(&entry)) {
+                let change = LinkAccount { user: user.clone(), entry, replaces: false, now: node.now() };
+                if !node.storage.run(change).await? {
+                    warn!(jid = %user, "an account belongs to an earlier entry: run `althing check login USER`");
+                    return Ok(barred);
+                }
+                info!(jid = %user, "account linked to its entry in the directory");
+            }
+        }
+        match node.storage.ask(GetAccountStatus { user: user.clone() }).await? {
+            Some(standing) if standing.disabled.is_some() => return Ok(barred),
+            Some(_) => {}
+            None => create_account(node, user).await?,
+        }
+        Ok(PasswordVerdict::Right)
+    }
 }
 
 /// Creates an account without keys, unless another node has just done so.
@@ -268,28 +346,31 @@ async fn create_account(node: &NodeContext, user: &BareJid) -> Result<(), Storag
 
 /// Creates the account of a recipient, if it has none and its source knows it.
 pub fn look_up(node: Arc<NodeContext>, user: BareJid) -> BoxFuture<'static, Lookup> {
-    Box::pin(async move {
-        let Some(source) = source_of(&node, &user).filter(|source| source.kind() != SourceKind::Jwt) else {
-            return Lookup::Missing;
-        };
-        match node.storage.ask(GetAccount { user: user.clone() }).await {
-            Ok(Some(_)) => return Lookup::Exists,
-            Ok(None) => {}
-            Err(_) => return Lookup::Unchecked,
+    Box::pin(async move { provide(&node, &user).await })
+}
+
+/// Creates the account of `user`, if it has none and its source knows it. Results are not cached.
+pub async fn provide(node: &NodeContext, user: &BareJid) -> Lookup {
+    let Some(source) = source_of(node, user).filter(|source| source.has_lookups()) else {
+        return Lookup::Missing;
+    };
+    match node.storage.ask(GetAccount { user: user.clone() }).await {
+        Ok(Some(_)) => return Lookup::Exists,
+        Ok(None) => {}
+        Err(_) => return Lookup::Unchecked,
+    }
+    let entry = match source.find_entry(node, user).await {
+        Ok(entry) => entry,
+        Err(step) if step.result == StepResult::Refused => return Lookup::Missing,
+        Err(_) => return Lookup::Unavailable,
+    };
+    match Box::pin(source.admit(node, user, entry)).await {
+        Ok(_) => Lookup::Exists,
+        Err(error) => {
+            warn!(%error, "an account could not be made");
+            Lookup::Unavailable
         }
-        match source.ask_and_count(&node, &user, None).await {
-            Ok(()) => {}
-            Err(step) if step.result == StepResult::Refused => return Lookup::Missing,
-            Err(_) => return Lookup::Unavailable,
-        }
-        match create_account(&node, &user).await {
-            Ok(()) => Lookup::Exists,
-            Err(error) => {
-                warn!(%error, "an account could not be made");
-                Lookup::Unavailable
-            }
-        }
-    })
+    }
 }
 
 /// Goes through the steps of a login for `althing check login`, also on a domain without a source. It creates no account.
@@ -302,12 +383,18 @@ pub async fn explain_login(
     password: Secret,
 ) -> Result<Vec<Step>, StorageError> {
     let source = source_of(node, user);
-    let mut steps = Vec::new();
+    let (mut steps, mut left) = (Vec::new(), None);
     if let Some(source) = &source {
-        let (result, asked) = source.ask(user, Some(&password)).await;
-        steps = asked;
-        if result != StepResult::Passed {
-            return Ok(steps);
+        let Ok(entry) = source.ask(user, Some(&password), &mut steps).await else { return Ok(steps) };
+        if source.has_links(node)
+            && let Some(link) = node.storage.ask(GetEntryLink { user: user.clone() }).await?
+        {
+            if link.excludes(&entry) {
+                let text = "it belongs to an earlier entry with this name";
+                steps.push(Step::refused("account", text, OTHER_ENTRY_CURE));
+                return Ok(steps);
+            }
+            left = link.left;
         }
     }
     let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
@@ -329,6 +416,9 @@ pub async fn explain_login(
         }
     }
     steps.push(match standing {
+        Some(standing) if left.is_some() && standing.disabled == left => {
+            Step::passed("account", "it is disabled since the user has left; a login enables it")
+        }
         Some(standing) if standing.disabled.is_some() => {
             Step::refused("account", "it is disabled", "`althing user enable` enables it.")
         }

@@ -18,8 +18,8 @@ use althing_base::rules::published_presence::Avatar;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{
     BroadcastLocal, ClusterTask, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox, EndAccount,
-    ProbeAccount, PushPrivacyChange, PushRosterItem, ReadPreferences, SessionFound, ShowAvatar, TaskAudience,
-    TaskReply,
+    ProbeAccount, PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, SessionFound, ShowAvatar,
+    TaskAudience, TaskReply,
 };
 use althing_cluster::wire;
 use althing_cluster::wire::WireError;
@@ -139,6 +139,7 @@ fn to_task(account: &BareJid, event: &UserEvent) -> Result<ClusterTask, WireErro
         UserEvent::Removed => EndAccount { account }.into(),
         UserEvent::Drain => DrainInbox { account }.into(),
         UserEvent::Archive => ReadPreferences { account }.into(),
+        UserEvent::Groups => ReadGroups { account }.into(),
         UserEvent::Stanza { stanza, audience } => {
             let audience = match audience {
                 Audience::Available => TaskAudience::Available,

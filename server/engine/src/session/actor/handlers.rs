@@ -9,19 +9,23 @@ use actix::{
 use futures_util::future::BoxFuture;
 use tracing::{debug, warn};
 
+use althing_base::rules::contacts::Groups;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
+use althing_base::rules::privacy_rules::needs_roster;
 use althing_base::rules::published_presence;
-use althing_proto::jid::FullJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::{
-    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, Login, LoginData, StorageError,
+    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, LoadOwnRoster, Login, LoginData,
+    OwnRoster, Query, StorageError,
 };
 
 use super::background::IncomingStanza;
 use super::offline_messages::STORE_RETRY_DELAY;
 use super::{Session, privacy};
+use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange, UserEvent, effects_after_close};
 use crate::core::pipeline::Effects;
 use crate::routing;
@@ -30,7 +34,21 @@ use crate::session::handle::{
 };
 use crate::session::state::SessionState;
 use crate::session::state::roster_pushes::missed_pushes;
-use crate::session::{ending, logouts, workload};
+use crate::session::{ending, logouts, member_lists, workload};
+
+/// The part of `limits.outbox_bytes` for each roster push of a shared group, if many are sent at once.
+const OUTBOX_BYTES_PER_PUSH: usize = 1_024;
+
+/// Adds the members of its groups to the roster of an account, if it has had any.
+async fn with_groups(
+    node: &NodeContext,
+    account: &BareJid,
+    roster: Option<OwnRoster>,
+) -> Result<Option<(OwnRoster, Groups)>, StorageError> {
+    let Some(roster) = roster else { return Ok(None) };
+    let groups = Box::pin(member_lists::groups_of(node, account, &roster)).await?;
+    Ok(Some((roster, groups)))
+}
 
 impl Actor for Session {
     type Context = Context<Self>;
@@ -100,6 +118,7 @@ impl Handler<Notify> for Session {
                 let effects = match event {
                     UserEvent::Drain => return session.drain_and_send(ctx),
                     UserEvent::Archive => return session.read_archive(ctx),
+                    UserEvent::Groups => return session.read_groups(ctx),
                     UserEvent::Roster(_) => {
                         let (shown, state) = (&session.shown, &mut session.state);
                         shown.change_contacts(|| (state.on_event(event), state.contacts()))
@@ -286,33 +305,71 @@ impl Session {
         }));
     }
 
+    /// Reads the shared roster groups of the account again. Other changes of the roster wait in the mailbox.
+    fn read_groups(&mut self, ctx: &mut Context<Self>) {
+        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
+        let read = async move {
+            let roster = node.storage.ask(LoadOwnRoster { owner: account.clone() }).await?;
+            with_groups(&node, &account, roster).await
+        };
+        ctx.wait(read.into_actor(self).map(|read, session, ctx| match read {
+            // The session may have moved meanwhile.
+            _ if session.over().is_some() => ctx.notify(Notify(UserEvent::Groups)),
+            Ok(Some((roster, groups))) => session.when_serving(ctx, move |session, ctx| {
+                let max_pushes = session.node.config().limits.outbox_bytes / OUTBOX_BYTES_PER_PUSH;
+                let (shown, state) = (&session.shown, &mut session.state);
+                let effects = shown
+                    .change_contacts(|| (state.on_groups(&roster, &groups, max_pushes), state.contacts()));
+                session.alone = false;
+                session.perform_then(effects, ctx, |_, _| ());
+            }),
+            Ok(None) => {}
+            Err(error) => {
+                warn!(jid = %session.state.jid(), %error, "changes of shared groups are late");
+                ctx.notify_later(Notify(UserEvent::Groups), STORE_RETRY_DELAY);
+            }
+        }));
+    }
+
     /// Loads the roster, the privacy list and other data of the account before the session processes its mailbox. Changes that
     /// arrive meanwhile wait there. Their versions show whether the loaded data already includes them.
     pub(crate) fn load_roster(&self, ctx: &mut Context<Self>) {
-        let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
         let device = self.device;
         let load = async move {
             let login = Login { user: account.clone(), documents: published_presence::login_documents() };
             let device =
                 Vec::from_iter(device.map(|device| GetTokenDevice { user: account.clone(), device }));
-            let ((login, last), device) =
-                storage.ask(((login, GetLastNumber { user: account }), device)).await?;
+            let own = LoadOwnRoster { owner: account.clone() };
+            let is_known = node.storage.engine.has_version(Query::from(own.clone()).since());
+            let (last, own) =
+                (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
+            let ((login, last), (device, mut own)) = node.storage.ask(((login, last), (device, own))).await?;
+            let shared = with_groups(&node, &account, own.pop().flatten()).await?;
             let is_revoked =
                 device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()));
-            Ok::<_, StorageError>((login, last, is_revoked))
+            Ok::<_, StorageError>((login, shared, last, is_revoked))
         };
         ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
             // The account was removed or disabled between login and bind.
-            Ok((LoginData { account: false, .. }, _, _)) => {
+            Ok((LoginData { account: false, .. }, ..)) => {
                 drop(session.end(&EndReason::Error(StreamCondition::NotAuthorized.into())));
             }
             // The device was revoked between login and bind.
-            Ok((_, _, true)) => drop(session.end(&EndReason::Error(ending::revoked()))),
-            Ok((LoginData { roster, documents, privacy, archive, .. }, last, false)) => {
+            Ok((.., true)) => drop(session.end(&EndReason::Error(ending::revoked()))),
+            Ok((LoginData { mut roster, documents, privacy, archive, .. }, shared, last, false)) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
+                if let Some((own, groups)) = &shared {
+                    let is_needed = privacy.list.as_ref().is_some_and(needs_roster);
+                    roster.items = if is_needed { own.items(&groups.0) } else { Vec::new() };
+                    roster.version = own.version;
+                }
                 let privacy = privacy::prepare_rules(privacy, &roster.items, &session.node.seen_keys);
                 let mut state = SessionState::new(jid, index, roster.version, roster.items);
+                if let Some((own, groups)) = &shared {
+                    state.set_groups(own, groups);
+                }
                 state.set_carbons(session.state.wants_carbons());
                 session.state = state.with_avatar(shown);
                 session.state.set_privacy(privacy);

@@ -10,6 +10,7 @@ use althing_base::rules::privacy_rules::{Decision, Rules};
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::{BlockDelta, Kinds, Lists, PrivacyChanged};
+use althing_proto::roster::Subscription;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -128,19 +129,36 @@ impl SessionState {
             // XEP-0186 §3.1.1 rule 1.
             return Effect::FanOut { stanza, to: Vec::new(), hidden: None };
         }
+        let contacts = self.contacts.iter().map(|(contact, subscription)| (contact, *subscription));
+        self.fan_out(stanza, contacts, Some(&self.account))
+    }
+
+    /// Sends `stanza` to those of `contacts` whom their subscription and the privacy list permit the presence, and to `own`.
+    pub(super) fn fan_out<'a>(
+        &self,
+        stanza: Stanza,
+        contacts: impl Iterator<Item = (&'a BareJid, Subscription)>,
+        own: Option<&BareJid>,
+    ) -> Effect {
         let rules = self.privacy.rules.as_ref();
         let single = rules.filter(|rules| rules.names_resources());
-        let seers = self.contacts.iter().filter(|(contact, subscription)| {
-            subscription.is_from() && (single.is_some() || self.may_be_seen_by(contact))
+        let may_see = |contact: &BareJid, subscription: Subscription| {
+            rules.is_none_or(|rules| {
+                is_own(contact, &self.account)
+                    || rules.decide(contact, || subscription, Kinds::PRESENCE_OUT) == Decision::Allow
+            })
+        };
+        let seers = contacts.filter(|(contact, subscription)| {
+            subscription.is_from() && (single.is_some() || may_see(contact, *subscription))
         });
         let (mut to, mut subscriptions) = (Vec::new(), Vec::new());
         for (contact, subscription) in seers {
             to.push(contact.clone());
             if single.is_some() {
-                subscriptions.push(*subscription);
+                subscriptions.push(subscription);
             }
         }
-        to.push(self.account.clone());
+        to.extend(own.cloned());
         let hidden = single.map(|rules| Box::new(Hidden { rules: Arc::clone(rules), subscriptions }));
         Effect::FanOut { stanza, to, hidden }
     }

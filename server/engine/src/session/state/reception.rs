@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use althing_base::rules::contacts::Contacts;
 use althing_base::rules::privacy_rules::{Decision, Rules};
-use althing_base::rules::published_presence::Contacts;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 
@@ -62,7 +62,7 @@ impl SenderFilter {
     #[must_use]
     pub fn admits(&self, from: &Jid) -> bool {
         let Some(rules) = &self.rules else { return true };
-        let subscription = || self.contacts.get(&from.to_bare()).copied().unwrap_or_default();
+        let subscription = || self.contacts.subscription(&from.to_bare());
         is_own(from, &self.account) || rules.decide(from, subscription, Kinds::MESSAGE) == Decision::Allow
     }
 }

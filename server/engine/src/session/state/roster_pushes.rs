@@ -113,16 +113,24 @@ pub fn missed_pushes(jid: &FullJid, news: RosterUpdates) -> Effects {
         // The store no longer has all missed changes, so pushes cannot say which items were removed. The client has to connect
         // again and load the whole roster.
         RosterUpdates::Whole(_) => {
-            let text = "more roster changes were missed than are remembered: connect again";
-            let error = StreamError::new(StreamCondition::Reset, text);
-            vec![Effect::Session(SessionChange::Close(error))]
+            vec![connect_again("more roster changes were missed than are remembered: connect again")]
         }
     }
+}
+
+/// Ends the stream, so that the client loads its whole roster (RFC 6120 §4.9.3.16).
+pub(super) fn connect_again(text: &str) -> Effect {
+    Effect::Session(SessionChange::Close(StreamError::new(StreamCondition::Reset, text)))
 }
 
 /// §2.1.6: the push for a changed or removed item, for all sessions of the account.
 #[must_use]
 pub fn push(contact: &BareJid, item: Option<&RosterItem>, version: u64) -> Stanza {
+    versioned_push(contact, item, &version.to_string())
+}
+
+/// As [`push`], with any text as the version.
+pub(super) fn versioned_push(contact: &BareJid, item: Option<&RosterItem>, version: &str) -> Stanza {
     let element = match item.filter(|item| item.listed) {
         Some(item) => item_element(item),
         None => Element::builder("item", ns::ROSTER)
@@ -130,7 +138,7 @@ pub fn push(contact: &BareJid, item: Option<&RosterItem>, version: u64) -> Stanz
             .set(name!("subscription"), "remove")
             .build(),
     };
-    let query = Element::builder("query", ns::ROSTER).set(name!("ver"), version.to_string()).append(element);
+    let query = Element::builder("query", ns::ROSTER).set(name!("ver"), version).append(element);
     let iq = Element::builder("iq", ns::CLIENT)
         .set(name!("type"), IqType::Set.name())
         .set(name!("id"), format!("push-{version}"))

@@ -9,13 +9,14 @@ use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
-use althing_storage::{RoomChange, RoomMessage};
+use althing_storage::{ConversationMessage, RoomChange};
 
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
 use crate::archive::query;
 use crate::archive::query::Query;
+use crate::archive::search::FULL_TEXT;
 use crate::archive::{EXTENDED, TOMBSTONES};
 
 /// The `FORM_TYPE` of the information about a room.
@@ -68,7 +69,7 @@ pub(crate) enum Authors {
 
 impl Authors {
     /// Adds the address to a message from the store, or removes it.
-    pub(crate) fn apply_to(self, message: &mut RoomMessage) {
+    pub(crate) fn apply_to(self, message: &mut ConversationMessage) {
         let Some(stanza) = own_xml::read_stanza(&message.archived.xml) else { return };
         let changed = match (self, stanza.element().has_child("x", ns::MUC_USER), &message.author) {
             (Authors::None, true, _) => without_author(&stanza),
@@ -230,7 +231,7 @@ impl Room {
             either(options.is_non_anonymous, "muc_nonanonymous", "muc_semianonymous"),
             either(options.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
         ];
-        let archive = [ns::MAM, EXTENDED].into_iter().filter(|_| self.is_archived());
+        let archive = [ns::MAM, EXTENDED, FULL_TEXT].into_iter().filter(|_| self.is_archived());
         let mut form = Form::result()
             .typed(ROOM_INFO)
             .with(Field::text("muc#roomconfig_roomname").labelled("Name").value(&options.name))

@@ -412,7 +412,8 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
         (
             "text-single",
             "roomname roomdesc lang historylength muc#maxhistoryfetch muc#roominfo_description muc#roominfo_lang \
-                         muc#roominfo_occupants muc#roominfo_subject muc#register_roomnick muc#roomnick start end before-id after-id",
+                         muc#roominfo_occupants muc#roominfo_subject muc#register_roomnick muc#roomnick start end before-id after-id \
+                         {urn:xmpp:fulltext:0}fulltext",
         ),
         ("text-multi", "muc#roominfo_avatarhash"),
         ("text-private", "roomsecret"),

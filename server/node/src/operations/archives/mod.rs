@@ -1,8 +1,7 @@
 //! The archives of users and rooms, and the conversations in them.
 
 mod conversations;
-mod room_messages;
-mod user_messages;
+mod messages;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,16 +12,14 @@ use althing_modules::archived_id;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
-use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::Element;
-use althing_storage::{ArchiveQuery, ConversationMessage, UnknownStanzaId};
+use althing_storage::ConversationMessage;
 
-use super::values::{Limit, Page, Time, payload_of};
-use super::{Entry, Error, parse_address};
+use super::Entry;
+use super::values::{Time, payload_of};
 
 pub use conversations::{Conversation, ConversationPage, ListConversations};
-pub use room_messages::ListRoomMessages;
-pub use user_messages::ListUserMessages;
+pub use messages::{ListRoomMessages, ListUserMessages};
 
 pub(super) const TABLE: &[Entry] =
     &[Entry::of::<ListUserMessages>(), Entry::of::<ListRoomMessages>(), Entry::of::<ListConversations>()];
@@ -81,51 +78,4 @@ impl From<ConversationMessage> for ArchivedMessage {
             xml: String::from_utf8_lossy(&archived.xml).into_owned(),
         }
     }
-}
-
-/// The conditions that both kinds of archives understand.
-struct Filter {
-    with: Option<String>,
-    start: Option<Time>,
-    end: Option<Time>,
-    order: MessageOrder,
-    after: Option<String>,
-    limit: Limit,
-}
-
-impl Filter {
-    fn into_query(self) -> Result<ArchiveQuery, Error> {
-        let backwards = self.order == MessageOrder::NewestFirst;
-        let cursor = Vec::from_iter(self.after.as_deref().map(StanzaId::named));
-        let (before, after) = if backwards { (cursor, Vec::new()) } else { (Vec::new(), cursor) };
-        Ok(ArchiveQuery {
-            with: self.with.as_deref().map(parse_address).transpose()?,
-            start: self.start.map(|time| time.0),
-            end: self.end.map(|time| time.0),
-            limit: self.limit.0 as u32,
-            before,
-            after,
-            backwards,
-            ..ArchiveQuery::default()
-        })
-    }
-}
-
-/// Converts a page of the store, whose fields `ArchivePage` describes.
-fn page_of(
-    messages: Vec<impl Into<ConversationMessage>>,
-    order: MessageOrder,
-    is_complete: bool,
-    looked: Option<StanzaId>,
-) -> Page<ArchivedMessage> {
-    let mut messages: Vec<ConversationMessage> = messages.into_iter().map(Into::into).collect();
-    if order == MessageOrder::NewestFirst {
-        messages.reverse();
-    }
-    let next = looked.or(messages.last().map(|message| message.archived.id)).filter(|_| !is_complete);
-    Page { items: messages.into_iter().map(Into::into).collect(), next: next.map(|id| id.to_string()) }
-}
-
-fn unknown_cursor(_: UnknownStanzaId) -> Error {
-    Error::not_found("the archive has no message with the id in \"after\"; if it has expired, ask by time")
 }

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use althing_modules::groups::{MemberChanged, change_member};
 
-use super::need_members;
+use super::{need_all_domains, need_members};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Add a member to a shared group
 ///
-/// The user and the other members become contacts. A group has up to 500 members, and a user up to 32 groups. If a member
+/// The user and the other members become contacts. A group has up to 10,000 members, and a user up to 32 groups. If a member
 /// is in `xmpp.admins`, this needs the scope `all`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -27,6 +27,7 @@ pub struct AddedGroupMember {
     /// False if the user was a member already.
     pub changed: bool,
     /// The number of members who have not become contacts of the user, because one of the two contact lists is full.
+    /// It is 0 unless a node of the cluster has an earlier release.
     pub skipped: u32,
 }
 
@@ -46,7 +47,11 @@ impl Operation for AddGroupMember {
     async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
         call.name_target(&self.group);
         let (user, roster_group) = (call.account(&self.user)?, self.group.as_str());
-        need_members(call, roster_group).await?;
+        need_all_domains(call)?;
+        if call.caller.need(Scope::All).is_err() {
+            need_members(call, roster_group).await?;
+        }
+        call.provide(&user).await?;
         let MemberChanged { is_changed, skipped } =
             change_member(call.node, roster_group, &user, true).await?;
         if is_changed {

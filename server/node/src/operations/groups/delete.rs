@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use althing_modules::groups::change_member;
+use althing_modules::groups::delete_group_until;
 
 use super::need_members;
 use crate::operations::values::Progress;
@@ -16,7 +16,7 @@ const WORK_PER_REQUEST: Duration = Duration::from_secs(2);
 
 /// Delete a shared group
 ///
-/// The members lose the contacts that only this group has given them. A large group needs several requests: repeat the
+/// The members lose the contacts that only this group has given them. A large group can need several requests: repeat the
 /// request until it is done.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -41,19 +41,9 @@ impl Operation for DeleteGroup {
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(&self.group);
         let (began, roster_group, role) = (Instant::now(), self.group.as_str(), &call.caller.role);
-        let members = need_members(call, roster_group).await?;
-        for (done, member) in members.iter().enumerate() {
-            if done > 0 && began.elapsed() > WORK_PER_REQUEST {
-                let left = members.len() - done;
-                return Ok(Progress {
-                    waiting_for: Some(format!("the removal of members: {left} are left")),
-                });
-            }
-            change_member(call.node, roster_group, &member.user, false).await?;
-            tracing::info!(jid = %member.user, roster_group, "member removed from a group by {role}");
-        }
-        if !call.node.storage.run(althing_storage::DeleteGroup { name: self.group.clone() }).await? {
-            return Ok(Progress { waiting_for: Some("the removal of a new member".to_owned()) });
+        need_members(call, roster_group).await?;
+        if !delete_group_until(call.node, roster_group, Some(began + WORK_PER_REQUEST)).await? {
+            return Ok(Progress { waiting_for: Some("the removal of members".to_owned()) });
         }
         tracing::info!(roster_group, "group deleted by {role}");
         Ok(Progress { waiting_for: None })

@@ -1,0 +1,236 @@
+//! XEP-0431: Full Text Search in MAM. Reads a page of the archive of a user or a room, with or without a search for text.
+//!
+//! There is no index. A search examines a limited number of messages, and its page says where the next one continues.
+
+use unicode_normalization::UnicodeNormalization;
+
+use althing_base::rules::own_xml;
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::{
+    ArchivePage, ArchiveQuery, ArchivedMessage, ConversationMessage, MAX_PAGE, MAX_PAGE_BYTES, ReadArchive,
+    ReadRoomArchive, RoomMessages, Storage, StorageError, UnknownStanzaId,
+};
+
+/// §2.1: the feature.
+pub(crate) const FULL_TEXT: &str = "urn:xmpp:fulltext:0";
+/// §3.1: the field of a query.
+pub(crate) const FULL_TEXT_FIELD: &str = "{urn:xmpp:fulltext:0}fulltext";
+/// XEP-0380: marks a message whose body only says that it is encrypted.
+const ENCRYPTION: &str = "urn:xmpp:eme:0";
+
+const MAX_TEXT_BYTES: usize = 1_024;
+const MAX_WORDS: usize = 16;
+
+/// The text of a search is too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a search has at most {MAX_WORDS} words and {MAX_TEXT_BYTES} bytes")]
+pub struct SearchTooLong;
+
+/// The words that a body must all contain, also within longer words. Case and accents do not matter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Words(Vec<String>);
+
+impl Words {
+    /// Splits a text at white space. No other character has a special meaning.
+    ///
+    /// # Errors
+    /// The text is too long.
+    pub fn parse(text: &str) -> Result<Words, SearchTooLong> {
+        if text.len() > MAX_TEXT_BYTES {
+            return Err(SearchTooLong);
+        }
+        let words: Vec<String> = fold(text).split_whitespace().map(str::to_owned).collect();
+        if words.len() > MAX_WORDS { Err(SearchTooLong) } else { Ok(Words(words)) }
+    }
+
+    /// Whether there is nothing to search for (§2.2).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn are_in(&self, message: &ArchivedMessage) -> bool {
+        let Some(stanza) = own_xml::read_stanza(&message.xml).filter(|_| !message.retracted) else {
+            return false;
+        };
+        let element = stanza.element();
+        let mut bodies = element.children().filter(|child| child.is("body", ns::CLIENT));
+        !element.has_child("encryption", ENCRYPTION)
+            && bodies.any(|body| {
+                let text = fold(&body.text());
+                self.0.iter().all(|word| text.contains(word.as_str()))
+            })
+    }
+}
+
+/// The form in which texts are compared.
+fn fold(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    // Only the accents of Latin, Greek and Cyrillic letters are removed: in other scripts, marks are vowels.
+    let letters = text.nfkd().filter(|c| !('\u{300}'..='\u{36f}').contains(c));
+    // By way of upper case, the sharp s equals "ss", and the final sigma equals the other one.
+    letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase).nfc().collect()
+}
+
+/// An archive, with the address of its owner.
+#[derive(Debug, Clone, Copy)]
+pub enum ArchiveOf<'a> {
+    /// That of a user.
+    User(&'a BareJid),
+    /// That of a room.
+    Room(&'a BareJid),
+}
+
+/// A page of either kind of archive. [`ArchivePage`] describes the fields.
+#[derive(Debug, Default)]
+pub struct MessagePage {
+    /// The messages, oldest first.
+    pub messages: Vec<ConversationMessage>,
+    /// Whether no further page follows.
+    pub complete: bool,
+    /// The number of matching messages, if it is known.
+    pub count: Option<u64>,
+    /// The last message that was examined, if the page has ended early.
+    pub looked: Option<StanzaId>,
+}
+
+impl From<MessagePage> for ArchivePage {
+    fn from(MessagePage { messages, complete, count, looked }: MessagePage) -> Self {
+        let messages = messages.into_iter().map(|message| message.archived).collect();
+        ArchivePage { messages, complete, count, looked }
+    }
+}
+
+type Found = Result<Result<MessagePage, UnknownStanzaId>, StorageError>;
+
+impl ArchiveOf<'_> {
+    /// Reads the messages that match `query` and have all `words`.
+    ///
+    /// # Errors
+    /// The error of the store. The inner error: the query names a message that is not in the archive.
+    pub async fn read(self, storage: &Storage, query: &ArchiveQuery, words: &Words) -> Found {
+        if words.is_empty() {
+            return self.read_page(storage, query.clone()).await;
+        }
+        Box::pin(self.search(storage, query, words)).await
+    }
+
+    /// Number of pages of the store that one search examines. A room waits for the searches of its occupants.
+    fn pages_per_search(self) -> usize {
+        match self {
+            ArchiveOf::User(_) => 10,
+            ArchiveOf::Room(_) => 2,
+        }
+    }
+
+    async fn read_page(self, storage: &Storage, query: ArchiveQuery) -> Found {
+        Ok(match self {
+            ArchiveOf::User(user) => storage.ask(ReadArchive { user: user.clone(), query }).await?.map(
+                |ArchivePage { messages, complete, count, looked }| MessagePage {
+                    messages: messages.into_iter().map(Into::into).collect(),
+                    complete,
+                    count,
+                    looked,
+                },
+            ),
+            ArchiveOf::Room(room) => storage.ask(ReadRoomArchive { room: room.clone(), query }).await?.map(
+                |RoomMessages { messages, complete, count, looked }| MessagePage {
+                    messages: messages.into_iter().map(Into::into).collect(),
+                    complete,
+                    count,
+                    looked,
+                },
+            ),
+        })
+    }
+
+    async fn search(self, storage: &Storage, query: &ArchiveQuery, words: &Words) -> Found {
+        let (mut found, mut bytes) = (MessagePage::default(), 0);
+        // XEP-0059 §2.6: the number of results is optional, and only a scan of the whole archive could tell it.
+        let pages = if query.limit == 0 { 0 } else { self.pages_per_search() };
+        'pages: for _ in 0..pages {
+            let mut next = ArchiveQuery { limit: MAX_PAGE as u32, ..query.clone() };
+            if query.backwards {
+                next.before.extend(found.looked);
+            } else {
+                next.after.extend(found.looked);
+            }
+            let mut page = match self.read_page(storage, next).await? {
+                Ok(page) => page,
+                Err(unknown) => return Ok(Err(unknown)),
+            };
+            if query.backwards {
+                page.messages.reverse();
+            }
+            found.looked =
+                page.looked.or(page.messages.last().map(|message| message.archived.id)).or(found.looked);
+            for message in page.messages.into_iter().filter(|message| words.are_in(&message.archived)) {
+                if found.messages.len() >= query.limit as usize || bytes >= MAX_PAGE_BYTES {
+                    found.looked = None;
+                    break 'pages;
+                }
+                bytes += message.archived.xml.len();
+                found.messages.push(message);
+            }
+            found.complete = page.complete;
+            if found.complete {
+                found.looked = None;
+                break;
+            }
+            if found.messages.len() >= query.limit as usize {
+                break;
+            }
+        }
+        if query.backwards {
+            found.messages.reverse();
+        }
+        Ok(Ok(found))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::time::Timestamp;
+
+    use super::*;
+
+    fn is_found(text: &str, content: &str) -> bool {
+        let xml = format!("<message xmlns='jabber:client' from='a@b/c' to='d@e'>{content}</message>").into();
+        let message = ArchivedMessage {
+            id: StanzaId::from_bytes([0; 16]),
+            stamp: Timestamp::from_millis(0),
+            xml,
+            retracted: false,
+        };
+        Words::parse(text).unwrap().are_in(&message)
+    }
+
+    #[test]
+    fn case_accents_and_the_order_of_words_do_not_matter() {
+        for (text, body, expected) in [
+            ("LUNCH at", "at noon: lunchtime", true),
+            ("lunch dinner", "lunch", false),
+            ("r&d <b>", "R&amp;D &lt;b&gt;", true),
+            ("amp", "R&amp;D", false),
+            ("l%h", "lunch", false),
+            ("strasse zurich", "Stra\u{df}e in Zu\u{308}rich", true),
+            ("\u{39f}\u{394}\u{39f}\u{3a3}", "\u{3bf}\u{3b4}\u{3cc}\u{3c2}", true),
+            ("\u{4f1a}\u{8b70}", "\u{660e}\u{65e5}\u{306e}\u{4f1a}\u{8b70}", true),
+            ("\u{304b}", "\u{304c}", false),
+        ] {
+            assert_eq!(is_found(text, &format!("<body>{body}</body>")), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_readable_bodies_are_searched() {
+        assert!(!is_found("jabber", "<body>x</body><thread>jabber</thread>"));
+        assert!(!is_found("omemo", "<body>OMEMO</body><encryption xmlns='urn:xmpp:eme:0'/>"));
+        assert!(Words::parse(" \t").unwrap().is_empty());
+        assert_eq!(Words::parse(&"a ".repeat(MAX_WORDS + 1)), Err(SearchTooLong));
+    }
+}

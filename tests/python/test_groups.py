@@ -1,0 +1,217 @@
+"""Shared roster groups on both stores: their cost, and changed contacts. `make groups-test` has 5,000 members."""
+
+import concurrent.futures
+import contextlib
+import os
+import secrets
+
+import pytest
+
+from harness.api import API, Api
+from harness.client import Client
+from harness.endpoint import DOMAIN
+from harness.node import Node, free_address
+from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
+from harness.round_trips import CountingProxy
+from harness.xmpp import PING, name, outcome
+
+MEMBERS = int(os.environ.get("ALTHING_GROUP_MEMBERS", "70"))
+# A client gets up to 64 pushes at once.
+CONFIG = (
+    API
+    + "limits = { outbox_bytes = 65536, stanza_bytes = 65536, block_entries = 10, block_bytes = 4096, roster_items = 5 }\n"
+)
+ROSTER = "jabber:iq:roster"
+
+
+@pytest.fixture(scope="module", params=["embedded", "postgres"])
+def node(request, tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        config, proxy = CONFIG, None
+        if request.param == "postgres":
+            if not is_installed():
+                pytest.skip("PostgreSQL is not installed: apt install postgresql")
+            proxy = CountingProxy(stack.enter_context(Postgres(free_address(), "fsync = off")))
+            url = f"postgresql://{SUPERUSER}@{proxy.address}:{PORT}/postgres?sslmode=disable"
+            config += f'storage = {{ backend = "postgres", url = "{url}" }}\n'
+        node = stack.enter_context(Node(tmp_path_factory.mktemp("groups"), config))
+        node.api, node.proxy = Api(node), proxy
+        yield node
+
+
+def described(item):
+    return (item.get("subscription"), *(group.text for group in item))
+
+
+class Member:
+    """A new account with an available client that has asked for its roster."""
+
+    def __init__(self, node):
+        self.node, self.account = node, node.add_user()
+        self.jid = self.account.jid
+        self.log_in()
+
+    def log_in(self):
+        self.client = Client(self.node).open().log_in(self.account)
+        self.pushed, self.available = self.roster(), set()
+        self.client.send("<presence/>")
+
+    def ask_roster(self, version=""):
+        return self.ask("get", f"<query xmlns='{ROSTER}' ver='{version}'/>").find("{*}query")
+
+    def roster(self):
+        return {item.get("jid"): described(item) for item in self.ask_roster()}
+
+    def ask(self, kind, payload):
+        answer = self.client.ask(kind, payload)
+        assert outcome(answer) == "result"
+        for stanza in self.client.skipped:
+            self.note(stanza)
+        return answer
+
+    def edit(self, contact, attributes="", groups=""):
+        self.ask("set", f"<query xmlns='{ROSTER}'><item jid='{contact.jid}' {attributes}>{groups}</item></query>")
+
+    def note(self, stanza):
+        sender = stanza.get("from", "").split("/")[0]
+        if name(stanza) == "presence" and sender != self.jid and stanza.get("type") in (None, "unavailable"):
+            (self.available.discard if stanza.get("type") else self.available.add)(sender)
+        for item in stanza.iterfind(f"{{{ROSTER}}}query/*"):
+            self.pushed[item.get("jid")] = described(item)
+            if item.get("subscription") == "remove":
+                del self.pushed[item.get("jid")]
+
+    def expect(self, roster, available):
+        """Waits until pushes and presence have led to this state. The server and its API have the same roster."""
+        roster = {getattr(contact, "jid", contact): item for contact, item in roster.items()}
+        while (self.pushed, self.available) != (roster, {member.jid for member in available}):
+            self.note(self.client.receive())
+        assert self.roster() == roster
+        listed = self.node.api.items(f"/v1/users/{self.jid}/contacts", limit=max(1, len(roster) // 3 % 500))
+        assert {item["contact"]: (item["subscription"], *item["groups"]) for item in listed} == roster
+
+
+def create_group(node, *members):
+    group = secrets.token_hex(4)
+    node.api.put(f"/v1/groups/{group}")
+    for member in members:
+        set_member(node, "PUT", group, member)
+    return group
+
+
+def set_member(node, method, group, member):
+    assert node.api.request(method, f"/v1/groups/{group}/members/{member.jid}").status == 200
+
+
+def round_trips(proxy, work, undo=lambda: None):
+    """The fewest of several runs: some prepare statements, or meet periodic work."""
+    counts = []
+    for _ in range(4):
+        proxy.round_trips = proxy.writer_round_trips = 0
+        work()
+        counts.append(proxy.round_trips + proxy.writer_round_trips)
+        undo()
+    return min(counts)
+
+
+def test_the_size_of_a_group_does_not_change_its_cost(node):
+    group, others = create_group(node), [f"member-{number}@{DOMAIN}" for number in range(MEMBERS)]
+
+    def add(jid):
+        node.api.put(f"/v1/users/{jid}", {})
+        node.api.put(f"/v1/groups/{group}/members/{jid}")
+
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        list(pool.map(add, others))
+    everybody = dict.fromkeys(others, ("both", group))
+    ann, ben = Member(node), Member(node)
+    for member in (ann, ben):
+        set_member(node, "PUT", group, member)
+        assert name(member.client.next("error", skip=("presence",))[0]) == "reset"
+        member.log_in()
+    ann.expect(everybody | {ben: ("both", group)}, [ben])
+    ben.expect(everybody | {ann: ("both", group)}, [ann])
+    ben.client.close()
+    ann.expect(everybody | {ben: ("both", group)}, [])
+
+    if node.proxy:
+        join, leave = (lambda method=method: set_member(node, method, group, ben) for method in ("PUT", "DELETE"))
+        costs = {
+            "leave": round_trips(node.proxy, leave, join),
+            "login": round_trips(node.proxy, ben.log_in, lambda: ben.client.close()),
+            "presence": round_trips(node.proxy, lambda: (ann.client.send("<presence/>"), ann.ask("get", PING))),
+        }
+        leave()
+        costs["join"] = round_trips(node.proxy, join, leave)
+        print(costs)
+        assert costs["presence"] == 0 and max(costs.values()) <= 25, costs
+    set_member(node, "DELETE", group, ben)
+    ann.expect(everybody, [])
+    assert node.run("group", "delete", group) == f"{group}: deleted\n"
+    assert name(ann.client.next("error", skip=("presence",))[0]) == "reset"
+    ann.log_in()
+    ann.expect({}, [])
+
+
+def test_what_users_change_stays_and_what_groups_gave_goes(node):
+    ann, ben, cat = Member(node), Member(node), Member(node)
+    one = create_group(node, ann, ben, cat)
+    ann.expect({ben: ("both", one), cat: ("both", one)}, [ben, cat])
+    ann.edit(ben, "name='Ben'", f"<group>Mine</group><group>{one}</group>")
+    ann.edit(cat, "subscription='remove'")
+    ann.expect({ben: ("both", "Mine", one)}, [ben])
+    cat.expect({ann: ("none", one), ben: ("both", one)}, [ben])
+    ann.client.close()
+    ann.log_in()
+    ann.expect({ben: ("both", "Mine", one)}, [ben])
+
+    # Adding a member again restores its contacts.
+    set_member(node, "PUT", one, cat)
+    cat.expect({ann: ("both", one), ben: ("both", one)}, [ann, ben])
+    two = create_group(node, ann, ben)
+    set_member(node, "DELETE", one, ben)
+    ann.expect({ben: ("both", "Mine", two), cat: ("both", one)}, [ben, cat])
+    ben.expect({ann: ("both", two)}, [ann])
+    set_member(node, "DELETE", two, ben)
+    ann.expect({ben: ("none", "Mine"), cat: ("both", one)}, [cat])
+    ben.expect({}, [])
+
+    # The next owner of a name inherits nothing.
+    node.api.delete(f"/v1/users/{cat.jid}")
+    node.api.put(f"/v1/users/{cat.jid}", {})
+    ann.expect({ben: ("none", "Mine")}, [])
+    assert node.api.items(f"/v1/users/{cat.jid}/contacts") == []
+
+
+def test_a_client_keeps_its_roster_only_while_its_groups_are_unchanged(node):
+    ann, ben = Member(node), Member(node)
+    versions = [ann.ask_roster().get("ver")]
+    group = create_group(node, ann)
+    for method, member in (("PUT", ben), ("DELETE", ann)):
+        ann.client.close()
+        set_member(node, method, group, member)
+        ann.log_in()
+        assert all(ann.ask_roster(version) is not None for version in versions)
+        versions.append(ann.ask_roster().get("ver"))
+        assert ann.ask_roster(versions[-1]) is None
+
+
+def test_members_count_as_contacts_for_privacy_lists_and_personal_eventing(node):
+    ann, ben, cat = Member(node), Member(node), Member(node)
+    pubsub = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>{}</pubsub>"
+    ann.ask("set", pubsub.format("<publish node='n'><item><x xmlns='x'/></item></publish>"))
+    hidden = create_group(node, ann)
+    rule = f"<item type='group' value='{hidden}' action='deny' order='1'><presence-out/></item>"
+    set_member(node, "PUT", hidden, cat)
+    cat.expect({ann: ("both", hidden)}, [ann])
+    for request in (f"<list name='l'>{rule}</list>", "<default name='l'/>"):
+        ann.ask("set", f"<query xmlns='jabber:iq:privacy'>{request}</query>")
+    cat.expect({ann: ("both", hidden)}, [])
+    assert outcome(ben.client.ask("get", pubsub.format("<items node='n'/>"), ann.jid)) != "result"
+    team = create_group(node, ann, ben)
+    ann.client.close()
+    ann.log_in()
+    ben.expect({ann: ("both", team)}, [ann])
+    assert outcome(ben.client.ask("get", pubsub.format("<items node='n'/>"), ann.jid)) == "result"
+    cat.roster()
+    assert cat.available == set()

@@ -93,6 +93,8 @@ pub(super) enum RoomCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
+    /// Remove one message from the archive of a room, and from the clients (XEP-0425)
+    RemoveMessage(super::erase::RoomMessageArgs),
     /// Destroy a room with its archive
     Destroy {
         #[command(flatten)]
@@ -175,6 +177,7 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
             RoomCommand::List { node_options, format } => return list(&node_options, format).await,
             RoomCommand::Show(target) => return show(target).await,
             RoomCommand::Purge { target, user, reason } => return purge(target, user, reason).await,
+            RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(&args).await,
             RoomCommand::Create { target, owner, options } => {
                 (target, Change::Create { owner, options: options.read()? })
             }

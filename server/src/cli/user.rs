@@ -41,8 +41,12 @@ pub(super) enum UserCommand {
     Devices(super::devices::ListArgs),
     /// Revoke the login tokens of one device or of all, and end their sessions
     Revoke(super::devices::RevokeArgs),
-    /// Delete an account with everything it owns
+    /// Delete an account with its data. The user's messages stay in rooms and with their receivers
     Delete(AccountArgs),
+    /// Delete an account, and remove what its user has written in rooms and to other users of this server
+    Erase(super::erase::EraseArgs),
+    /// Remove one message from the archive of a user, and from that of the other party on this server
+    RemoveMessage(super::erase::UserMessageArgs),
     /// End the sessions of an account and let nobody log in, until it is enabled again
     Disable(AccountArgs),
     /// Let the user of a disabled account log in again
@@ -181,6 +185,8 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
             }
             print_line(format_args!("{}: deleted", account.jid))?;
         }
+        UserCommand::Erase(args) => super::erase::erase(args).await?,
+        UserCommand::RemoveMessage(args) => super::erase::remove_user_message(args).await?,
         UserCommand::ResetLink(args) => super::reset_link::create(args).await?,
         UserCommand::Devices(args) => super::devices::list(args).await?,
         UserCommand::Revoke(args) => super::devices::revoke(args).await?,

@@ -18,9 +18,13 @@
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
 //! | `purge.rs` | removes all messages of one user |
 //! | `commands.rs` | the same as ad-hoc commands |
+//! | `erasure.rs` | removes one user from all rows of a room |
+//! | `export.rs` | PURE: the settings of a room for an export |
 
 mod actor;
 mod commands;
+pub mod erasure;
+pub mod export;
 mod followers;
 mod foreign;
 mod host;
@@ -235,7 +239,7 @@ pub(super) async fn rooms_of(node: &NodeContext, user: &BareJid) -> Vec<BareJid>
 }
 
 /// Makes these rooms notice a change of their rows.
-pub(super) async fn refresh(node: &Arc<NodeContext>, rooms: &[BareJid]) {
+pub async fn refresh(node: &Arc<NodeContext>, rooms: &[BareJid]) {
     // A room that does not answer reads its rows again anyway.
     let refresh_one = |room| async move { drop(requests::ask(node, room, Request::Refresh).await) };
     stream::iter(rooms).for_each_concurrent(CONCURRENT_REFRESHES, refresh_one).await;

@@ -9,7 +9,9 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use althing_cluster::wire::{self, WireError};
+use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::new_accounts::Lookup;
 use althing_engine::routing::rooms::requests;
 use althing_engine::routing::rooms::requests::Request;
 use althing_engine::routing::rooms::{host_of, is_room};
@@ -26,7 +28,7 @@ use althing_storage::{
 pub use super::options::Options;
 use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, PREFIX};
 use super::room::Settings;
-pub use super::room::{Hat, Member};
+pub use super::room::{Erasure, Hat, Member};
 use super::stored::{self, Interruption};
 
 /// The name of the option with the password. Its value is never shown.
@@ -149,6 +151,8 @@ pub enum Change {
         /// The reason, which the occupants see.
         reason: Option<String>,
     },
+    /// A part of the erasure of a user. Since version 5.
+    Erase(Erasure),
 }
 
 /// Changes that a room makes completely or not at all.
@@ -180,6 +184,7 @@ impl Change {
             Change::Kick { .. } => "occupant kicked",
             Change::Destroy { .. } => "destroyed",
             Change::Moderate { .. } => "messages removed",
+            Change::Erase(_) => "user erased",
         }
     }
 
@@ -199,6 +204,7 @@ impl Change {
             }
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
             Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
+            Change::Erase(_) => Ok(()),
             Change::Update(Update { options, affiliations, reason, .. }) => {
                 if affiliations.len() > MAX_UPDATED_AFFILIATIONS {
                     let text = format!("one request changes at most {MAX_UPDATED_AFFILIATIONS} members");
@@ -539,7 +545,7 @@ pub async fn change(
     check_address(node, room)?;
     change.check()?;
     let has_older_node = node.links.spoken() < UPDATE_VERSION;
-    if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. }) {
+    if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
         return Err(RoomError::OlderNode);
     }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
@@ -554,9 +560,11 @@ pub async fn change(
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
-        Change::Configure(_) | Change::Destroy { .. } | Change::Update(_) | Change::Moderate { .. } => {
-            (None, None)
-        }
+        Change::Configure(_)
+        | Change::Destroy { .. }
+        | Change::Update(_)
+        | Change::Moderate { .. }
+        | Change::Erase(_) => (None, None),
     };
     let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
         tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");
@@ -574,11 +582,15 @@ pub async fn change(
     Ok(())
 }
 
-/// Checks that `user` has an account.
+/// Checks that `user` has an account. One whom a source of accounts knows gets it.
 ///
 /// # Errors
 /// It has none, or the store does not answer.
 pub async fn check_account(node: &NodeContext, user: &BareJid) -> Result<(), RoomError> {
+    if Box::pin(sources::provide(node, user)).await == Lookup::Unavailable {
+        let condition = StanzaCondition::InternalServerError;
+        return Err(RoomError::Refused { condition, text: sources::NO_ANSWER.to_owned() });
+    }
     let account = node.storage.ask(GetAccount { user: user.clone() }).await?;
     account.map(drop).ok_or_else(|| RoomError::NoAccount(user.clone()))
 }

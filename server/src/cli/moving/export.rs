@@ -1,11 +1,15 @@
-//! `althing export`: writes accounts in the format of XEP-0227, version 1.1. Sections refer to it.
+//! `althing export`: writes accounts, rooms and groups in the format of XEP-0227, version 1.1. Sections refer to it.
 //!
 //! One page of one account is in memory at a time. The same data always gives the same bytes.
 
+mod personal;
+mod rooms;
+
+use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -19,6 +23,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::pubsub::{MAX_ITEMS, NodeConfig};
 use althing_proto::sasl::{Credentials, Mechanism};
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_storage::{
@@ -32,6 +37,7 @@ use super::store::Store;
 use crate::cli::account_access::AccountOptions;
 use crate::cli::backup::target::PartialFile;
 use crate::cli::backup::{Progress, note};
+use personal::UploadedFile;
 
 const PIE: &str = "urn:xmpp:pie:0";
 const SCRAM: &str = "urn:xmpp:pie:0#scram";
@@ -50,6 +56,24 @@ pub(in crate::cli) struct ExportArgs {
     /// Only this account
     #[arg(long, value_name = "JID")]
     user: Option<String>,
+    /// For the user: FILE is a new folder that also gets the user's messages in rooms and files, but no keys of the password
+    #[arg(long, requires = "user", conflicts_with_all = ["replace", "room", "rooms", "groups"])]
+    personal: bool,
+    /// This room, in place of all accounts; can be repeated
+    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
+    room: Vec<BareJid>,
+    /// All rooms, in place of all accounts
+    #[arg(long, conflicts_with = "room")]
+    rooms: bool,
+    /// All shared roster groups, in place of all accounts
+    #[arg(long)]
+    groups: bool,
+    /// Only archived messages from this day (UTC) or time on: 2030-01-31, or 2030-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "00:00:00"))]
+    since: Option<Timestamp>,
+    /// Only archived messages up to and including this day (UTC) or time
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "23:59:59.999"))]
+    until: Option<Timestamp>,
     /// Replace FILE if it exists
     #[arg(long)]
     replace: bool,
@@ -57,59 +81,83 @@ pub(in crate::cli) struct ExportArgs {
     file: PathBuf,
 }
 
+/// Parses a time, or a day that then gets `time_of_day`.
+fn parse_time(text: &str, time_of_day: &str) -> anyhow::Result<Timestamp> {
+    let time =
+        Timestamp::from_xep0082(text).or_else(|| Timestamp::from_xep0082(&format!("{text}T{time_of_day}Z")));
+    time.context("write a day such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+}
+
+/// The numbers of things that are written.
+#[derive(Default)]
+struct Counts {
+    accounts: u64,
+    rooms: u64,
+    groups: u64,
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ending = |count: u64| if count == 1 { "" } else { "s" };
+        write!(f, "{} account{}", self.accounts, ending(self.accounts))?;
+        let others = [(self.rooms, "room"), (self.groups, "group")];
+        let mut others = others.into_iter().filter(|(count, _)| *count > 0);
+        others.try_for_each(|(count, noun)| write!(f, ", {count} {noun}{}", ending(count)))
+    }
+}
+
 /// Writes the file. It gets its name only when it is complete.
 pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
+    ensure!(args.until.is_none() || args.since <= args.until, "--since is later than --until");
     let mut store = Store::open(&args.options)?;
     let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
-    let accounts = if args.file.as_os_str() == "-" {
-        write_all(&mut store, &mut io::stdout().lock(), user.as_ref())?
+    if let Some(user) = user.as_ref().filter(|_| args.personal) {
+        return personal::export(args, store, user);
+    }
+    let (counts, _) = if args.file.as_os_str() == "-" {
+        write_all(&mut store, &mut io::stdout().lock(), args, user.as_ref())?
     } else {
         let mut partial = PartialFile::make(&args.file, args.replace)?;
-        let accounts = write_all(&mut store, &mut partial.file, user.as_ref())?;
+        let written = write_all(&mut store, &mut partial.file, args, user.as_ref())?;
         partial.finish()?;
-        accounts
+        written
     };
-    note(format!("exported {accounts} {}", if accounts == 1 { "account" } else { "accounts" }));
+    note(format!("exported {counts}"));
     store.close()
 }
 
-/// Returns the number of accounts.
-fn write_all(store: &mut Store, out: &mut dyn Write, only: Option<&BareJid>) -> anyhow::Result<u64> {
-    let domains =
-        only.map_or_else(|| store.settings.domains.clone(), |user| vec![user.domain().as_str().to_owned()]);
-    let mut export = Export { store, out: Output { file: BufWriter::new(out), open: Vec::new() } };
-    let (mut accounts, mut progress) = (0, Progress::default());
+/// Writes the document. Also returns the uploaded files that it names.
+fn write_all(
+    store: &mut Store,
+    out: &mut dyn Write,
+    args: &ExportArgs,
+    only: Option<&BareJid>,
+) -> anyhow::Result<(Counts, Vec<UploadedFile>)> {
+    let (start, end) = (args.since, args.until);
+    let mut export = Export {
+        store,
+        out: Output { file: BufWriter::new(out), open: Vec::new() },
+        is_personal: args.personal,
+        period: ArchiveQuery { start, end, limit: MAX_PAGE as u32, ..ArchiveQuery::default() },
+        counts: Counts::default(),
+        files: Vec::new(),
+        progress: Progress::default(),
+    };
     writeln!(export.out.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
     export.out.start("server-data", PIE, &[])?;
-    for domain in domains {
-        export.out.start("host", PIE, &[("jid", &domain)])?;
-        let mut users = match only {
-            Some(user) => vec![user.clone()],
-            None => export.store.ask(ListAccounts::of(&domain, None, ACCOUNTS_PER_PAGE))?.rows,
-        };
-        while !users.is_empty() {
-            for user in &users {
-                match export.store.ask(GetAccountStatus { user: user.clone() })? {
-                    Some(standing) => {
-                        export.user(user, &standing).with_context(|| format!("cannot export {user}"))?
-                    }
-                    None if only.is_some() => bail!("{user} has no account"),
-                    // It was deleted meanwhile.
-                    None => continue,
-                }
-                accounts += 1;
-                progress.report(|| format!("{accounts} accounts"));
-            }
-            users = match only {
-                Some(_) => Vec::new(),
-                None => export.store.ask(ListAccounts::of(&domain, users.last(), ACCOUNTS_PER_PAGE))?.rows,
-            };
-        }
-        export.out.end()?;
+    if only.is_some() || args.room.is_empty() && !args.rooms && !args.groups {
+        export.accounts(only)?;
+    }
+    export.named_rooms(&args.room)?;
+    if args.rooms {
+        export.each_room(|export, room| export.room(room).map(drop))?;
+    }
+    if args.groups {
+        export.groups()?;
     }
     export.out.end()?;
     export.out.file.flush()?;
-    Ok(accounts)
+    Ok((export.counts, export.files))
 }
 
 /// Writes XML, with each piece of data on a line of its own.
@@ -179,12 +227,63 @@ fn stored(xml: &[u8]) -> anyhow::Result<Element> {
 struct Export<'a, 'o> {
     store: &'a mut Store,
     out: Output<'o>,
+    /// Whether the export is meant for the user.
+    is_personal: bool,
+    /// The query for the first page of an archive.
+    period: ArchiveQuery,
+    counts: Counts,
+    files: Vec<UploadedFile>,
+    progress: Progress,
+}
+
+/// A message of an archive (§4.11).
+fn result(id: &str, stamp: Timestamp, stanza: Element) -> Element {
+    let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), stamp.to_xep0082());
+    let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append(stanza);
+    Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded).build()
 }
 
 impl Export<'_, '_> {
+    /// Writes all accounts, or `only` one.
+    fn accounts(&mut self, only: Option<&BareJid>) -> anyhow::Result<()> {
+        let domains = match only {
+            Some(user) => vec![user.domain().as_str().to_owned()],
+            None => self.store.settings.domains.clone(),
+        };
+        for domain in domains {
+            self.out.start("host", PIE, &[("jid", &domain)])?;
+            let mut users = match only {
+                Some(user) => vec![user.clone()],
+                None => self.store.ask(ListAccounts::of(&domain, None, ACCOUNTS_PER_PAGE))?.rows,
+            };
+            while !users.is_empty() {
+                for user in &users {
+                    match self.store.ask(GetAccountStatus { user: user.clone() })? {
+                        Some(standing) => {
+                            self.user(user, &standing).with_context(|| format!("cannot export {user}"))?
+                        }
+                        None if only.is_some() => bail!("{user} has no account"),
+                        // It was deleted meanwhile.
+                        None => continue,
+                    }
+                    self.counts.accounts += 1;
+                    self.progress.report(|| self.counts.to_string());
+                }
+                users = match only {
+                    Some(_) => Vec::new(),
+                    None => self.store.ask(ListAccounts::of(&domain, users.last(), ACCOUNTS_PER_PAGE))?.rows,
+                };
+            }
+            self.out.end()?;
+        }
+        Ok(())
+    }
+
     fn user(&mut self, user: &BareJid, standing: &AccountStatus) -> anyhow::Result<()> {
         self.out.start("user", PIE, &[("name", user.node().map_or("", |node| node.as_str()))])?;
-        credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
+        if !self.is_personal {
+            credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
+        }
         let mut account = Element::bare("account", EXTENSION);
         account.set(name!("created"), standing.account.created.to_xep0082());
         if standing.disabled.is_some() {
@@ -210,6 +309,10 @@ impl Export<'_, '_> {
             self.out.element(&write_archive_preferences(&preferences))?;
         }
         self.archive(user)?;
+        if self.is_personal {
+            self.room_messages_of(user)?;
+            self.files_of(user)?;
+        }
         Ok(self.out.end()?)
     }
 
@@ -359,7 +462,7 @@ impl Export<'_, '_> {
 
     /// §4.11.
     fn archive(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let mut query = ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() };
+        let mut query = self.period.clone();
         loop {
             // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
             let Ok(page) = self.store.ask(ReadArchive { user: user.clone(), query: query.clone() })? else {
@@ -370,11 +473,7 @@ impl Export<'_, '_> {
                 let mut stanza = stored(&message.xml)?;
                 let id = archived_id(message.id, Some(&stanza));
                 remove_children(&mut stanza, |child| is_id_by(child, user));
-                let delay =
-                    Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082());
-                let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append(stanza);
-                let result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded);
-                self.out.child_of("archive", ARCHIVE, &result.build())?;
+                self.out.child_of("archive", ARCHIVE, &result(&id, message.stamp, stanza))?;
             }
             match page.looked.or(page.messages.last().map(|message| message.id)) {
                 Some(last) if !page.complete => query.after = vec![last],

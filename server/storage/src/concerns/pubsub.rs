@@ -35,7 +35,7 @@ pub use positions::{ChangeItems, GetPubsubPosition, PubsubChange};
 /// `v` owner node: the [`PubsubNode`].
 pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v');
 /// `y` owner length(node, u16) node number(u64): the [`PubsubItem`].
-const ITEMS: Keyspace = Keyspace::of_users(b'y');
+pub(super) const ITEMS: Keyspace = Keyspace::of_users(b'y');
 /// `j` owner length(node, u16) node id: the number of the item.
 const ITEM_NUMBERS: Keyspace = Keyspace::of_users(b'j');
 /// `C` owner creator: what the creator's nodes [use](Used).

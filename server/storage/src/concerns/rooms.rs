@@ -31,6 +31,7 @@ pub(crate) use archive::room_text_of;
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
+pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
@@ -57,7 +58,7 @@ const CREATED: Keyspace = Keyspace::of_users(b'K');
 /// `7` user: how many rooms the user has created, and the tombstones of earlier ones.
 const CREATORS: Keyspace = Keyspace::of_users(b'7');
 /// `8` room: the number of a [`RoomTombstone`], and the tombstone.
-const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8');
+pub(super) const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8');
 /// `9` number: the room that has got the tombstone with this number. `9` alone: the range of these numbers.
 const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
 /// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.

@@ -80,8 +80,23 @@ impl Journal {
         if changes.is_empty() && !self.is_expired(now, exists) {
             return;
         }
+        self.delete_oldest(|entry, bytes| is_expired(entry) || bytes > MAX_BYTES, head, changes);
+    }
+
+    /// Adds the deletion of the events up to `number` to `changes`, as far as they fit into a step.
+    pub(super) fn delete_through(&mut self, number: u64, head: &mut RoomHead, changes: &mut Vec<RoomChange>) {
+        self.delete_oldest(|entry, _| entry.number <= number, head, changes);
+    }
+
+    /// Deletes events while `is_due` holds for the oldest entry and the size of all.
+    fn delete_oldest(
+        &mut self,
+        is_due: impl Fn(&Entry, usize) -> bool,
+        head: &mut RoomHead,
+        changes: &mut Vec<RoomChange>,
+    ) {
         for _ in 0..STEP_ROWS {
-            let is_due = self.entries.front().is_some_and(is_expired) || self.bytes > MAX_BYTES;
+            let is_due = self.entries.front().is_some_and(|entry| is_due(entry, self.bytes));
             let Some(entry) = is_due.then(|| self.entries.pop_front()).flatten() else { return };
             self.bytes -= entry.bytes;
             for fingerprint in &entry.fingerprints {

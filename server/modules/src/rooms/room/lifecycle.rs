@@ -336,6 +336,7 @@ impl Room {
                 require(!exists, StanzaCondition::Conflict, "the room exists already")?;
                 self.update(update)?;
             }
+            Change::Erase(erasure) => self.erase(erasure)?,
             _ if !self.settings.is_in_use() => return Err(not_found()),
             Change::Update(update) => self.update(update)?,
             Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),

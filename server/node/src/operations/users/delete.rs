@@ -17,8 +17,9 @@ const API_WAIT: Duration = Duration::from_secs(10);
 
 /// Delete a user
 ///
-/// The user's sessions end, the contacts are told, and all data is deleted. With much data this goes on after the answer: repeat
-/// the request until `waiting_for` is null. It is no error if the user does not exist.
+/// The user's sessions end, the contacts are told, and the data of the account is deleted. The user's messages stay in rooms
+/// and in the archives of others: `erase_user` removes them too. With much data the deletion goes on after the answer: repeat the
+/// request until `waiting_for` is null. It is no error if the user does not exist.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {

@@ -4,6 +4,7 @@ mod check_password;
 mod create_reset_link;
 mod create_token;
 mod delete;
+mod erase;
 mod get;
 mod get_delivery;
 mod get_usage;
@@ -11,6 +12,7 @@ mod list;
 mod list_devices;
 mod purge_messages;
 mod put;
+mod remove_message;
 mod revoke_devices;
 
 use althing_proto::jid::BareJid;
@@ -21,6 +23,7 @@ pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken};
 pub use delete::{DeleteUser, UserDeletion};
+pub use erase::{EraseUser, UserErasure};
 pub use get::{GetUser, User};
 pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessage};
 pub use get_usage::{GetUsage, StoredData, UserUsage};
@@ -28,6 +31,7 @@ pub use list::{ListUsers, ListedUser};
 pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
 pub use put::{PutUser, UserAction, UserChange};
+pub use remove_message::RemoveUserMessage;
 pub use revoke_devices::{RevokeDevices, RevokedDevices};
 
 pub(super) const TABLE: &[Entry] = &[
@@ -35,6 +39,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ListUsers>(),
     Entry::of::<GetUser>(),
     Entry::of::<DeleteUser>(),
+    Entry::of::<EraseUser>(),
     Entry::of::<CreateLoginToken>(),
     Entry::of::<CreateResetLink>(),
     Entry::of::<CheckPassword>(),
@@ -43,6 +48,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetDelivery>(),
     Entry::of::<GetUsage>(),
     Entry::of::<PurgePendingMessages>(),
+    Entry::of::<RemoveUserMessage>(),
 ];
 
 fn no_account(user: &BareJid) -> Error {

@@ -38,9 +38,9 @@ pub struct RoomTombstone {
 }
 
 #[derive(Serialize, Deserialize)]
-struct TombstoneRow {
+pub(crate) struct TombstoneRow {
     number: u64,
-    tombstone: RoomTombstone,
+    pub(crate) tombstone: RoomTombstone,
 }
 
 #[derive(Serialize, Deserialize)]

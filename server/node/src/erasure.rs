@@ -1,0 +1,317 @@
+//! The erasure of a user: deletes the account, and removes the user's words from the data of others. `docs/erasure.md` lists
+//! what stays.
+//!
+//! The work is a sequence of bounded steps, and the caller keeps the [`Position`]. Each step can be repeated, on any node, and
+//! none needs the account. So an erasure that has failed is simply started again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use althing_base::rules::own_xml;
+use althing_base::rules::removed_messages::tombstone;
+use althing_engine::auth::disable_account;
+use althing_engine::core::context::NodeContext;
+use althing_modules::remove_account;
+use althing_modules::rooms::erasure::{erase_step, has_words_of, occupant_id};
+use althing_modules::rooms::operator::RoomError;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{Kind, PresenceType};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::server::Pair;
+use althing_storage::{
+    EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom,
+    ListOutboxes, ListRooms, PublishedItem, PubsubChange, Query, ReadOutbox, ReadReports, ReceivedMessage,
+    RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox, Traces,
+};
+
+/// A call begins no further step after this time.
+const WORK_TIME: Duration = Duration::from_secs(2);
+
+/// How long a call waits for the deletion of the account, which goes on without it.
+const DELETION_WAIT: Duration = Duration::from_secs(10);
+
+/// Number of messages that are given to the store at once.
+const PARALLEL_CHANGES: usize = 50;
+
+/// Where an erasure continues, in the order of its stages.
+///
+/// The stanzas that rooms have passed on come before the account. Its deletion can end a room, and only the room can tell which
+/// occupant id is the user's.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Position {
+    #[default]
+    Sessions,
+    Archives(Bytes),
+    Inboxes(Bytes),
+    Outboxes {
+        /// The last outbox that is done.
+        after: Option<Pair>,
+        /// The outbox that is begun, and its last examined row.
+        begun: Option<(Pair, u64)>,
+    },
+    Account,
+    Rooms {
+        /// The last room that is done.
+        after: Option<BareJid>,
+        /// The room that is begun, and its oldest examined message.
+        begun: Option<(BareJid, StanzaId)>,
+    },
+    DestroyedRooms(Bytes),
+    Items(Bytes),
+    Reports(u64),
+}
+
+impl Position {
+    /// The name of the stage, for a person.
+    pub(crate) fn stage(&self) -> &'static str {
+        match self {
+            Position::Sessions => "sessions",
+            Position::Archives(_) => "archives of other users",
+            Position::Inboxes(_) => "waiting messages",
+            Position::Outboxes { .. } => "stanzas for other servers",
+            Position::Account => "account",
+            Position::Rooms { .. } => "rooms",
+            Position::DestroyedRooms(_) => "destroyed rooms",
+            Position::Items(_) => "pubsub items",
+            Position::Reports(_) => "reports",
+        }
+    }
+}
+
+/// The numbers of things that one call has removed.
+#[derive(Debug, Default)]
+pub(crate) struct Removed {
+    pub(crate) messages: u64,
+    pub(crate) room_messages: u64,
+    pub(crate) items: u64,
+    pub(crate) reports: u64,
+}
+
+/// The position after a step; `None` at the end.
+type Next = Result<Option<Position>, RoomError>;
+
+/// Erases `user` for some seconds. Returns the position of the next call; `None` if the erasure is complete.
+pub(crate) async fn erase(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    mut position: Position,
+) -> Result<(Removed, Option<Position>), RoomError> {
+    let search = Query::from(FindItemsOf { user: user.clone(), after: Bytes::new() });
+    if !node.storage.engine.has_version(search.since()) {
+        return Err(RoomError::OlderNode);
+    }
+    let config = Arc::clone(&node.config());
+    let services = config.xmpp.domains.iter().filter_map(|host| config.rooms_service(host));
+    let mut erasure = Erasure {
+        node,
+        user,
+        room_services: services.filter_map(|service| BareJid::new(&service).ok()).collect(),
+        occupant_ids: HashMap::new(),
+        deadline: Instant::now() + WORK_TIME,
+        removed: Removed::default(),
+    };
+    loop {
+        match Box::pin(erasure.step(position)).await? {
+            Some(next) if Instant::now() < erasure.deadline => position = next,
+            next => return Ok((erasure.removed, next)),
+        }
+    }
+}
+
+/// The state of one call.
+struct Erasure<'a> {
+    node: &'a Arc<NodeContext>,
+    user: &'a BareJid,
+    room_services: Vec<BareJid>,
+    /// The id of the user in each room whose stanzas were examined.
+    occupant_ids: HashMap<BareJid, Option<String>>,
+    deadline: Instant,
+    removed: Removed,
+}
+
+impl Erasure<'_> {
+    async fn step(&mut self, position: Position) -> Next {
+        let (node, user) = (self.node, self.user);
+        let senders = || self.room_services.iter().chain([user]).cloned().collect();
+        Ok(Some(match position {
+            Position::Sessions => {
+                disable_account(node, user).await?;
+                Position::Archives(Bytes::new())
+            }
+            Position::Archives(after) => {
+                let Traces { found, next } =
+                    node.storage.ask(FindArchivedFrom { senders: senders(), after }).await?;
+                self.retract(found).await?;
+                next.map_or(Position::Inboxes(Bytes::new()), Position::Archives)
+            }
+            Position::Inboxes(after) => {
+                let Traces { found, next } =
+                    node.storage.ask(FindWaitingFrom { senders: senders(), after }).await?;
+                self.retract(found).await?;
+                next.map_or(Position::Outboxes { after: None, begun: None }, Position::Inboxes)
+            }
+            Position::Outboxes { after, begun } => self.outboxes(after, begun).await?,
+            Position::Account => match timeout(DELETION_WAIT, remove_account(node, user)).await {
+                Ok(removed) => removed.map(|_| Position::Rooms { after: None, begun: None })?,
+                Err(_) => Position::Account,
+            },
+            Position::Rooms { after, begun } => self.rooms(after, begun).await?,
+            Position::DestroyedRooms(after) => {
+                let Traces { found, next } =
+                    node.storage.ask(FindRoomTombstonesOf { user: user.clone(), after }).await?;
+                for room in found {
+                    node.storage.run(EraseFromRoomTombstone { room, user: user.clone() }).await?;
+                }
+                next.map_or(Position::Items(Bytes::new()), Position::DestroyedRooms)
+            }
+            Position::Items(after) => self.items(after).await?,
+            Position::Reports(after) => return self.reports(after).await,
+        }))
+    }
+
+    /// Whether a stanza from this address is the user's, or one in which a room of this server passes on the user's words.
+    async fn is_written(&mut self, from: &Jid, xml: &[u8]) -> Result<bool, RoomError> {
+        let sender = from.to_bare();
+        if !self.room_services.iter().any(|service| service.domain() == sender.domain()) {
+            return Ok(sender == *self.user);
+        }
+        if !self.occupant_ids.contains_key(&sender) {
+            let id = occupant_id(self.node, &sender, self.user).await?;
+            self.occupant_ids.insert(sender.clone(), id);
+        }
+        let id = self.occupant_ids.get(&sender).and_then(Option::as_deref);
+        Ok(own_xml::read_stanza(xml).is_some_and(|stanza| has_words_of(stanza.element(), self.user, id)))
+    }
+
+    /// Replaces the user's messages by tombstones, which also takes them out of the inboxes.
+    async fn retract(&mut self, mut messages: Vec<ReceivedMessage>) -> Result<(), RoomError> {
+        while !messages.is_empty() {
+            let mut changes = Vec::new();
+            for message in messages.split_off(messages.len().saturating_sub(PARALLEL_CHANGES)) {
+                let ReceivedMessage { owner, id, from, xml } = message;
+                if owner != *self.user && self.is_written(&from, &xml).await? {
+                    let tombstone = tombstone(&xml, &owner, self.node.now()).to_standalone().into();
+                    changes.push(RetractMessage { sender: from.into_bare(), id, tombstone });
+                }
+            }
+            let storage = &self.node.storage;
+            let results = try_join_all(changes.into_iter().map(|change| storage.run(change))).await?;
+            self.removed.messages += results.into_iter().map(u64::from).sum::<u64>();
+        }
+        Ok(())
+    }
+
+    async fn outboxes(
+        &mut self,
+        mut after: Option<Pair>,
+        mut begun: Option<(Pair, u64)>,
+    ) -> Result<Position, RoomError> {
+        let page = self.node.storage.ask(ListOutboxes { after: after.clone() }).await?;
+        for head in page.rows {
+            let mut next = Some(begun.take_if(|(pair, _)| *pair == head.pair).map_or(0, |(_, row)| row));
+            while let Some(row) = next.filter(|_| head.usage.rows > 0) {
+                next = self
+                    .outbox_page(ReadOutbox { pair: head.pair.clone(), after: row, through: head.last })
+                    .await?;
+                if let Some(row) = next.filter(|_| Instant::now() >= self.deadline) {
+                    return Ok(Position::Outboxes { after, begun: Some((head.pair, row)) });
+                }
+            }
+            after = Some(head.pair);
+            if Instant::now() >= self.deadline {
+                return Ok(Position::Outboxes { after, begun });
+            }
+        }
+        Ok(if page.more { Position::Outboxes { after, begun } } else { Position::Account })
+    }
+
+    /// Deletes the user's stanzas in one page. Returns its last row if more follow.
+    async fn outbox_page(&mut self, query: ReadOutbox) -> Result<Option<u64>, RoomError> {
+        let (pair, mut numbers) = (query.pair.clone(), Vec::new());
+        let page = self.node.storage.ask(query).await?;
+        for (number, row) in &page.rows {
+            if self.is_written(&row.from, &row.xml).await? && !is_farewell(&row.xml) {
+                numbers.push(*number);
+            }
+        }
+        if !numbers.is_empty() {
+            self.removed.messages += numbers.len() as u64;
+            self.node.storage.run(SettleOutbox { pair, numbers, errors: Vec::new() }).await?;
+        }
+        Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| *number))
+    }
+
+    async fn rooms(
+        &mut self,
+        mut after: Option<BareJid>,
+        mut begun: Option<(BareJid, StanzaId)>,
+    ) -> Result<Position, RoomError> {
+        let page = self.node.storage.ask(ListRooms { after: after.clone() }).await?;
+        for (room, _) in page.rows {
+            let mut before = begun.take_if(|(other, _)| *other == room).map(|(_, id)| id);
+            loop {
+                let step = Box::pin(erase_step(self.node, &room, self.user, before)).await?;
+                self.removed.room_messages += step.messages;
+                before = step.before;
+                if step.is_done {
+                    break;
+                }
+                if Instant::now() >= self.deadline {
+                    return Ok(Position::Rooms { after, begun: before.map(|id| (room, id)) });
+                }
+            }
+            after = Some(room);
+            if Instant::now() >= self.deadline {
+                return Ok(Position::Rooms { after, begun });
+            }
+        }
+        Ok(if page.more { Position::Rooms { after, begun } } else { Position::DestroyedRooms(Bytes::new()) })
+    }
+
+    async fn items(&mut self, after: Bytes) -> Result<Position, RoomError> {
+        let storage = &self.node.storage;
+        let Traces { found, next } = storage.ask(FindItemsOf { user: self.user.clone(), after }).await?;
+        for PublishedItem { owner, node, id } in found {
+            let change =
+                RetractItems { owner, node, ids: Some(vec![id]), publisher: Some(self.user.clone()) };
+            let changed = storage.change_items(PubsubChange::Retract(change), true).await?;
+            self.removed.items += changed.retracted.len() as u64;
+        }
+        Ok(next.map_or(Position::Reports(0), Position::Items))
+    }
+
+    /// Deletes the reports that the user has filed, and those in which a rule quotes a message of the user.
+    async fn reports(&mut self, after: u64) -> Next {
+        let storage = &self.node.storage;
+        let page = storage.ask(ReadReports { after }).await?;
+        for (number, report) in &page.rows {
+            let author = match &report.reporter {
+                Reporter::User(user) => user.clone(),
+                Reporter::Rule { .. } => report.about.to_bare(),
+            };
+            if author == *self.user {
+                self.removed.reports +=
+                    u64::from(storage.run(RemoveReport { number: *number, domains: None }).await?);
+            }
+        }
+        Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| Position::Reports(*number)))
+    }
+}
+
+/// Whether a stanza ends a presence or a subscription, which the other server must still learn.
+fn is_farewell(xml: &[u8]) -> bool {
+    own_xml::read_stanza(xml).is_some_and(|stanza| {
+        matches!(
+            stanza.kind(),
+            Kind::Presence(
+                PresenceType::Unavailable | PresenceType::Unsubscribe | PresenceType::Unsubscribed
+            )
+        )
+    })
+}

@@ -1,0 +1,81 @@
+//! Deletes an account, and removes what its user has written elsewhere.
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::erasure::{self, Position, Removed};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Erase a user
+///
+/// This deletes the user, and removes what the user has written in rooms, in the archives of other users, in pubsub nodes and
+/// in reports, of all domains. It cannot be undone. It also works for a user who is already deleted. One call works for a few
+/// seconds: repeat it with `after` until `next` is null. After an error, repeat the last call, or begin again.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EraseUser {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// The value of `next` in the previous result.
+    pub after: Option<String>,
+}
+
+/// The progress of an erasure, and the numbers of things that one call has removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserErasure {
+    /// Messages that other users have received, and stanzas that waited for other servers.
+    pub messages: u64,
+    /// Messages in rooms.
+    pub room_messages: u64,
+    /// Items in the pubsub nodes of others.
+    pub items: u64,
+    /// Reports of abuse.
+    pub reports: u64,
+    /// The data that the next call works on, in words for a person. Null if the erasure is complete.
+    pub stage: Option<String>,
+    /// The value of `after` for the next call. Null if the erasure is complete.
+    pub next: Option<String>,
+}
+
+impl Operation for EraseUser {
+    type Output = UserErasure;
+
+    const SPEC: Spec = Spec {
+        name: "erase_user",
+        method: Method::Post,
+        path: "/v1/users/{user}/erasure",
+        // It changes the archives of all domains, also those of administrators.
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ben@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserErasure, Error> {
+        let user = call.account(&self.user)?;
+        let position = self.after.as_deref().map(parse_cursor).transpose()?.unwrap_or_default();
+        let (removed, next) = erasure::erase(call.node, &user, position).await?;
+        if next.is_none() {
+            tracing::info!(jid = %user, "user erased by {}", call.caller.role);
+        }
+        let json = next.as_ref().map(serde_json::to_vec).transpose();
+        let json = json.map_err(|error| Error::new(ErrorKind::Internal, error))?;
+        let Removed { messages, room_messages, items, reports } = removed;
+        Ok(UserErasure {
+            messages,
+            room_messages,
+            items,
+            reports,
+            stage: next.map(|next| next.stage().to_owned()),
+            next: json.map(|json| BASE64_URL_SAFE_NO_PAD.encode(json)),
+        })
+    }
+}
+
+fn parse_cursor(after: &str) -> Result<Position, Error> {
+    let json = BASE64_URL_SAFE_NO_PAD.decode(after).ok();
+    let position = json.and_then(|json| serde_json::from_slice(&json).ok());
+    position.ok_or_else(|| Error::invalid("`after` is not the value of `next` in a result of this operation"))
+}

@@ -1246,6 +1246,21 @@ tests:
               description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
 
+  - name: "AlthingDirectoryFailing: a short outage, then a long one"
+    interval: 1m
+    input_series:
+      - { series: 'althing_directories_failing{job="althing",namespace="chat",instance="a"}', values: '1x9 0x9 1x20' }
+    alert_rule_test:
+      - { eval_time: 25m, alertname: AlthingDirectoryFailing, exp_alerts: [] }
+      - eval_time: 37m
+        alertname: AlthingDirectoryFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "althing cannot synchronize with a directory"
+              description: "Users who have left may keep their sessions and rights. althing directory status shows the cause."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdirectoryfailing
+
   - name: "AlthingMemoryNearLimit: b knows no limit"
     interval: 1m
     input_series:

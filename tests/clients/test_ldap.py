@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 import time
+import uuid
 
 import pytest
 
@@ -55,6 +56,8 @@ def entries():
             f"{name},{BASE}",
             objectClass=["inetOrgPerson"],
             cn=[name[3:].replace("\\", "")],
+            # Replicas have the same ids.
+            entryUUID=[str(uuid.uuid5(uuid.NAMESPACE_X500, name))],
             sn=["Person"],
             uid=uids,
             mail=[f"Alice@{MAIL}", "ceo@example.org"] if uids == ["alice"] else [],

@@ -581,6 +581,15 @@ groups:
           summary: "The last backup of {{ $labels.job }} is more than 2 days old"
           description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
+      - alert: AlthingDirectoryFailing
+        expr: >-
+          max by (job, namespace) (althing_directories_failing{job!=""}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} cannot synchronize with a directory"
+          description: "Users who have left may keep their sessions and rights. althing directory status shows the cause."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdirectoryfailing
       - alert: AlthingFileCopiesMissing
         # A new replica may copy for hours. That is healthy while the number falls.
         expr: >-

@@ -239,6 +239,12 @@ impl Storage {
         self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
     }
 
+    /// Whether all nodes run a release that links accounts to the entries of directories.
+    #[must_use]
+    pub fn has_directories(&self) -> bool {
+        self.engine.has_version(Query::from(crate::GetDirectoryState { domain: String::new() }).since())
+    }
+
     /// Whether all nodes run a release that has the event log.
     #[must_use]
     pub fn has_events(&self) -> bool {

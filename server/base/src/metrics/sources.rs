@@ -1,6 +1,6 @@
 //! Metrics of sources of accounts.
 
-use prometheus::{Histogram, Result};
+use prometheus::{Histogram, IntGauge, Result};
 
 use super::MetricFactory;
 use super::labels::{CounterMatrix, Counters, SourceAnswer, SourceKind};
@@ -11,6 +11,8 @@ pub struct SourceMetrics {
     requests: CounterMatrix<SourceKind, SourceAnswer>,
     failures: Counters<SourceKind>,
     duration: Histogram,
+    /// The number of directories whose last synchronization has failed.
+    pub failed_syncs: IntGauge,
 }
 
 impl SourceMetrics {
@@ -19,6 +21,7 @@ impl SourceMetrics {
             requests: CounterMatrix::new(&make.counters("althing_source_requests_total")?),
             failures: make.by_label("althing_source_failures_total")?,
             duration: make.histogram("althing_source_duration_seconds")?,
+            failed_syncs: make.gauge("althing_directories_failing")?,
         })
     }
 

@@ -281,6 +281,11 @@ pub const METRICS: &[Metric] = &[
         &["source"],
         "Failures of a source of accounts, also if another of its servers or older keys have served the request.",
     ),
+    gauge(
+        "althing_directories_failing",
+        &[],
+        "Directories whose last synchronization has failed, on whichever node. `althing directory status` shows why.",
+    ),
     histogram("althing_source_duration_seconds", WAITING, &[], "Time for a request to a source of accounts."),
     histogram(
         "althing_session_setup_duration_seconds",

@@ -5,6 +5,7 @@ pub mod background;
 pub mod capabilities;
 pub mod command;
 pub mod context;
+pub mod directory_admins;
 pub mod effect;
 pub mod faults;
 pub mod message_entry;

@@ -42,8 +42,7 @@ pub(super) async fn find_open(
         return Err(InvitationRefusal::Unknown.into());
     }
     let has_own_password = |link: &ResetLink| {
-        let domain = link.user.domain().as_str();
-        node.serves(domain) && !node.config().sources.has(domain)
+        node.serves(link.user.domain().as_str()) && !node.config().sources.manages(&link.user)
     };
     let found = node.storage.ask(GetResetLink { hash }).await?;
     let link = found.filter(has_own_password).ok_or(InvitationRefusal::Unknown)?;

@@ -96,7 +96,7 @@ impl Callback {
             let cure = "Check the user name and the password in the service.";
             return Err(Step::refused("password", "the service refuses the login", cure));
         }
-        if let Some(other) = answer.user.filter(|name| !is_name_of(name, user)) {
+        if let Some(other) = answer.user.filter(|name| !is_name_of(name, user, None)) {
             let text = format!("the service has checked the user \"{}\"", quote(&other));
             return Err(Step::refused("name", text, "Log in with the name as the service has it."));
         }

@@ -2,39 +2,39 @@
 //!
 //! Each request has a connection of its own, so no connection is stale or bound as another user.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::join;
 use ldap3::{
     Ldap, LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Scope, SearchEntry, SearchOptions,
     SearchResult, ldap_escape,
 };
 use rustls::ClientConfig;
-use tokio::time::timeout;
 
 use althing_base::config::{Hidden, LdapSource};
+use althing_base::runtime::clock;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::x509;
 
-use super::name::{is_name_of, local_part};
+use super::entry::{Entry, user_attributes};
+use super::name::{is_name_of, names_of};
+use super::reader::{Reader, guarded};
 use super::steps::{Step, StepResult, quote};
 use super::web;
 
 // Result codes (RFC 4511 §4.1.9).
-const SUCCESS: u32 = 0;
-const SIZE_LIMIT_EXCEEDED: u32 = 4;
+pub(super) const SUCCESS: u32 = 0;
+pub(super) const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const REFERRAL: u32 = 10;
-const NO_SUCH_OBJECT: u32 = 32;
+pub(super) const NO_SUCH_OBJECT: u32 = 32;
 /// The codes of a bind with a wrong password, or as an entry that is locked or has no password: `constraintViolation`,
 /// `noSuchObject`, `inappropriateAuthentication`, `invalidCredentials`, `insufficientAccessRights`, `unwillingToPerform`.
 const BIND_REFUSALS: [u32; 6] = [19, NO_SUCH_OBJECT, 48, 49, 50, 53];
 
-const CHECK_SERVER: &str =
+pub(super) const CHECK_SERVER: &str =
     "Check that the directory runs, and that servers in sources.ldap has its port and scheme.";
 
 /// The client for one directory.
@@ -57,37 +57,71 @@ impl Directory {
         })
     }
 
-    /// Asks whether `password` is that of `user`; without a password, whether the user exists. The next server is asked only
-    /// if one gives no answer, so a wrong password counts once towards a lock of the entry.
+    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the id of the entry.
     pub(super) async fn ask(
         &self,
         user: &BareJid,
         password: Option<&Secret>,
         time_limit: Duration,
         steps: &mut Vec<Step>,
-    ) -> Result<(), Step> {
-        let servers = &self.config.servers;
-        let share = time_limit.div_f64(servers.len().max(1) as f64);
-        let first = self.preferred.load(Ordering::Relaxed);
+    ) -> Result<Vec<u8>, Step> {
         let mut last_failure = None;
-        for offset in 0..servers.len() {
-            let index = (first + offset) % servers.len();
-            let Some(url) = servers.get(index) else { break };
+        for (index, url) in self.servers() {
             steps.extend(last_failure.take());
-            // The library panics at some malformed answers.
-            let attempt = AssertUnwindSafe(Box::pin(self.ask_server(url, user, password, steps)));
-            let failure = match timeout(share, attempt.catch_unwind()).await {
-                Ok(Ok(Err(step))) if step.result == StepResult::Unavailable => step,
-                Ok(Ok(answer)) => return answer,
-                Ok(Err(_)) => Step::unavailable("answer", "it is not valid LDAP", CHECK_SERVER),
-                Err(_) => {
-                    Step::unavailable("answer", format!("none within {} ms", share.as_millis()), CHECK_SERVER)
+            match guarded(self.share(time_limit), Box::pin(self.ask_server(url, user, password, steps))).await
+            {
+                // The next server is asked only if one gives no answer, so a wrong password counts once towards a lock.
+                Err(step) if step.result == StepResult::Unavailable => {
+                    last_failure = Some(self.pass_over(index, step));
                 }
-            };
-            self.preferred.store(index + 1, Ordering::Relaxed);
-            last_failure = Some(Step { text: format!("{url}: {}", failure.text), ..failure });
+                answer => return answer,
+            }
         }
-        Err(last_failure.unwrap_or_else(|| Step::unavailable("connect", "there is no server", CHECK_SERVER)))
+        Err(last_failure.unwrap_or_else(no_server))
+    }
+
+    /// Connects to the first server that answers, and binds as `bind_dn`. `time_limit` also applies to each later request.
+    pub(super) async fn open_reader(self: &Arc<Self>, time_limit: Duration) -> Result<Reader, Step> {
+        let mut last_failure = None;
+        for (index, url) in self.servers() {
+            let attempt = async {
+                let (connection, ldap) = self.connect(url).await?;
+                let mut reader = Reader::new(Arc::clone(self), index, connection, ldap, time_limit);
+                self.bind_service(&mut reader.ldap, &mut Vec::new()).await?;
+                Ok(reader)
+            };
+            match guarded(self.share(time_limit), Box::pin(attempt)).await {
+                Ok(reader) => return Ok(reader),
+                Err(step) => last_failure = Some(self.pass_over(index, step)),
+            }
+        }
+        Err(last_failure.unwrap_or_else(no_server))
+    }
+
+    /// The servers with their indexes, in the order in which they are asked.
+    fn servers(&self) -> Vec<(usize, &str)> {
+        let mut servers: Vec<_> = self.config.servers.iter().map(String::as_str).enumerate().collect();
+        let first = self.preferred.load(Ordering::Relaxed).checked_rem(servers.len());
+        servers.rotate_left(first.unwrap_or(0));
+        servers
+    }
+
+    /// The time for each server.
+    fn share(&self, time_limit: Duration) -> Duration {
+        time_limit.div_f64(self.config.servers.len().max(1) as f64)
+    }
+
+    /// Prefers the server after one that has failed. Returns the failure with its URL.
+    pub(super) fn pass_over(&self, index: usize, failure: Step) -> Step {
+        let url = self.config.servers.get(index).map_or("", String::as_str);
+        self.preferred.store(index + 1, Ordering::Relaxed);
+        Step { text: format!("{url}: {}", failure.text), ..failure }
+    }
+
+    async fn connect(&self, url: &str) -> Result<(LdapConnAsync, Ldap), Step> {
+        let settings =
+            LdapConnSettings::new().set_config(Arc::clone(&self.tls)).set_starttls(self.config.starttls);
+        Box::pin(LdapConnAsync::with_settings(settings, url)).await.map_err(not_connected)
     }
 
     async fn ask_server(
@@ -96,11 +130,8 @@ impl Directory {
         user: &BareJid,
         password: Option<&Secret>,
         steps: &mut Vec<Step>,
-    ) -> Result<(), Step> {
-        let settings =
-            LdapConnSettings::new().set_config(Arc::clone(&self.tls)).set_starttls(self.config.starttls);
-        let (connection, mut ldap) =
-            Box::pin(LdapConnAsync::with_settings(settings, url)).await.map_err(not_connected)?;
+    ) -> Result<Vec<u8>, Step> {
+        let (connection, mut ldap) = self.connect(url).await?;
         let security = match (url.starts_with("ldaps:"), self.config.starttls) {
             (true, _) => "with TLS",
             (false, true) => "with StartTLS",
@@ -118,47 +149,60 @@ impl Directory {
         answer
     }
 
+    async fn bind_service(&self, ldap: &mut Ldap, steps: &mut Vec<Step>) -> Result<(), Step> {
+        let (Some(dn), Some(secret)) = (&self.config.bind_dn, &self.bind_password) else { return Ok(()) };
+        let result = ldap.simple_bind(dn, secret.expose()).await.map_err(interrupted)?;
+        if result.rc != SUCCESS {
+            let cure = "Check bind_dn and bind_password_file in sources.ldap, then run `althing reload`.";
+            return Err(Step::unavailable("bind", format!("as {dn}: {}", describe(&result)), cure));
+        }
+        steps.push(Step::passed("bind", format!("as {dn}")));
+        Ok(())
+    }
+
     async fn search_and_bind(
         &self,
         ldap: &mut Ldap,
         user: &BareJid,
         password: Option<&Secret>,
         steps: &mut Vec<Step>,
-    ) -> Result<(), Step> {
-        if let (Some(dn), Some(secret)) = (&self.config.bind_dn, &self.bind_password) {
-            let result = ldap.simple_bind(dn, secret.expose()).await.map_err(interrupted)?;
-            if result.rc != SUCCESS {
-                let cure = "Check bind_dn and bind_password_file in sources.ldap, then run `althing reload`.";
-                return Err(Step::unavailable("bind", format!("as {dn}: {}", describe(&result)), cure));
-            }
-            steps.push(Step::passed("bind", format!("as {dn}")));
-        }
-        let (filter, attributes) = (self.filter(user), vec![self.config.name_attribute.clone()]);
+    ) -> Result<Vec<u8>, Step> {
+        self.bind_service(ldap, steps).await?;
+        let attributes: Vec<String> = user_attributes(&self.config).into_iter().map(str::to_owned).collect();
+        let filter = self.filter(user);
         ldap.with_search_options(SearchOptions::new().sizelimit(2));
         // This call skips the references to other servers that Active Directory adds to its results.
         let found = ldap.search(&self.config.base, Scope::Subtree, &filter, attributes).await;
-        let entry = self.only_entry(found.map_err(interrupted)?, &filter)?;
+        let entry = Entry::from(self.only_entry(found.map_err(interrupted)?, &filter)?);
         steps.push(Step::passed("search", quote(&entry.dn)));
         self.check_name(&entry, user)?;
-        let Some(password) = password else { return Ok(()) };
-        let result = ldap.simple_bind(&entry.dn, password.expose()).await.map_err(interrupted)?;
-        if result.rc != SUCCESS {
-            let cure = "Check the password, and whether the entry is locked or its password has expired.";
-            return Err(match BIND_REFUSALS.contains(&result.rc) {
-                true => Step::refused("password", describe(&result), cure),
-                false => Step::unavailable("password", describe(&result), "See the log of the directory."),
-            });
+        if let Some(attribute) = entry.lock(clock::now()) {
+            let text = format!("{attribute} shows that it is disabled or has expired");
+            return Err(Step::refused("entry", text, "Enable the user in the directory."));
         }
-        steps.push(Step::passed("password", "the directory accepts it"));
-        Ok(())
+        if let Some(password) = password {
+            let result = ldap.simple_bind(&entry.dn, password.expose()).await.map_err(interrupted)?;
+            if result.rc != SUCCESS {
+                let cure = "Check the password, and whether the entry is locked or its password has expired.";
+                return Err(match BIND_REFUSALS.contains(&result.rc) {
+                    true => Step::refused("password", describe(&result), cure),
+                    false => {
+                        Step::unavailable("password", describe(&result), "See the log of the directory.")
+                    }
+                });
+            }
+            steps.push(Step::passed("password", "the directory accepts it"));
+        }
+        Ok(entry.id(&self.config))
     }
 
     /// The filter for the entry of `user` (RFC 4515 §3).
     fn filter(&self, user: &BareJid) -> String {
         let (attribute, more) =
             (&self.config.name_attribute, self.config.filter.as_deref().unwrap_or_default());
-        let (name, jid) = (ldap_escape(local_part(user)), ldap_escape(user.as_str()));
-        format!("(&(|({attribute}={name})({attribute}={jid})){more})")
+        let names = names_of(user, self.config.name_pattern.as_deref()).into_iter();
+        let choices: Vec<_> = names.map(|name| format!("({attribute}={})", ldap_escape(name))).collect();
+        format!("(&(|{}){more})", choices.concat())
     }
 
     fn only_entry(
@@ -194,22 +238,27 @@ impl Directory {
         })
     }
 
-    fn check_name(&self, entry: &SearchEntry, user: &BareJid) -> Result<(), Step> {
+    fn check_name(&self, entry: &Entry, user: &BareJid) -> Result<(), Step> {
         let attribute = &self.config.name_attribute;
-        let own = entry.attrs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(attribute));
-        let names: Vec<&str> = own.flat_map(|(_, values)| values.iter().map(String::as_str)).collect();
-        if names.iter().any(|name| is_name_of(name, user)) {
+        let names = entry.texts(attribute);
+        if names.iter().any(|name| is_name_of(name, user, self.config.name_pattern.as_deref())) {
             return Ok(());
         }
         let cure = match names.is_empty() {
             true => "Let bind_dn read the attribute, and write name_attribute as the directory does.",
-            false => "The value must be the user name or the JID. Only capital letters may differ.",
+            false => {
+                "The value must be the user name or the JID, or fit name_pattern. Only capital letters may differ."
+            }
         };
         Err(Step::refused("name", format!("{attribute} is \"{}\"", quote(&names.join("\", \""))), cure))
     }
 }
 
-fn describe(result: &LdapResult) -> String {
+fn no_server() -> Step {
+    Step::unavailable("connect", "there is no server", CHECK_SERVER)
+}
+
+pub(super) fn describe(result: &LdapResult) -> String {
     quote(&result.to_string())
 }
 
@@ -235,6 +284,6 @@ fn not_connected(error: LdapError) -> Step {
     Step::unavailable("connect", quote(&error.to_string()), cure)
 }
 
-fn interrupted(error: LdapError) -> Step {
+pub(super) fn interrupted(error: LdapError) -> Step {
     Step::unavailable("answer", format!("the connection has ended: {error}"), CHECK_SERVER)
 }

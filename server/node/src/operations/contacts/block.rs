@@ -38,6 +38,7 @@ impl Operation for BlockAddress {
         let user = call.account(&self.user)?;
         call.name_target(&self.address);
         let address = parse_address(&self.address)?;
+        call.provide(&user).await?;
         let changed = change_blocks(call, &user, PrivacyChange::Block(vec![address.clone()])).await?;
         if changed {
             tracing::info!(jid = %user, to = %address, "address blocked by {}", call.caller.role);

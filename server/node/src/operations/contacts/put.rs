@@ -55,6 +55,8 @@ impl Operation for PutContact {
         let contact = parse_contact(&self.contact)?;
         let sides = sides(call, &contact, self.one_sided)?;
         groups.iter().flatten().chain(&name).try_for_each(|text| check_text(text))?;
+        call.provide(&user).await?;
+        call.provide(&contact).await?;
         let usual = is_local(call, &contact).then_some(Subscription::Both);
         let fields = ContactFields { name, groups, subscription: subscription.map(Into::into).or(usual) };
         let changed = contacts::put(call.node, &user, &contact, fields, sides).await?;

@@ -5,7 +5,7 @@ use althing_proto::xml::Element;
 
 /// The place of a text in a vCard.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Field {
+pub(crate) enum Field {
     /// A child of the vCard.
     Plain(&'static str),
     /// One of several parts of a child.
@@ -14,20 +14,20 @@ pub(super) enum Field {
     Described(&'static str, &'static str),
 }
 
-pub(super) const FULL_NAME: Field = Field::Plain("FN");
-pub(super) const GIVEN_NAME: Field = Field::Part("N", "GIVEN");
-pub(super) const FAMILY_NAME: Field = Field::Part("N", "FAMILY");
-pub(super) const NICKNAME: Field = Field::Plain("NICKNAME");
-pub(super) const EMAIL: Field = Field::Described("EMAIL", "USERID");
-pub(super) const PHONE: Field = Field::Described("TEL", "NUMBER");
-pub(super) const ORGANIZATION: Field = Field::Part("ORG", "ORGNAME");
-pub(super) const TITLE: Field = Field::Plain("TITLE");
-pub(super) const URL: Field = Field::Plain("URL");
-pub(super) const DESCRIPTION: Field = Field::Plain("DESC");
+pub(crate) const FULL_NAME: Field = Field::Plain("FN");
+pub(crate) const GIVEN_NAME: Field = Field::Part("N", "GIVEN");
+pub(crate) const FAMILY_NAME: Field = Field::Part("N", "FAMILY");
+pub(crate) const NICKNAME: Field = Field::Plain("NICKNAME");
+pub(crate) const EMAIL: Field = Field::Described("EMAIL", "USERID");
+pub(crate) const PHONE: Field = Field::Described("TEL", "NUMBER");
+pub(crate) const ORGANIZATION: Field = Field::Part("ORG", "ORGNAME");
+pub(crate) const TITLE: Field = Field::Plain("TITLE");
+pub(crate) const URL: Field = Field::Plain("URL");
+pub(crate) const DESCRIPTION: Field = Field::Plain("DESC");
 
 impl Field {
     /// Its first value. `None` if that is blank.
-    pub(super) fn read(self, vcard: &Element) -> Option<String> {
+    pub(crate) fn read(self, vcard: &Element) -> Option<String> {
         let element = match self {
             Field::Plain(name) => vcard.get_child(name, ns::VCARD)?,
             Field::Part(name, part) => vcard.get_child(name, ns::VCARD)?.get_child(part, ns::VCARD)?,
@@ -40,7 +40,7 @@ impl Field {
     }
 
     /// Replaces its first value. An empty text removes all values.
-    pub(super) fn write(self, vcard: &mut Element, text: &str) {
+    pub(crate) fn write(self, vcard: &mut Element, text: &str) {
         match self {
             Field::Plain(name) => set_child(vcard, name, text),
             Field::Described(name, _) if text.is_empty() => set_child(vcard, name, text),

@@ -52,6 +52,7 @@ impl Operation for PutAvatar {
         }
         let photo = Photo::from_base64(&media_type, &self.data);
         let photo = photo.ok_or_else(|| Error::invalid("data is empty, or not in Base64"))?;
+        call.provide(&user).await?;
         let changed = PublishedProfile::of(call.node, &user).set_avatar(Some(&photo)).await?;
         if changed {
             tracing::info!(jid = %user, "avatar set by {}", call.caller.role);

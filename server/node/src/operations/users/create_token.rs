@@ -62,6 +62,7 @@ impl Operation for CreateLoginToken {
             return Err(Error::conflict("no client could use the token: add PLAIN to auth.mechanisms"));
         }
         drop(config);
+        call.provide(&user).await?;
         let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
         let standing = standing.ok_or_else(|| no_account(&user))?;
         if standing.disabled.is_some() {

@@ -57,6 +57,7 @@ impl Operation for GetUser {
 
     async fn run(self, call: &Call<'_>) -> Result<User, Error> {
         let (user, storage) = (call.account(&self.user)?, &call.node.storage);
+        call.provide(&user).await?;
         let summary = storage.ask(SummarizeAccounts { users: vec![user.clone()] }).await?.pop().flatten();
         let summary = summary.ok_or_else(|| no_account(&user))?;
         let logout = storage.ask(GetLogout { user: user.clone() }).await?;

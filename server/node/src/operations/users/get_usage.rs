@@ -51,6 +51,7 @@ impl Operation for GetUsage {
 
     async fn run(self, call: &Call<'_>) -> Result<UserUsage, Error> {
         let user = call.account(&self.user)?;
+        call.provide(&user).await?;
         let usage = call.node.storage.ask(MeasureAccount { user: user.clone() }).await?;
         if usage.is_empty() {
             return Err(no_account(&user));

@@ -97,6 +97,7 @@ impl Operation for ListDevices {
 
     async fn run(self, call: &Call<'_>) -> Result<UserDevices, Error> {
         let user = call.account(&self.user)?;
+        call.provide(&user).await?;
         let list = devices::list(call.node, &user).await?.ok_or_else(|| no_account(&user))?;
         let items = list.devices.into_iter().map(Device::from).collect();
         Ok(UserDevices { items, unanswered: list.unanswered })

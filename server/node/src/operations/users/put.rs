@@ -18,7 +18,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, 
 
 /// Create or change a user
 ///
-/// What the request leaves out stays as it is. Repeating a request changes nothing.
+/// What the request leaves out stays as it is. Repeating a request changes nothing. A user from a source of accounts has no
+/// password here, and must be known to the directory or web service.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutUser {
@@ -70,9 +71,16 @@ impl Operation for PutUser {
 
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
         let (user, password) = (call.account(&self.user)?, self.password.map(|Password(secret)| secret));
+        let has_lookups = source_of(call.node, &user).map(|source| source.has_lookups());
+        if password.is_some() && has_lookups.is_some() {
+            return Err(CreateError::HasSource.into());
+        }
+        call.provide(&user).await?;
         let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
-        let is_new = standing.is_none() && self.only != Some(UserAction::Change);
-        if (is_new || password.is_some()) && source_of(call.node, &user).is_some() {
+        // An issuer of tokens cannot tell who exists, but it must be possible to keep a user out before the first login.
+        let is_kept_out = has_lookups == Some(false) && self.disabled == Some(true);
+        let is_new = standing.is_none() && (self.only != Some(UserAction::Change) || is_kept_out);
+        if is_new && has_lookups == Some(true) {
             return Err(CreateError::HasSource.into());
         }
         if standing.is_none() && !is_new {

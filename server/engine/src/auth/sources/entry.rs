@@ -1,0 +1,152 @@
+//! PURE. An entry of an LDAP directory, and the user that it describes.
+
+use std::collections::BTreeMap;
+
+use ldap3::SearchEntry;
+
+use althing_base::config::LdapSource;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::MAX_ENTRY_ID_BYTES;
+
+use super::name::account_named;
+
+/// The attributes by which Active Directory, 389 Directory Server and OpenLDAP's password policy lock an entry.
+const ACCOUNT_CONTROL: &str = "userAccountControl";
+const ACCOUNT_EXPIRES: &str = "accountExpires";
+const ACCOUNT_LOCK: &str = "nsAccountLock";
+const LOCKED_TIME: &str = "pwdAccountLockedTime";
+
+/// The flag `ACCOUNTDISABLE` of `userAccountControl`.
+const DISABLED_FLAG: i64 = 2;
+/// The value of `pwdAccountLockedTime` for a lock by an administrator. Other locks come from wrong passwords, and pass.
+const PERMANENT_LOCK: &str = "000001010000Z";
+/// `accountExpires` counts steps of 100 ns since 1601.
+const STEPS_PER_MS: u64 = 10_000;
+const MS_FROM_1601_TO_1970: u64 = 11_644_473_600_000;
+
+/// An entry. Names of attributes are compared without case.
+#[derive(Debug, Clone, Default)]
+pub struct Entry {
+    /// Its distinguished name.
+    pub dn: String,
+    /// The values by the name of their attribute, in lower case.
+    attributes: BTreeMap<String, Vec<Vec<u8>>>,
+}
+
+/// The attributes that [`Entry::accounts`], [`Entry::id`] and [`Entry::lock`] read.
+#[must_use]
+pub fn user_attributes(config: &LdapSource) -> Vec<&str> {
+    let own = config.id_attributes.iter().chain([&config.name_attribute]).map(String::as_str);
+    own.chain([ACCOUNT_CONTROL, ACCOUNT_EXPIRES, ACCOUNT_LOCK, LOCKED_TIME]).collect()
+}
+
+impl From<SearchEntry> for Entry {
+    fn from(SearchEntry { dn, attrs, bin_attrs }: SearchEntry) -> Self {
+        // The library takes a binary value for a text if it happens to be UTF-8.
+        let as_bytes = |texts: Vec<String>| texts.into_iter().map(String::into_bytes).collect();
+        let all = attrs.into_iter().map(|(name, texts)| (name, as_bytes(texts))).chain(bin_attrs);
+        Entry { dn, attributes: all.map(|(name, values)| (name.to_ascii_lowercase(), values)).collect() }
+    }
+}
+
+impl Entry {
+    /// The values of an attribute.
+    #[must_use]
+    pub fn values(&self, attribute: &str) -> &[Vec<u8>] {
+        self.attributes.get(&attribute.to_ascii_lowercase()).map_or(&[], Vec::as_slice)
+    }
+
+    /// The values of an attribute that are text.
+    #[must_use]
+    pub fn texts(&self, attribute: &str) -> Vec<&str> {
+        self.values(attribute).iter().filter_map(|value| str::from_utf8(value).ok()).collect()
+    }
+
+    /// The first value of an attribute, if it is text.
+    #[must_use]
+    pub fn text(&self, attribute: &str) -> Option<&str> {
+        str::from_utf8(self.values(attribute).first()?).ok()
+    }
+
+    /// The accounts that the entry names.
+    #[must_use]
+    pub fn accounts(&self, config: &LdapSource) -> Vec<BareJid> {
+        let account = |name| account_named(name, &config.domain, config.name_pattern.as_deref());
+        self.texts(&config.name_attribute).into_iter().filter_map(account).collect()
+    }
+
+    /// The value that the entry keeps for life, and that no other entry ever gets. Empty if the directory shows none.
+    #[must_use]
+    pub fn id(&self, config: &LdapSource) -> Vec<u8> {
+        let id = config.id_attributes.iter().find_map(|attribute| self.values(attribute).first());
+        id.into_iter().flatten().copied().take(MAX_ENTRY_ID_BYTES).collect()
+    }
+
+    /// The attribute by which the entry is disabled or has expired, if any.
+    #[must_use]
+    pub fn lock(&self, now: Timestamp) -> Option<&'static str> {
+        let number = |attribute| self.text(attribute)?.parse::<i64>().ok();
+        // 0 stands for never, and so does the largest number.
+        let expires = number(ACCOUNT_EXPIRES).filter(|steps| *steps > 0).map(i64::unsigned_abs);
+        let now_ms = now.as_millis().saturating_add(MS_FROM_1601_TO_1970);
+        let locks = [
+            (ACCOUNT_CONTROL, number(ACCOUNT_CONTROL).is_some_and(|flags| flags & DISABLED_FLAG != 0)),
+            (ACCOUNT_EXPIRES, expires.is_some_and(|steps| steps / STEPS_PER_MS <= now_ms)),
+            (ACCOUNT_LOCK, self.text(ACCOUNT_LOCK).is_some_and(|lock| lock.eq_ignore_ascii_case("true"))),
+            (LOCKED_TIME, self.text(LOCKED_TIME) == Some(PERMANENT_LOCK)),
+        ];
+        locks.into_iter().find_map(|(attribute, is_locked)| is_locked.then_some(attribute))
+    }
+
+    /// Adds the values of `part`. Active Directory sends a long attribute in ranges, such as `member;range=0-1499`, of which the
+    /// last ends with `*` (MS-ADTS §3.1.1.3.1.3.3). Returns the ranges that have to be requested next.
+    pub(super) fn add_ranges(&mut self, part: Entry) -> Vec<String> {
+        let mut missing = Vec::new();
+        for (name, values) in part.attributes {
+            let (attribute, range) = name.split_once(";range=").unwrap_or((&name, ""));
+            if let Some(last) = range.split_once('-').and_then(|(_, last)| last.parse::<u32>().ok()) {
+                missing.push(format!("{attribute};range={}-*", u64::from(last) + 1));
+            }
+            self.attributes.entry(attribute.to_owned()).or_default().extend(values);
+        }
+        self.dn = part.dn;
+        missing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(attribute: &str, value: &str) -> Entry {
+        let attrs = [(attribute.to_owned(), vec![value.to_owned()])].into();
+        SearchEntry { dn: "cn=a".to_owned(), attrs, bin_attrs: Default::default() }.into()
+    }
+
+    #[test]
+    fn only_lasting_locks_count() {
+        for (attribute, value, is_locked) in [
+            (ACCOUNT_CONTROL, "512", false),
+            (ACCOUNT_CONTROL, "66050", true),
+            (ACCOUNT_EXPIRES, "0", false),
+            (ACCOUNT_EXPIRES, "9223372036854775807", false),
+            (ACCOUNT_EXPIRES, "116444736000000000", true),
+            (ACCOUNT_EXPIRES, "116444736020000000", false),
+            (ACCOUNT_LOCK, "TRUE", true),
+            (LOCKED_TIME, "20300131120000Z", false),
+            (LOCKED_TIME, PERMANENT_LOCK, true),
+        ] {
+            let lock = entry(attribute, value).lock(Timestamp::from_millis(1_000));
+            assert_eq!(lock, is_locked.then_some(attribute), "{value}");
+        }
+    }
+
+    #[test]
+    fn ranges_are_joined() {
+        let mut whole = Entry::default();
+        assert_eq!(whole.add_ranges(entry("member;Range=0-0", "a")), ["member;range=1-*"]);
+        assert!(whole.add_ranges(entry("member;range=1-*", "b")).is_empty());
+        assert_eq!(whole.texts("Member"), ["a", "b"]);
+    }
+}

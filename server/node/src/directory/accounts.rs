@@ -1,0 +1,247 @@
+//! Creates the accounts of the users of a directory, and disables those of leavers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use tracing::info;
+
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::sources::{Entry, OTHER_ENTRY_CURE, Source, StepResult, user_attributes};
+use althing_engine::session::ending::{Ending, end_account};
+use althing_proto::jid::BareJid;
+use althing_storage::{
+    CopiedProfile, EntryLink, GetAccountStatus, LinkAccount, ListAccounts, ListDisabled, ListEntryLinks,
+    MarkLeaver,
+};
+
+use super::groups::{MEMBER_KEY_ATTRIBUTES, MemberKey};
+use super::profiles::{VERSION_ATTRIBUTES, version};
+use super::round::{Round, SyncError, Users, count};
+
+/// The number of accounts that are created at the same time.
+const LINKS_AT_ONCE: usize = 16;
+/// A round that is not forced disables at most this many accounts, or this share of the enabled ones if that is more.
+const FEW_LEAVERS: usize = 5;
+const LEAVERS_PERCENT: usize = 20;
+
+/// A user with an active entry.
+#[derive(Debug, Clone)]
+pub(super) struct Person {
+    pub(super) dn: String,
+    id: Vec<u8>,
+    /// The values by which groups name the entry.
+    pub(super) keys: Vec<MemberKey>,
+    /// See [`CopiedProfile::version`].
+    pub(super) version: u64,
+    /// The entry's values as the profile has last got them.
+    pub(super) copied: CopiedProfile,
+}
+
+/// The accounts of a domain.
+struct Stored {
+    accounts: BTreeSet<BareJid>,
+    disabled: BTreeSet<BareJid>,
+    links: BTreeMap<BareJid, EntryLink>,
+}
+
+impl Stored {
+    fn excludes(&self, user: &BareJid, entry: &[u8]) -> bool {
+        self.links.get(user).is_some_and(|link| link.excludes(entry))
+    }
+
+    fn has_left(&self, user: &BareJid) -> bool {
+        self.links.get(user).is_some_and(|link| link.left.is_some())
+    }
+}
+
+/// Whether the loss of so many entries is more likely a mistake in the directory or the configuration.
+fn are_too_many(leavers: usize, enabled: usize) -> bool {
+    leavers > 1 && (leavers == enabled || leavers > FEW_LEAVERS.max(enabled * LEAVERS_PERCENT / 100))
+}
+
+impl Round<'_> {
+    pub(super) async fn update_accounts(&mut self, source: &Source) -> Result<Users, SyncError> {
+        // Before the directory, so that a user who joins and logs in meanwhile is not taken for a leaver.
+        let stored = self.read_accounts().await?;
+        let mut active = Box::pin(self.read_people(source)).await?;
+        if active.is_empty() {
+            return Err(SyncError::NoUsers);
+        }
+        self.counts.users = count(active.len());
+        for (user, person) in std::mem::take(&mut active) {
+            if stored.excludes(&user, &person.id) {
+                self.note(format_args!(
+                    "{user} belongs to an earlier entry with this name. {OTHER_ENTRY_CURE}"
+                ));
+                continue;
+            }
+            let copied = stored.links.get(&user).map(|link| link.profile.clone()).unwrap_or_default();
+            active.insert(user, Person { copied, ..person });
+        }
+        let absent: Vec<_> = stored.accounts.iter().filter(|user| !active.contains_key(*user)).collect();
+        let leavers: Vec<_> =
+            absent.iter().copied().filter(|user| !stored.disabled.contains(*user)).collect();
+        let enabled = stored.accounts.difference(&stored.disabled).count();
+        if let Some(&example) = leavers.first()
+            && are_too_many(leavers.len(), enabled)
+            && !self.is_forced
+        {
+            return Err(SyncError::TooManyLeavers {
+                leavers: leavers.len(),
+                enabled,
+                example: example.clone(),
+            });
+        }
+        let mut gone = BTreeSet::new();
+        for user in absent {
+            if Box::pin(self.disable_leaver(source, &stored, user)).await? {
+                gone.insert(user.clone());
+            }
+        }
+        self.link_accounts(&stored, &mut active).await?;
+        Ok(Users { active, gone })
+    }
+
+    fn is_managed(&self, user: &BareJid) -> bool {
+        self.node.config().sources.manages(user) && !is_anonymous(user)
+    }
+
+    async fn read_accounts(&self) -> Result<Stored, SyncError> {
+        let (storage, list) = (&self.node.storage, ListAccounts::of(&self.config.domain, None, usize::MAX));
+        let accounts = storage.list(list.clone()).await?;
+        Ok(Stored {
+            accounts: accounts.into_iter().filter(|user| self.is_managed(user)).collect(),
+            disabled: storage.list(ListDisabled { list: list.clone() }).await?.into_iter().collect(),
+            links: storage.list(ListEntryLinks { list }).await?.into_iter().collect(),
+        })
+    }
+
+    /// The users who could log in with the right password.
+    async fn read_people(&mut self, source: &Source) -> Result<BTreeMap<BareJid, Person>, SyncError> {
+        let (config, now) = (self.config, self.node.now());
+        let filter =
+            format!("(&({}=*){})", config.name_attribute, config.filter.as_deref().unwrap_or_default());
+        let mut attributes = user_attributes(config);
+        for attribute in MEMBER_KEY_ATTRIBUTES.into_iter().chain(VERSION_ATTRIBUTES) {
+            if !attributes.iter().any(|known| known.eq_ignore_ascii_case(attribute)) {
+                attributes.push(attribute);
+            }
+        }
+        let (mut people, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        let visit = |entry: Entry| {
+            let (accounts, is_active) = (entry.accounts(config), entry.lock(now).is_none());
+            // A pattern leaves out the users of other domains on purpose.
+            if accounts.is_empty() && is_active && config.name_pattern.is_none() {
+                self.note(format_args!("{}: its {} is no user name", entry.dn, config.name_attribute));
+            }
+            for user in BTreeSet::from_iter(accounts) {
+                if !self.is_managed(&user) {
+                    continue;
+                }
+                if !seen.insert(user.clone()) {
+                    self.note(format_args!("{user} has several entries, and cannot log in"));
+                    people.remove(&user);
+                } else if is_active {
+                    let person = Person {
+                        dn: entry.dn.clone(),
+                        id: entry.id(config),
+                        keys: MemberKey::of_user(&entry),
+                        version: version(&entry),
+                        copied: CopiedProfile::default(),
+                    };
+                    people.insert(user, person);
+                }
+            }
+        };
+        Box::pin(source.open_reader().await?.search(&config.base, &filter, &attributes, visit)).await?;
+        let without_id = people.values().filter(|person| person.id.is_empty()).count();
+        if without_id > 0 && !config.id_attributes.is_empty() {
+            self.note(format_args!(
+                "{without_id} entries show none of id_attributes, so a new entry with such a name gets the old account"
+            ));
+        }
+        Ok(people)
+    }
+
+    /// Disables the account of a user whom the search has not found, and ends its sessions. Returns whether the user is gone.
+    async fn disable_leaver(
+        &mut self,
+        source: &Source,
+        stored: &Stored,
+        user: &BareJid,
+    ) -> Result<bool, SyncError> {
+        let node = self.node;
+        if !stored.disabled.contains(user) || !stored.has_left(user) {
+            // A search in pages can miss an entry that changes meanwhile.
+            match source.find_entry(node, user).await {
+                Ok(entry) if !stored.excludes(user, &entry) => {
+                    self.note(format_args!(
+                        "{user} has an entry, but the search for all users has missed it"
+                    ));
+                    return Ok(false);
+                }
+                Err(step) if step.result == StepResult::Unavailable => return Err(step.into()),
+                Ok(_) | Err(_) => {}
+            }
+            if node.storage.run(MarkLeaver { user: user.clone(), now: node.now() }).await? {
+                info!(jid = %user, "account disabled: its entry in the directory is gone or locked");
+                self.counts.left += 1;
+            }
+        } else if node.routes.locate_account(user).is_empty() || !self.is_still_disabled(user).await? {
+            return Ok(true);
+        }
+        end_account(node, user, Ending::Disabled, None).await;
+        Ok(true)
+    }
+
+    /// An earlier round may have been cut off before the sessions ended. But they may also be those of a user who has just returned.
+    async fn is_still_disabled(&self, user: &BareJid) -> Result<bool, SyncError> {
+        let status = self.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        Ok(status.is_some_and(|status| status.disabled.is_some()))
+    }
+
+    async fn link_accounts(
+        &mut self,
+        stored: &Stored,
+        active: &mut BTreeMap<BareJid, Person>,
+    ) -> Result<(), SyncError> {
+        let node = self.node;
+        let changes: Vec<_> = active
+            .iter()
+            .filter(|(user, person)| !stored.links.get(*user).is_some_and(|link| link.is_current(&person.id)))
+            .map(|(user, person)| LinkAccount {
+                user: user.clone(),
+                entry: person.id.clone(),
+                replaces: false,
+                now: node.now(),
+            })
+            .collect();
+        for changes in changes.chunks(LINKS_AT_ONCE) {
+            let results = try_join_all(changes.iter().map(|change| node.storage.run(change.clone()))).await?;
+            for (LinkAccount { user, .. }, is_linked) in changes.iter().zip(results) {
+                if !is_linked {
+                    active.remove(user);
+                } else if !stored.accounts.contains(user) || stored.has_left(user) {
+                    info!(jid = %user, "account linked to its entry in the directory");
+                    self.counts.joined += 1;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_never_disables_everybody_or_a_large_share() {
+        for (leavers, enabled) in [(0, 0), (1, 1), (5, 6), (200, 1_000)] {
+            assert!(!are_too_many(leavers, enabled), "{leavers} of {enabled}");
+        }
+        for (leavers, enabled) in [(2, 2), (6, 20), (201, 1_000)] {
+            assert!(are_too_many(leavers, enabled), "{leavers} of {enabled}");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Makes the groups of a directory into administrators, shared roster groups and the members of rooms.
+//!
+//! Only users of the directory are added and removed. Local accounts and users of other domains stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tracing::info;
+
+use althing_engine::auth::sources::Source;
+use althing_modules::groups::{check_name, delete_group, set_members};
+use althing_modules::rooms::operator::{self, Change, MAX_UPDATED_AFFILIATIONS, RoomError, Update};
+use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
+use althing_storage::{DirectoryChange, GetGroupMembers, ListDirectoryGroups};
+
+use super::groups::Groups;
+use super::round::{Round, SyncError, Users, count};
+
+/// Maximum number of roster groups from one directory.
+const MAX_ROSTER_GROUPS: usize = 1_000;
+/// Maximum number of administrators from one directory. A larger group is a mistake, and gives nobody any rights.
+const MAX_ADMINS: usize = 100;
+/// The author of changes of rooms, for the log.
+const AUTHOR: &str = "the directory";
+
+/// The members that the directory names.
+#[derive(Default)]
+pub(super) struct Wanted {
+    pub(super) admins: BTreeSet<BareJid>,
+    roster_groups: BTreeMap<String, BTreeSet<BareJid>>,
+    rooms: BTreeMap<BareJid, BTreeSet<BareJid>>,
+}
+
+impl Round<'_> {
+    pub(super) async fn read_memberships(
+        &mut self,
+        source: &Source,
+        users: &Users,
+    ) -> Result<Wanted, SyncError> {
+        let (settings, mut wanted) = (self.settings, Wanted::default());
+        if settings.roster_groups.is_none() && settings.admin_group.is_none() && settings.rooms.is_empty() {
+            return Ok(wanted);
+        }
+        let base = settings.group_base.as_ref().unwrap_or(&self.config.base).clone();
+        let mut groups = Box::pin(Groups::list(source.open_reader().await?, &base, &users.active)).await?;
+        if let Some(dn) = &settings.admin_group {
+            match groups.members(dn).await? {
+                Some(admins) if admins.len() <= MAX_ADMINS => wanted.admins = admins,
+                Some(_) => self.note(format_args!("admin_group is ignored: it has over {MAX_ADMINS} users")),
+                None => self.note(format_args!("admin_group is ignored: {dn} is no group below {base}")),
+            }
+        }
+        for (room, dn) in &settings.rooms {
+            match BareJid::new(room).ok().zip(groups.members(dn).await?) {
+                Some((room, members)) => wanted.rooms.entry(room).or_default().extend(members),
+                None => self.note(format_args!("{room} stays as it is: {dn} is no group below {base}")),
+            }
+        }
+        let Some(filter) = &settings.roster_groups else { return Ok(wanted) };
+        let found = Box::pin(groups.find(filter)).await?;
+        if found.len() > MAX_ROSTER_GROUPS {
+            return Err(SyncError::TooManyGroups(MAX_ROSTER_GROUPS));
+        }
+        for (dn, name) in found {
+            if let Err(error) = check_name(&name) {
+                self.note(format_args!("{dn} is skipped: {error}"));
+            } else if let Some(members) = groups.members(&dn).await?.filter(|members| !members.is_empty()) {
+                wanted.roster_groups.entry(name).or_default().extend(members);
+            }
+        }
+        Ok(wanted)
+    }
+
+    /// Refuses to remove several active users if the directory shows no members at all: `bind_dn` has probably lost a right.
+    fn check_removals(&self, wanted: &Wanted, removals: usize) -> Result<(), SyncError> {
+        let is_empty = wanted.roster_groups.values().chain(wanted.rooms.values()).all(BTreeSet::is_empty);
+        if is_empty && removals > 1 && !self.is_forced { Err(SyncError::NoMembers) } else { Ok(()) }
+    }
+
+    pub(super) async fn update_admins(&self, admins: &BTreeSet<BareJid>) -> Result<(), SyncError> {
+        let before: BTreeSet<_> = self.state.admins.iter().cloned().collect();
+        if before == *admins {
+            return Ok(());
+        }
+        self.record(DirectoryChange::Admins(admins.iter().cloned().collect())).await?;
+        for user in admins.difference(&before) {
+            info!(jid = %user, "administrator added by the directory");
+        }
+        for user in before.difference(admins) {
+            info!(jid = %user, "administrator removed by the directory");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn update_roster_groups(
+        &mut self,
+        users: &Users,
+        wanted: &Wanted,
+    ) -> Result<(), SyncError> {
+        let node = self.node;
+        let filled = node.storage.ask(ListDirectoryGroups { domain: self.config.domain.clone() }).await?;
+        let filled: BTreeSet<String> = filled.into_iter().collect();
+        // Groups that are gone come first, because a user can be in a limited number of groups.
+        let former = filled.iter().filter(|name| !wanted.roster_groups.contains_key(*name));
+        for name in former.chain(wanted.roster_groups.keys()) {
+            let record = |is_filled| DirectoryChange::Group { name: name.clone(), is_filled };
+            let current = node.storage.ask(GetGroupMembers { name: name.clone() }).await?.unwrap_or_default();
+            let current = current.into_iter().filter(|member| !member.is_leaving).map(|member| member.user);
+            let (own, mut members): (BTreeSet<_>, BTreeSet<_>) = current.partition(|user| users.has(user));
+            let named = wanted.roster_groups.get(name);
+            if self.settings.roster_groups.is_some() {
+                self.check_removals(wanted, own.difference(&users.gone).count())?;
+            }
+            if !filled.contains(name) {
+                self.record(record(true)).await?;
+            }
+            members.extend(named.into_iter().flatten().cloned());
+            if members.is_empty() {
+                Box::pin(delete_group(node, name)).await?;
+                self.counts.memberships += count(own.len());
+            } else {
+                let set = Box::pin(set_members(node, name, &members)).await?;
+                self.counts.memberships += set.added + set.removed;
+                for user in set.refused {
+                    self.note(format_args!(
+                        "{user} is not in \"{name}\": it is full, or the user has too many groups"
+                    ));
+                }
+            }
+            if named.is_none() {
+                self.record(record(false)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn update_rooms(&mut self, users: &Users, wanted: &Wanted) -> Result<(), SyncError> {
+        for (room, members) in &wanted.rooms {
+            let result = match Box::pin(self.read_room(room)).await {
+                Ok(current) => {
+                    // Owners, admins and bans are the room's own decisions.
+                    let is_removed = |user: &&BareJid| {
+                        current.get(*user) == Some(&Affiliation::Member)
+                            && users.has(user)
+                            && !members.contains(*user)
+                    };
+                    let removed: Vec<_> = current.keys().filter(is_removed).collect();
+                    let added: Vec<_> = members.iter().filter(|user| !current.contains_key(*user)).collect();
+                    self.check_removals(
+                        wanted,
+                        removed.iter().filter(|user| !users.gone.contains(**user)).count(),
+                    )?;
+                    Box::pin(self.change_room(room, &removed, &added)).await
+                }
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok(()) => {}
+                Err(RoomError::Storage(error)) => return Err(error.into()),
+                Err(error) => self.note(format_args!("{room} is not up to date: {error}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// The affiliations of a room. A missing room is created, as a private one.
+    async fn read_room(&self, room: &BareJid) -> Result<BTreeMap<BareJid, Affiliation>, RoomError> {
+        match operator::overview(self.node, room).await {
+            Err(RoomError::NoRoom(_)) => {
+                let creation = Change::Update(Update { creates: true, ..Update::default() });
+                operator::change(self.node, room, &creation, AUTHOR).await?;
+            }
+            found => drop(found?),
+        }
+        let (mut affiliations, mut after) = (BTreeMap::new(), None);
+        loop {
+            let part = operator::members(self.node, room, after, usize::MAX).await?;
+            let entries = part.entries.into_iter().filter(|member| member.affiliation != Affiliation::None);
+            affiliations.extend(entries.map(|member| (member.user, member.affiliation)));
+            after = part.next;
+            if after.is_none() {
+                return Ok(affiliations);
+            }
+        }
+    }
+
+    async fn change_room(
+        &mut self,
+        room: &BareJid,
+        removed: &[&BareJid],
+        added: &[&BareJid],
+    ) -> Result<(), RoomError> {
+        for (users, affiliation) in [(removed, Affiliation::None), (added, Affiliation::Member)] {
+            for users in users.chunks(MAX_UPDATED_AFFILIATIONS) {
+                let affiliations = users.iter().map(|user| ((*user).clone(), affiliation)).collect();
+                let change = Change::Update(Update { affiliations, invites: true, ..Update::default() });
+                operator::change(self.node, room, &change, AUTHOR).await?;
+                self.counts.memberships += count(users.len());
+            }
+        }
+        Ok(())
+    }
+}

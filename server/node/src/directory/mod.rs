@@ -1,0 +1,137 @@
+//! The synchronization with LDAP directories (`[sources.ldap.sync]`).
+//!
+//! The first node that is up makes the rounds. Requests for a round, its report and the administrators are in the store, where
+//! each node reads them. Each step of a round can be repeated, so a round that is cut off needs no repair.
+//!
+//! | file          | content                                          |
+//! |---------------|--------------------------------------------------|
+//! | `round`       | the order of the steps, and their errors         |
+//! | `accounts`    | joiners and leavers                              |
+//! | `groups`      | the members of the directory's groups            |
+//! | `memberships` | administrators, roster groups, members of rooms  |
+//! | `profiles`    | names and photos                                 |
+//! | `dn`          | the comparison of distinguished names            |
+
+mod accounts;
+mod dn;
+mod groups;
+mod memberships;
+mod profiles;
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info, warn};
+
+use althing_base::config::{LdapSource, LdapSync};
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    ChangeDirectory, DirectoryChange, DirectoryState, GetDirectoryState, StorageError, SyncCounts,
+};
+
+use crate::retention::is_responsible;
+use round::Round;
+
+/// Interval at which a node reads the state of the directories.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum delay after a round that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Delay after a failure of the store, which may have lost the report of a round.
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Tells this node of a request that it has stored itself, before it would read it.
+#[derive(Default)]
+pub(crate) struct NewRequests(pub(crate) Notify);
+
+/// Runs until it is dropped. It does not use the store unless a directory is synchronized.
+pub(crate) async fn run(node: Arc<NodeContext>) {
+    let follow = async {
+        loop {
+            read_states(&node).await;
+            sleep(READ_INTERVAL).await;
+        }
+    };
+    tokio::join!(follow, Box::pin(make_rounds(&node)));
+}
+
+/// Updates this node's copy of the administrators, and the metric. If the store does not answer, both stay as they are.
+pub(crate) async fn read_states(node: &NodeContext) {
+    let (config, mut admins, mut failing) = (Arc::clone(&node.config()), Vec::new(), 0);
+    for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
+        let state = match node.storage.ask(GetDirectoryState { domain: source.domain.clone() }).await {
+            Ok(state) => *state,
+            Err(error) => return debug!(%error, "the state of a directory cannot be read now"),
+        };
+        failing += i64::from(state.report.is_some_and(|report| report.failure.is_some()));
+        if settings.admin_group.is_some() {
+            admins.extend(state.admins);
+        }
+    }
+    node.state::<DirectoryAdmins>().set(admins);
+    node.metrics.sources.failed_syncs.set(failing);
+}
+
+async fn make_rounds(node: &Arc<NodeContext>) {
+    loop {
+        let _requested = timeout(READ_INTERVAL, node.state::<NewRequests>().0.notified()).await;
+        let config = Arc::clone(&node.config());
+        for (source, settings) in config.sources.synchronized() {
+            if !is_responsible(node) || !node.storage.has_directories() {
+                break;
+            }
+            tokio::select! {
+                result = Box::pin(make_due_round(node, source, settings)) => if let Err(error) = result {
+                    warn!(domain = source.domain, %error, "storage could not answer: a directory is not synchronized");
+                    sleep(STORE_RETRY_DELAY).await;
+                },
+                () = end_of_responsibility(node) => {}
+            }
+        }
+    }
+}
+
+async fn end_of_responsibility(node: &NodeContext) {
+    while is_responsible(node) {
+        sleep(READ_INTERVAL).await;
+    }
+}
+
+async fn make_due_round(
+    node: &Arc<NodeContext>,
+    source: &LdapSource,
+    settings: &LdapSync,
+) -> Result<(), StorageError> {
+    let domain = source.domain.as_str();
+    let state = node.storage.ask(GetDirectoryState { domain: domain.to_owned() }).await?;
+    if !is_due(&state, Duration::from_secs(settings.interval_s), node.now()) {
+        return Ok(());
+    }
+    let report = Round::new(node, source, settings, &state).run().await;
+    let SyncCounts { joined, left, profiles, memberships, problems, .. } = report.counts;
+    if let Some(error) = &report.failure {
+        warn!(domain, error, "the synchronization of a directory has failed");
+    } else if problems > 0 && state.report.as_ref().is_none_or(|last| last.problems != report.problems) {
+        warn!(
+            domain,
+            "the synchronization of a directory has skipped something: run `althing directory status`"
+        );
+    } else if joined + left + profiles + memberships > 0 {
+        info!(domain, "directory synchronized");
+    }
+    let change = DirectoryChange::Report(Box::new(report));
+    node.storage.run(ChangeDirectory { domain: domain.to_owned(), change }).await?;
+    read_states(node).await;
+    Ok(())
+}
+
+fn is_due(state: &DirectoryState, interval: Duration, now: Timestamp) -> bool {
+    let Some(last) = &state.report else { return true };
+    let delay = if last.failure.is_some() { interval.min(RETRY_DELAY) } else { interval };
+    // A report from the future was written by a node with a wrong clock.
+    state.requested > last.request || now.since(last.ended).max(last.ended.since(now)) >= delay
+}

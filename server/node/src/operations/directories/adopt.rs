@@ -1,0 +1,57 @@
+//! Gives an account to the entry that has its name now.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_engine::auth::sources::{StepResult, source_of};
+use althing_storage::{GetEntryLink, LinkAccount};
+
+use super::need_current_nodes;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Give an account to its new entry in the directory
+///
+/// A new entry with an old name cannot log in, because it may be that of another person. After this request it has the account with
+/// all data. To give it an empty account, delete the user instead.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AdoptAccount {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+impl Operation for AdoptAccount {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "adopt_account",
+        method: Method::Put,
+        path: "/v1/users/{user}/directory-entry",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let (user, node) = (call.account(&self.user)?, call.node);
+        let source = source_of(node, &user).filter(|source| source.is_directory());
+        let source =
+            source.ok_or_else(|| Error::conflict(format!("{user} does not come from sources.ldap")))?;
+        need_current_nodes(call)?;
+        let entry = source.find_entry(node, &user).await.map_err(|step| match step.result {
+            StepResult::Unavailable => Error::unavailable("the directory does not answer: see the log"),
+            _ => Error::not_found(format!("the directory has no active entry for {user}, or several")),
+        })?;
+        let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
+        let changed = !link.is_some_and(|link| link.is_current(&entry));
+        if changed {
+            node.storage
+                .run(LinkAccount { user: user.clone(), entry, replaces: true, now: node.now() })
+                .await?;
+            tracing::info!(jid = %user, "account given to its entry in the directory by {}", call.caller.role);
+        }
+        Ok(Changed { changed })
+    }
+}

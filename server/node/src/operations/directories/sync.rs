@@ -1,0 +1,66 @@
+//! Requests a round of synchronization.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{ChangeDirectory, DirectoryChange};
+
+use super::need_current_nodes;
+use crate::directory::NewRequests;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Synchronize a domain with its directory now
+///
+/// The round begins within seconds, or after the one that is in progress. It has ended when `last_round.request` in the list of
+/// directories has reached the number in the answer.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SyncDirectory {
+    /// The domain.
+    pub domain: String,
+    /// Whether the round goes on even if many users or all members of groups are gone. It also reads all profiles again. This needs
+    /// the scope `all`.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// A request for a round of synchronization.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RequestedSync {
+    /// Its number.
+    pub request: u32,
+}
+
+impl Operation for SyncDirectory {
+    type Output = RequestedSync;
+
+    const SPEC: Spec = Spec {
+        name: "sync_directory",
+        method: Method::Post,
+        path: "/v1/directories/{domain}/rounds",
+        scope: Scope::ServerWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<RequestedSync, Error> {
+        let (domain, node) = (call.domain(&self.domain)?.as_str().to_owned(), call.node);
+        if self.force {
+            call.caller.need(Scope::All)?;
+        }
+        if !node.config().sources.synchronized().any(|(source, _)| source.domain == domain) {
+            return Err(Error::conflict(format!(
+                "{domain} has no directory with a table [sources.ldap.sync]"
+            )));
+        }
+        if node.workers.get().is_none() {
+            return Err(Error::conflict("only a running server synchronizes: start it first"));
+        }
+        need_current_nodes(call)?;
+        let change = DirectoryChange::Request { is_forced: self.force };
+        let request = node.storage.run(ChangeDirectory { domain, change }).await?;
+        node.state::<NewRequests>().0.notify_one();
+        Ok(RequestedSync { request })
+    }
+}

@@ -1,0 +1,143 @@
+//! `althing directory`: the synchronization with LDAP directories.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use althing_node::operations::directories::{
+    AdoptAccount, Directory, DirectoryRound, ListDirectories, SyncDirectory,
+};
+use althing_node::operations::users::ListUsers;
+
+use super::NodeOptions;
+use super::console::{Format, print_line, print_next};
+
+/// Interval at which the command looks whether a round has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NO_DIRECTORY: &str = "no directory is synchronized: add [sources.ldap.sync] to the configuration";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DirectoryCommand {
+    /// Show the last round of synchronization, and the administrators from the directory
+    Status(StatusArgs),
+    /// Synchronize now, and wait for the result
+    Sync(SyncArgs),
+    /// Give accounts, with all data, to the new entries that have their names
+    Adopt(AdoptArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct StatusArgs {
+    /// Only this domain
+    domain: Option<String>,
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SyncArgs {
+    #[command(flatten)]
+    status: StatusArgs,
+    /// Go on even if many users or all members of groups are gone, and read all profiles again
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AdoptArgs {
+    /// The accounts, as name@domain
+    #[arg(value_name = "USER", required_unless_present = "all")]
+    users: Vec<String>,
+    /// All enabled accounts of this domain, after a move to a new directory
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "users")]
+    all: Option<String>,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+pub(super) fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            DirectoryCommand::Status(args) => status(args, None).await,
+            DirectoryCommand::Sync(SyncArgs { status: args, force }) => status(args, Some(force)).await,
+            DirectoryCommand::Adopt(args) => adopt(args).await,
+        }
+    })
+}
+
+/// Prints the state of the directories. With `force`, each has a round first.
+async fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
+    let mut node = args.node_options.connect().await?;
+    let mut directories = node.run::<ListDirectories>(json!({})).await?.directories;
+    directories
+        .retain(|it| args.domain.as_ref().is_none_or(|domain| domain.eq_ignore_ascii_case(&it.domain)));
+    ensure!(!directories.is_empty(), NO_DIRECTORY);
+    let mut has_failed = false;
+    for mut directory in directories {
+        if let Some(force) = force {
+            let input = json!({ "domain": directory.domain, "force": force });
+            let request = node.run::<SyncDirectory>(input).await?.request;
+            while directory.last_round.as_ref().is_none_or(|round| round.request < request) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let all = node.run::<ListDirectories>(json!({})).await?.directories;
+                let found = all.into_iter().find(|it| it.domain == directory.domain);
+                directory = found.ok_or_else(|| anyhow::anyhow!(NO_DIRECTORY))?;
+            }
+        }
+        has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
+        print_next(if args.format.json { serde_json::to_string(&directory)? } else { describe(&directory) })?;
+    }
+    ensure!(!has_failed, "the last round has failed");
+    Ok(())
+}
+
+fn describe(Directory { domain, admins, last_round, last_success }: &Directory) -> String {
+    let Some(round) = last_round else { return format!("{domain}: the first round has not ended yet") };
+    let DirectoryRound { users, joined, left, profiles, memberships, skipped, .. } = round;
+    let mut lines = vec![
+        format!("{domain}: {users} users at {}", round.ended.0.to_xep0082()),
+        format!(
+            "  joined: {joined}, left: {left}, profiles: {profiles}, memberships: {memberships}, skipped: {skipped}"
+        ),
+    ];
+    if !admins.is_empty() {
+        lines.push(format!("  administrators: {}", admins.join(", ")));
+    }
+    lines.extend(round.problems.iter().map(|problem| format!("  skipped: {problem}")));
+    if let Some(failure) = &round.failure {
+        let success = last_success.map_or_else(|| "never".to_owned(), |time| time.0.to_xep0082());
+        lines.push(format!("  failed: {failure}\n  last complete round: {success}"));
+    }
+    lines.join("\n")
+}
+
+async fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
+    let (mut node, mut after) = (node_options.connect().await?, None);
+    while let Some(domain) = &all {
+        let page =
+            node.run::<ListUsers>(json!({ "domain": domain, "disabled": false, "after": after })).await?;
+        users.extend(page.items.into_iter().map(|item| item.user));
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let mut failures = 0;
+    for user in &users {
+        match node.run::<AdoptAccount>(json!({ "user": user })).await {
+            Ok(result) => {
+                print_line(format_args!("{user}: {}", if result.changed { "adopted" } else { "unchanged" }))?
+            }
+            Err(error) => {
+                failures += 1;
+                print_line(format_args!("{user}: {error:#}"))?;
+            }
+        }
+    }
+    ensure!(failures == 0, "{failures} of {} accounts were not adopted", users.len());
+    Ok(())
+}

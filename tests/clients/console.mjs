@@ -103,7 +103,7 @@ async function submit(button, fields = {}, scope = main) {
   const form = hasDialog ? page.locator("dialog[open] form") : first.locator("xpath=ancestor::form");
   for (const [field, value] of Object.entries(fields)) {
     const input = form.locator(`[name="${field}"], [type=checkbox][value="${field}"]`);
-    await (value === true ? input.check() : input.fill(value));
+    await (value === true ? input.check() : value.index ? input.selectOption(value) : input.fill(value));
   }
   await form.getByRole("button", name).click();
 }
@@ -187,7 +187,7 @@ async function webhooks() {
 
 async function rooms(ann, friend) {
   await go("Rooms");
-  await submit("Create room", { room: ROOM, name: MARKUP, owner: ANN });
+  await submit("Create room", { room: ROOM, name: MARKUP, owner: ANN, kind: { index: 1 } });
   await see("The room is created.");
   for (const [person, nick] of [[ann, "Ann"], [friend, MARKUP]]) {
     await person.xmpp.send(xml("presence", { to: `${ROOM}/${nick}` }, xml("x", "http://jabber.org/protocol/muc")));

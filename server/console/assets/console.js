@@ -9,6 +9,7 @@
   const parse = (text) => new DOMParser().parseFromString(text, "text/html");
   const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
   const charts = new Map();
+  const recolour = () => charts.forEach((chart) => chart.redraw(false, true));
 
   if (localStorage.theme) root.dataset.theme = localStorage.theme;
 
@@ -106,6 +107,8 @@
     if (!("busy" in form.dataset)) send(form, event.submitter);
   });
 
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", recolour);
+
   document.addEventListener("input", ({ target }) => target.form && showCommand(target.form));
 
   document.addEventListener("click", ({ target }) => {
@@ -118,7 +121,7 @@
       button.setAttribute("aria-expanded", button.getAttribute("aria-expanded") !== "true");
     } else if (button?.matches(".theme")) {
       root.dataset.theme = localStorage.theme = getComputedStyle(root).colorScheme === "dark" ? "light" : "dark";
-      charts.forEach((chart) => chart.redraw(false, true));
+      recolour();
     } else if (button?.matches(".copy")) {
       const text = button.previousElementSibling;
       getSelection().selectAllChildren(text);

@@ -215,7 +215,7 @@ fn push(delivery: &UserDelivery) -> Markup {
         }
     });
     let hint = "No app has registered for push. The user turns it on in the app.";
-    listing(&["Service", "Registered by", "State"], rows, hint)
+    listing(&["Service", "Client", "State"], rows, hint)
 }
 
 fn session_row(visit: &Visit, session: &Session) -> Markup {

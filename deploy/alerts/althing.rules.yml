@@ -57,6 +57,7 @@ groups:
           summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has no leader"
           description: "Nobody can log in or change anything. Usually most replicas are down or cannot reach each other."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnoleader
+          runbook: deploy/alerts/README.md#althingraftnoleader
       - alert: AlthingRaftNodeWithoutLeader
         expr: >-
           althing_raft_has_leader{job!=""} == 0
@@ -68,6 +69,7 @@ groups:
           summary: "{{ $labels.instance }} has no contact with the leader of the Raft group {{ $labels.group }}"
           description: "This node is cut off and serves nobody, while the others continue. Check its network, its clock and its certificate (althing check-config)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
+          runbook: deploy/alerts/README.md#althingraftnodewithoutleader
       - alert: AlthingRaftTwoLeaders
         # Prometheus keeps the last values of a deleted pod for about two scrape intervals.
         expr: >-
@@ -78,6 +80,7 @@ groups:
           summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has two leaders"
           description: "One leader is cut off, or the nodes are two clusters. Compare althing cluster status on both."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrafttwoleaders
+          runbook: deploy/alerts/README.md#althingrafttwoleaders
       - alert: AlthingRaftQuorumLost
         # The nodes know best. For releases without their metric, the replicas that answer are counted.
         expr: >-
@@ -91,6 +94,7 @@ groups:
           summary: "{{ $labels.job }} has lost the majority of its replicas"
           description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
+          runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
         # In a rollout, one replica after the other is away. So the ten minutes begin again when a node starts.
         expr: >-
@@ -105,6 +109,7 @@ groups:
           summary: "{{ $labels.job }} stops if one more replica fails"
           description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
+          runbook: deploy/alerts/README.md#althingraftnofaulttolerance
       - alert: AlthingRaftLeaderFlapping
         # A node that stops hands its leadership over, so the changes of a rollout do not count.
         expr: >-
@@ -116,6 +121,7 @@ groups:
           summary: "The leader of the Raft group {{ $labels.group }} changed at least 4 times in 15 minutes"
           description: "Heartbeats arrive too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftleaderflapping
+          runbook: deploy/alerts/README.md#althingraftleaderflapping
       - alert: AlthingRaftFollowerLag
         expr: >-
           max by (job, namespace, group) (althing_raft_last_log_index{job!=""}) - on (job, namespace, group) group_right
@@ -127,6 +133,7 @@ groups:
           summary: "{{ $labels.instance }} is more than 10,000 entries behind in the Raft group {{ $labels.group }}"
           description: "Wait if the lag shrinks. Otherwise the node's disk, CPU or link is too slow."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftfollowerlag
+          runbook: deploy/alerts/README.md#althingraftfollowerlag
       - alert: AlthingRaftProposalSlow
         # A few requests wait while a node starts. On an idle server they are more than 1%, so that time does not count.
         expr: >-
@@ -139,6 +146,7 @@ groups:
           summary: "1% of the commits in the Raft group {{ $labels.group }} take more than 0.5 s"
           description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link of a majority: compare the panels 'Store time' and 'Link queues' of the replicas."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
+          runbook: deploy/alerts/README.md#althingraftproposalslow
 
   - name: althing.cluster
     rules:
@@ -153,6 +161,7 @@ groups:
           summary: "{{ $labels.job }} has more members than Prometheus has targets"
           description: "A member has been missing from Prometheus for more than 15 minutes. The leader removes it after cluster.remove_after_s, but never goes below the number of replicas."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmembermissing
+          runbook: deploy/alerts/README.md#althingmembermissing
       - alert: AlthingNobodyServes
         expr: >-
           max by (job, namespace) (althing_cluster_serving{job!=""}) == 0
@@ -163,6 +172,7 @@ groups:
           summary: "No node of {{ $labels.job }} serves clients"
           description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
+          runbook: deploy/alerts/README.md#althingnobodyserves
       - alert: AlthingNodeNotServing
         # A node has no lease before it has joined, and between its drain and its stop.
         expr: >-
@@ -174,6 +184,7 @@ groups:
           summary: "{{ $labels.instance }} does not serve clients"
           description: "The node has no lease from the leader. It is cut off, has not joined within five minutes, or was drained or removed and still runs."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodenotserving
+          runbook: deploy/alerts/README.md#althingnodenotserving
       - alert: AlthingDrainWaits
         # The chart stops the pod all the same after `drainTimeoutSeconds` (15 minutes).
         expr: >-
@@ -184,6 +195,7 @@ groups:
           summary: "{{ $labels.instance }} has waited for 10 minutes to be drained"
           description: "The cluster cannot spare this node, usually because another replica is down or behind."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdrainwaits
+          runbook: deploy/alerts/README.md#althingdrainwaits
       - alert: AlthingNodeSuspendedOften
         expr: >-
           increase(althing_cluster_suspensions_total{job!=""}[15m]) >= 3
@@ -192,6 +204,7 @@ groups:
           summary: "{{ $labels.instance }} lost contact with the cluster at least 3 times in 15 minutes"
           description: "The node's lease keeps expiring. Look for short network outages, a machine that stalls (swapping, live migration) or an overloaded leader."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesuspendedoften
+          runbook: deploy/alerts/README.md#althingnodesuspendedoften
       - alert: AlthingNodesDown
         # Only the leader counts, and only nodes that did not stop in order.
         expr: >-
@@ -201,6 +214,7 @@ groups:
           summary: "Nodes of {{ $labels.job }} failed at least twice in 30 minutes"
           description: "Nodes crashed or were cut off, and their sessions ended. A node that stops in order does not count."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesdown
+          runbook: deploy/alerts/README.md#althingnodesdown
       - alert: AlthingLinkDown
         # Only for a peer that runs: one that was scaled away stays a member for some minutes.
         expr: >-
@@ -212,6 +226,7 @@ groups:
           summary: "{{ $labels.instance }} cannot connect to {{ $labels.peer }}"
           description: "Both nodes run, but one cannot connect to the other; its log says why."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkdown
+          runbook: deploy/alerts/README.md#althinglinkdown
       - alert: AlthingLinkFlapping
         expr: >-
           increase(althing_link_connects_total{job!=""}[15m]) > 10
@@ -221,6 +236,7 @@ groups:
           summary: "{{ $labels.instance }} keeps reconnecting to {{ $labels.peer }} (lane {{ $labels.lane }})"
           description: "The connection breaks about once a minute. Nothing is lost, but stanzas are late."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkflapping
+          runbook: deploy/alerts/README.md#althinglinkflapping
       - alert: AlthingLinkCongested
         expr: >-
           althing_link_waiting_bytes{job!=""} > 8388608
@@ -230,6 +246,7 @@ groups:
           summary: "More than 8 MiB wait on {{ $labels.instance }} to be sent to {{ $labels.peer }} (lane {{ $labels.lane }})"
           description: "The peer is stuck or overloaded, or the network is full. At 16 MiB, senders get errors."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkcongested
+          runbook: deploy/alerts/README.md#althinglinkcongested
       - alert: AlthingTasksRefused
         # Each restart causes a few refusals, which are a large share on an idle server.
         expr: >-
@@ -242,6 +259,7 @@ groups:
           summary: "The nodes of {{ $labels.job }} refuse more than 1% of the tasks from other nodes"
           description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
+          runbook: deploy/alerts/README.md#althingtasksrefused
       - alert: AlthingRoutesDiffer
         expr: >-
           max by (job, namespace) (althing_routes{job!=""}) - min by (job, namespace) (althing_routes{job!=""}
@@ -253,6 +271,7 @@ groups:
           summary: "The route tables of the nodes of {{ $labels.job }} differ"
           description: "A node does not apply the Raft log (AlthingRaftFollowerLag), or this is a bug."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroutesdiffer
+          runbook: deploy/alerts/README.md#althingroutesdiffer
 
   - name: althing.service
     rules:
@@ -266,6 +285,7 @@ groups:
           summary: "No node of {{ $labels.job }} answers Prometheus any more"
           description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert ends after six hours."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingabsent
+          runbook: deploy/alerts/README.md#althingabsent
       - alert: AlthingNotScraped
         # After an installation, Prometheus has the rules before the first node runs.
         expr: >-
@@ -276,6 +296,7 @@ groups:
           summary: "Prometheus has no metrics of Althing"
           description: "No node has answered for 15 minutes. After an installation, check that the pods run, that Prometheus lists them as targets, and that the NetworkPolicy admits the namespace of Prometheus."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnotscraped
+          runbook: deploy/alerts/README.md#althingnotscraped
       - alert: AlthingServiceFlapping
         # Each recovery restarts the `for` of the other critical alerts, so short outages never reach it.
         expr: >-
@@ -285,6 +306,7 @@ groups:
           summary: "{{ $labels.job }} was down at least 3 times in 10 minutes"
           description: "The service keeps failing and coming back, so clients keep losing their connections."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingserviceflapping
+          runbook: deploy/alerts/README.md#althingserviceflapping
       - alert: AlthingNodeUnreachable
         expr: >-
           instance:althing:up{job!=""} == 0
@@ -294,6 +316,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer Prometheus"
           description: "The process is down or crashes while it starts, or the network to it has failed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
+          runbook: deploy/alerts/README.md#althingnodeunreachable
       - alert: AlthingRestartsOften
         # With the label `pod_uid` of the chart, a new pod has a new series: rollouts do not count.
         expr: >-
@@ -304,6 +327,7 @@ groups:
           summary: "{{ $labels.instance }} restarted at least 3 times in 30 minutes"
           description: "The process keeps crashing. See kubectl logs --previous, and look for 'OOMKilled' and failed probes in kubectl describe pod."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrestartsoften
+          runbook: deploy/alerts/README.md#althingrestartsoften
       - alert: AlthingVersionSkew
         expr: >-
           count by (job, namespace) (count by (job, namespace, version) (althing_build_info{job!=""})) > 1
@@ -313,6 +337,7 @@ groups:
           summary: "The nodes of {{ $labels.job }} have run different versions for an hour"
           description: "An upgrade has stopped halfway. kubectl rollout status shows what it waits for."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingversionskew
+          runbook: deploy/alerts/README.md#althingversionskew
       - alert: AlthingReloadFailed
         # Both metrics are 0 until a node has joined its cluster.
         expr: >-
@@ -323,6 +348,7 @@ groups:
           summary: "{{ $labels.instance }} refused its new configuration and uses the old one"
           description: "The node still works, but a restart would fail. althing check-config and the log name the error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingreloadfailed
+          runbook: deploy/alerts/README.md#althingreloadfailed
       - alert: AlthingConfigurationsDiffer
         expr: >-
           max by (job, namespace) (althing_config_hash{job!=""}) != min by (job, namespace)
@@ -333,6 +359,7 @@ groups:
           summary: "The nodes of {{ $labels.job }} have had different configurations for 30 minutes"
           description: "A file was changed or reloaded on some nodes only. Compare the files, and run althing reload on each node."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconfigurationsdiffer
+          runbook: deploy/alerts/README.md#althingconfigurationsdiffer
       - alert: AlthingSessionsFell
         expr: >-
           job:althing_sessions:sum{job!=""} < 0.7 * (job:althing_sessions:sum{job!=""} offset 10m) and
@@ -343,6 +370,7 @@ groups:
           summary: "{{ $labels.job }} lost more than 30% of its sessions in 10 minutes"
           description: "Many clients have lost their connections and have not come back."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsfell
+          runbook: deploy/alerts/README.md#althingsessionsfell
       - alert: AlthingLoginsFail
         expr: >-
           sum by (job, namespace) (rate(althing_logins_total{job!="", result="failure"}[5m])) / sum by (job, namespace)
@@ -354,6 +382,7 @@ groups:
           summary: "More than half of the logins to {{ $labels.job }} fail"
           description: "Somebody guesses passwords, or a client keeps trying an old one. The log has the account and address of each attempt (login failed)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsfail
+          runbook: deploy/alerts/README.md#althingloginsfail
       - alert: AlthingLoginsUnavailable
         expr: >-
           sum by (job, namespace) (rate(althing_logins_total{job!="", result="unavailable"}[5m])) > 0.1
@@ -363,6 +392,7 @@ groups:
           summary: "{{ $labels.job }} cannot check logins"
           description: "The store fails (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or a source of accounts fails (AlthingAccountSourceFails)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsunavailable
+          runbook: deploy/alerts/README.md#althingloginsunavailable
       - alert: AlthingAccountSourceFails
         expr: >-
           sum by (job, namespace, source) (increase(althing_source_failures_total{job!=""}[10m])) > 3
@@ -372,6 +402,7 @@ groups:
           summary: "A source of accounts ({{ $labels.source }}) of {{ $labels.job }} fails"
           description: "A directory, issuer or web service gives no usable answer. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingaccountsourcefails
+          runbook: deploy/alerts/README.md#althingaccountsourcefails
       - alert: AlthingSessionSetupSlow
         # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-
@@ -384,6 +415,7 @@ groups:
           summary: "1% of the logins to {{ $labels.job }} take more than 2.5 s"
           description: "This ends by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
+          runbook: deploy/alerts/README.md#althingsessionsetupslow
       - alert: AlthingMessagesSlow
         # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-
@@ -396,6 +428,7 @@ groups:
           summary: "10% of the messages of ordinary users on {{ $labels.instance }} wait more than 0.5 s"
           description: "Even users who send one message at a time wait for the store. Run althing stats --top on each node."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmessagesslow
+          runbook: deploy/alerts/README.md#althingmessagesslow
       - alert: AlthingConnectionChurn
         expr: >-
           sum by (job, namespace) (rate(althing_connections_accepted_total{job!=""}[5m])) / sum by (job, namespace)
@@ -406,6 +439,7 @@ groups:
           summary: "More than 10% of the connections to {{ $labels.job }} are replaced each second"
           description: "Clients keep reconnecting. Often the idle timeout of a load balancer is shorter than the interval between pings."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionchurn
+          runbook: deploy/alerts/README.md#althingconnectionchurn
       - alert: AlthingConnectionsRejected
         expr: >-
           rate(althing_connections_rejected_total{job!="", reason!="banned"}[5m]) > 0
@@ -415,6 +449,7 @@ groups:
           summary: "{{ $labels.instance }} rejects connections ({{ $labels.reason }})"
           description: "New clients cannot connect, because a limit is reached or a PROXY header is missing."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsrejected
+          runbook: deploy/alerts/README.md#althingconnectionsrejected
       - alert: AlthingStanzasDropped
         expr: >-
           rate(althing_stanzas_dropped_total{job!="", reason=~"mailbox_full|loop"}[5m]) > 0
@@ -424,6 +459,7 @@ groups:
           summary: "{{ $labels.instance }} drops stanzas ({{ $labels.reason }})"
           description: "Stanzas do not reach their receivers, because sessions cannot keep up or answers form a loop."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstanzasdropped
+          runbook: deploy/alerts/README.md#althingstanzasdropped
       - alert: AlthingMailboxesFull
         expr: >-
           rate(althing_mailbox_full_total{job!=""}[5m]) > 1
@@ -433,6 +469,7 @@ groups:
           summary: "Mailboxes of sessions on {{ $labels.instance }} are full"
           description: "Senders are told that the receiver cannot take more. One account is being flooded, or the node is short of CPU."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmailboxesfull
+          runbook: deploy/alerts/README.md#althingmailboxesfull
       - alert: AlthingSlowConsumers
         expr: >-
           increase(althing_slow_consumers_total{job!=""}[15m]) > 10 + 0.01 * althing_sessions{job!=""}
@@ -441,6 +478,7 @@ groups:
           summary: "{{ $labels.instance }} disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
           description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is full."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
+          runbook: deploy/alerts/README.md#althingslowconsumers
       - alert: AlthingRoomRequestsWait
         # More than one second's messages of all rooms: on a busy server, some requests always wait for their commit.
         expr: >-
@@ -452,6 +490,7 @@ groups:
           summary: "Stanzas on {{ $labels.instance }} keep waiting for their rooms"
           description: "Users of this node enter rooms and see their messages late. After about a minute, a waiting stanza returns as an error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroomrequestswait
+          runbook: deploy/alerts/README.md#althingroomrequestswait
       - alert: AlthingOutboxNearlyFull
         # Not by instance: another node may take the outbox over.
         expr: >-
@@ -462,6 +501,7 @@ groups:
           summary: "An outbox of {{ $labels.job }} for another server is more than 80% full"
           description: "Messages to this server will soon return as errors. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxnearlyfull
+          runbook: deploy/alerts/README.md#althingoutboxnearlyfull
       - alert: AlthingOutboxesStuck
         # A few messages for a server that is down are usual.
         expr: >-
@@ -473,6 +513,7 @@ groups:
           summary: "Messages of {{ $labels.job }} wait for other servers, and none has been sent for 30 minutes"
           description: "At least 100 messages wait, and no other server accepts anything. The cause is probably here: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxesstuck
+          runbook: deploy/alerts/README.md#althingoutboxesstuck
       - alert: AlthingWebhookLag
         # Not by instance: another node may take the webhook over.
         expr: >-
@@ -483,6 +524,7 @@ groups:
           summary: "Events of {{ $labels.job }} have waited for a webhook for more than 5 minutes"
           description: "Nothing is lost yet. althing webhook list names the webhook and its last error; without an error, the endpoint is too slow, or a replay is under way."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhooklag
+          runbook: deploy/alerts/README.md#althingwebhooklag
       - alert: AlthingWebhookGap
         expr: >-
           sum by (job, namespace) (increase(althing_webhook_gaps_total{job!=""}[1h])) > 0
@@ -491,6 +533,7 @@ groups:
           summary: "Events of {{ $labels.job }} were deleted before a webhook got them"
           description: "An application has missed events; althing webhook list shows which one."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhookgap
+          runbook: deploy/alerts/README.md#althingwebhookgap
       - alert: AlthingCertificateExpires
         expr: >-
           (althing_tls_certificate_expiry_timestamp_seconds{job!=""} > 0) - time() < 7 * 24 * 3600
@@ -500,6 +543,7 @@ groups:
           summary: "The certificate for clients on {{ $labels.instance }} has less than 7 days left"
           description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
+          runbook: deploy/alerts/README.md#althingcertificateexpires
       - alert: AlthingClusterCertificateExpires
         expr: >-
           (althing_cluster_certificate_expiry_timestamp_seconds{job!=""} > 0) - time() < 14 * 24 * 3600
@@ -509,6 +553,7 @@ groups:
           summary: "The certificate for other nodes on {{ $labels.instance }} has less than 14 days left"
           description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
+          runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
   - name: althing.store
     rules:
@@ -520,6 +565,7 @@ groups:
           summary: "Reads or writes of the store fail on {{ $labels.instance }}"
           description: "The disk has failed, data is damaged, or the store's queue is full; the log says which."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageerrors
+          runbook: deploy/alerts/README.md#althingstorageerrors
       - alert: AlthingStorageUnavailable
         # A few requests get no result while a node starts or the leader changes. A database that is away has its own alerts.
         expr: >-
@@ -531,6 +577,7 @@ groups:
           summary: "{{ $labels.instance }} gets no answers from the store"
           description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
+          runbook: deploy/alerts/README.md#althingstorageunavailable
       - alert: AlthingStorageFull
         expr: >-
           althing_storage_full{job!=""} > 0
@@ -539,6 +586,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           description: "Less than storage.reserve_mib is free. Enlarge the volume; never delete files of the data directory."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefull
+          runbook: deploy/alerts/README.md#althingstoragefull
       - alert: AlthingStorageFillsUp
         # The first hour of a node allows no prediction: it creates its files, or gets its copy.
         expr: >-
@@ -550,6 +598,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           description: "At the rate of the last six hours, the store will soon refuse new data. Enlarge the volume."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefillsup
+          runbook: deploy/alerts/README.md#althingstoragefillsup
       - alert: AlthingStorageSlow
         # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-
@@ -562,6 +611,7 @@ groups:
           summary: "1% of the writes on {{ $labels.instance }} take more than 0.5 s"
           description: "Most of the time of a write is the flush to the disk. Give the node a disk of its own, preferably one whose cache is protected against power loss."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageslow
+          runbook: deploy/alerts/README.md#althingstorageslow
       - alert: AlthingStorageQueueLong
         expr: >-
           althing_storage_queue_commands{job!=""} > 8192
@@ -571,6 +621,7 @@ groups:
           summary: "The write queue of {{ $labels.instance }} is half full"
           description: "The disk cannot keep up (AlthingStorageSlow). When the queue is full, requests are refused with resource-constraint."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragequeuelong
+          runbook: deploy/alerts/README.md#althingstoragequeuelong
       - alert: AlthingBackupOld
         # A server that has never had `althing backup` may be saved in another way.
         expr: >-
@@ -581,6 +632,7 @@ groups:
           summary: "The last backup of {{ $labels.job }} is more than 2 days old"
           description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
+          runbook: deploy/alerts/README.md#althingbackupold
       - alert: AlthingFileCopiesMissing
         # A new replica may copy for hours. That is healthy while the number falls.
         expr: >-
@@ -591,6 +643,7 @@ groups:
           summary: "{{ $labels.instance }} lacks copies of uploaded files and does not catch up"
           description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
+          runbook: deploy/alerts/README.md#althingfilecopiesmissing
       - alert: AlthingFilesUnavailable
         expr: >-
           max by (job, namespace) (althing_files_unavailable{job!=""}) > 0
@@ -600,6 +653,7 @@ groups:
           summary: "No running node of {{ $labels.job }} has some of the uploaded files"
           description: "These files cannot be downloaded, because only nodes that are down have them."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
+          runbook: deploy/alerts/README.md#althingfilesunavailable
       - alert: AlthingMemoryNearLimit
         expr: >-
           process_resident_memory_bytes{job!=""} / on (job, namespace, instance) group_left ()
@@ -610,6 +664,7 @@ groups:
           summary: "{{ $labels.instance }} uses more than 85% of its memory"
           description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit
+          runbook: deploy/alerts/README.md#althingmemorynearlimit
       - alert: AlthingFileDescriptorsNearLimit
         expr: >-
           process_open_fds{job!=""} / process_max_fds{job!=""} > 0.8
@@ -620,6 +675,7 @@ groups:
           summary: "{{ $labels.instance }} uses more than 80% of its file descriptors"
           description: "Each connection needs one. Raise the hard limit of open files (for containers, in the runtime), or add nodes."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfiledescriptorsnearlimit
+          runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
 
   - name: althing.database
     rules:
@@ -634,6 +690,7 @@ groups:
           summary: "No node of {{ $labels.job }} can use its database"
           description: "Nobody can log in, and no message is stored. The log of each node says why."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
+          runbook: deploy/alerts/README.md#althingdatabaseunavailable
       - alert: AlthingNodeWithoutDatabase
         expr: >-
           althing_database_up{job!=""} == 0
@@ -645,6 +702,7 @@ groups:
           summary: "{{ $labels.instance }} cannot use the database, but other nodes can"
           description: "This node is not ready, and its connected clients get errors. Check its network, its password file and pg_hba.conf, and whether the database has reached max_connections."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodewithoutdatabase
+          runbook: deploy/alerts/README.md#althingnodewithoutdatabase
       - alert: AlthingDatabaseFull
         # A node knows it only for some seconds after a refused change.
         expr: >-
@@ -654,6 +712,7 @@ groups:
           summary: "The disk of the database of {{ $labels.job }} is full"
           description: "New messages, accounts and contacts are refused. Enlarge the disk of the database; never delete files of pg_wal."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasefull
+          runbook: deploy/alerts/README.md#althingdatabasefull
       - alert: AlthingDatabaseLostCommits
         expr: >-
           sum by (job, namespace) (increase(althing_database_lost_commits_total{job!=""}[1h])) > 0
@@ -662,6 +721,7 @@ groups:
           summary: "The database of {{ $labels.job }} has lost acknowledged data"
           description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
+          runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - alert: AlthingDatabaseNotDurable
         # After a failover, the new primary needs some minutes to get a synchronous standby.
         expr: >-
@@ -672,6 +732,7 @@ groups:
           summary: "A crash or a failover of the database of {{ $labels.job }} can lose acknowledged data"
           description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
+          runbook: deploy/alerts/README.md#althingdatabasenotdurable
       - alert: AlthingDatabaseRetries
         expr: >-
           rate(althing_database_retries_total{job!=""}[5m]) > 0.1
@@ -682,6 +743,7 @@ groups:
           summary: "Transactions of {{ $labels.instance }} keep failing"
           description: "Messages are late, and may end with an error. Usually locks time out. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseretries
+          runbook: deploy/alerts/README.md#althingdatabaseretries
       - alert: AlthingDatabaseConnectionFlapping
         # A node that the database refuses connects every second. That is one of the first two alerts.
         expr: >-
@@ -693,3 +755,4 @@ groups:
           summary: "{{ $labels.instance }} keeps reconnecting to the database"
           description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
+          runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping

@@ -20,6 +20,7 @@ tests:
               summary: "The Raft group routes of althing has no leader"
               description: "Nobody can log in or change anything. Usually most replicas are down or cannot reach each other."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnoleader
+              runbook: deploy/alerts/README.md#althingraftnoleader
 
   - name: "AlthingRaftNodeWithoutLeader: one node of three is alone"
     interval: 1m
@@ -37,6 +38,7 @@ tests:
               summary: "a has no contact with the leader of the Raft group routes"
               description: "This node is cut off and serves nobody, while the others continue. Check its network, its clock and its certificate (althing check-config)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
+              runbook: deploy/alerts/README.md#althingraftnodewithoutleader
 
   - name: "AlthingRaftTwoLeaders: a change of leader that overlaps in two scrapes is none; two for longer are"
     interval: 1m
@@ -54,6 +56,7 @@ tests:
               summary: "The Raft group routes of althing has two leaders"
               description: "One leader is cut off, or the nodes are two clusters. Compare althing cluster status on both."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrafttwoleaders
+              runbook: deploy/alerts/README.md#althingrafttwoleaders
 
   - name: "AlthingRaftQuorumLost: three voters, one of them is left"
     interval: 1m
@@ -73,6 +76,7 @@ tests:
               summary: "althing has lost the majority of its replicas"
               description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
+              runbook: deploy/alerts/README.md#althingraftquorumlost
 
   - name: "AlthingRaftNoFaultTolerance: three voters, two of them are left"
     interval: 1m
@@ -93,6 +97,7 @@ tests:
               summary: "althing stops if one more replica fails"
               description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
+              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
   - name: "All replicas answer Prometheus, but first one and then all are cut off from the others"
     interval: 1m
@@ -113,6 +118,7 @@ tests:
               summary: "althing stops if one more replica fails"
               description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
+              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
       - { eval_time: 19m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
       - eval_time: 23m
         alertname: AlthingRaftQuorumLost
@@ -122,6 +128,7 @@ tests:
               summary: "althing has lost the majority of its replicas"
               description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
+              runbook: deploy/alerts/README.md#althingraftquorumlost
 
   - name: "The majority is not lost if only Prometheus cannot reach it"
     interval: 1m
@@ -156,6 +163,7 @@ tests:
               summary: "althing stops if one more replica fails"
               description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
+              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
   - name: "AlthingRaftLeaderFlapping: a change of leader every two minutes"
     interval: 1m
@@ -172,6 +180,7 @@ tests:
               summary: "The leader of the Raft group routes changed at least 4 times in 15 minutes"
               description: "Heartbeats arrive too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftleaderflapping
+              runbook: deploy/alerts/README.md#althingraftleaderflapping
 
   - name: "AlthingRaftFollowerLag: a follower that stands still while the log grows by 2000 entries a minute"
     interval: 1m
@@ -190,6 +199,7 @@ tests:
               summary: "b is more than 10,000 entries behind in the Raft group routes"
               description: "Wait if the lag shrinks. Otherwise the node's disk, CPU or link is too slow."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftfollowerlag
+              runbook: deploy/alerts/README.md#althingraftfollowerlag
 
   - name: "AlthingRaftProposalSlow: half of the proposals take more than a second"
     interval: 1m
@@ -207,6 +217,7 @@ tests:
               summary: "1% of the commits in the Raft group routes take more than 0.5 s"
               description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link of a majority: compare the panels 'Store time' and 'Link queues' of the replicas."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
+              runbook: deploy/alerts/README.md#althingraftproposalslow
 
   - name: "AlthingMemberMissing: five members, scaled down to three pods"
     interval: 1m
@@ -228,6 +239,7 @@ tests:
               summary: "althing has more members than Prometheus has targets"
               description: "A member has been missing from Prometheus for more than 15 minutes. The leader removes it after cluster.remove_after_s, but never goes below the number of replicas."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmembermissing
+              runbook: deploy/alerts/README.md#althingmembermissing
 
   - name: "AlthingNobodyServes: the last node loses its lease"
     interval: 1m
@@ -245,6 +257,7 @@ tests:
               summary: "No node of althing serves clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
+              runbook: deploy/alerts/README.md#althingnobodyserves
 
   - name: "AlthingNobodyServes: a new cluster gets five minutes to form"
     interval: 1m
@@ -262,6 +275,7 @@ tests:
               summary: "No node of althing serves clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
+              runbook: deploy/alerts/README.md#althingnobodyserves
 
   - name: "AlthingNobodyServes: a cluster that has served gets no time after a restart"
     interval: 1m
@@ -279,6 +293,7 @@ tests:
               summary: "No node of althing serves clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
+              runbook: deploy/alerts/README.md#althingnobodyserves
 
   - name: "AlthingNodeNotServing: a node without a lease"
     interval: 1m
@@ -296,6 +311,7 @@ tests:
               summary: "a does not serve clients"
               description: "The node has no lease from the leader. It is cut off, has not joined within five minutes, or was drained or removed and still runs."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodenotserving
+              runbook: deploy/alerts/README.md#althingnodenotserving
 
   - name: "AlthingNodeSuspendedOften: three suspensions in six minutes"
     interval: 1m
@@ -311,6 +327,7 @@ tests:
               summary: "a lost contact with the cluster at least 3 times in 15 minutes"
               description: "The node's lease keeps expiring. Look for short network outages, a machine that stalls (swapping, live migration) or an overloaded leader."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesuspendedoften
+              runbook: deploy/alerts/README.md#althingnodesuspendedoften
 
   - name: "AlthingNodesDown: a node fails, and ten minutes later one under another leader"
     interval: 1m
@@ -327,6 +344,7 @@ tests:
               summary: "Nodes of althing failed at least twice in 30 minutes"
               description: "Nodes crashed or were cut off, and their sessions ended. A node that stops in order does not count."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesdown
+              runbook: deploy/alerts/README.md#althingnodesdown
 
   - name: "AlthingLinkDown: one lane to a running peer stays down; another peer was scaled away"
     interval: 1m
@@ -345,6 +363,7 @@ tests:
               summary: "a cannot connect to b"
               description: "Both nodes run, but one cannot connect to the other; its log says why."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkdown
+              runbook: deploy/alerts/README.md#althinglinkdown
 
   - name: "AlthingLinkFlapping: a link that is made anew every minute; six connects at the start are none"
     interval: 1m
@@ -361,6 +380,7 @@ tests:
               summary: "a keeps reconnecting to b (lane tasks)"
               description: "The connection breaks about once a minute. Nothing is lost, but stanzas are late."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkflapping
+              runbook: deploy/alerts/README.md#althinglinkflapping
 
   - name: "AlthingLinkCongested: a peer that takes nothing any more"
     interval: 1m
@@ -377,6 +397,7 @@ tests:
               summary: "More than 8 MiB wait on a to be sent to b (lane tasks)"
               description: "The peer is stuck or overloaded, or the network is full. At 16 MiB, senders get errors."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkcongested
+              runbook: deploy/alerts/README.md#althinglinkcongested
 
   - name: "AlthingTasksRefused: one task in twenty is refused"
     interval: 1m
@@ -393,6 +414,7 @@ tests:
               summary: "The nodes of althing refuse more than 1% of the tasks from other nodes"
               description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
+              runbook: deploy/alerts/README.md#althingtasksrefused
 
   - name: "AlthingRoutesDiffer: a table that lost half of its sessions"
     interval: 1m
@@ -410,6 +432,7 @@ tests:
               summary: "The route tables of the nodes of althing differ"
               description: "A node does not apply the Raft log (AlthingRaftFollowerLag), or this is a bug."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroutesdiffer
+              runbook: deploy/alerts/README.md#althingroutesdiffer
 
   - name: "AlthingAbsent: one of two clusters is gone"
     interval: 1m
@@ -426,6 +449,7 @@ tests:
               summary: "No node of xmpp answers Prometheus any more"
               description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert ends after six hours."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingabsent
+              runbook: deploy/alerts/README.md#althingabsent
 
   - name: "AlthingNotScraped: Prometheus has the rules, but never finds a node"
     interval: 1m
@@ -442,6 +466,7 @@ tests:
               summary: "Prometheus has no metrics of Althing"
               description: "No node has answered for 15 minutes. After an installation, check that the pods run, that Prometheus lists them as targets, and that the NetworkPolicy admits the namespace of Prometheus."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnotscraped
+              runbook: deploy/alerts/README.md#althingnotscraped
 
   - name: "AlthingNodeUnreachable: one of two nodes does not answer"
     interval: 1m
@@ -458,6 +483,7 @@ tests:
               summary: "a does not answer Prometheus"
               description: "The process is down or crashes while it starts, or the network to it has failed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
+              runbook: deploy/alerts/README.md#althingnodeunreachable
 
   - name: "AlthingNodeUnreachable: a node in a job with any name, but not another program in that job"
     interval: 1m
@@ -475,6 +501,7 @@ tests:
               summary: "a does not answer Prometheus"
               description: "The process is down or crashes while it starts, or the network to it has failed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
+              runbook: deploy/alerts/README.md#althingnodeunreachable
 
   - name: "AlthingNodeUnreachable: a pod that crashes before its first answer"
     interval: 1m
@@ -490,6 +517,7 @@ tests:
               summary: "a does not answer Prometheus"
               description: "The process is down or crashes while it starts, or the network to it has failed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
+              runbook: deploy/alerts/README.md#althingnodeunreachable
 
   - name: "AlthingRestartsOften: a crash loop, but not that of another program"
     interval: 1m
@@ -509,6 +537,7 @@ tests:
               summary: "a restarted at least 3 times in 30 minutes"
               description: "The process keeps crashing. See kubectl logs --previous, and look for 'OOMKilled' and failed probes in kubectl describe pod."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrestartsoften
+              runbook: deploy/alerts/README.md#althingrestartsoften
 
   - name: "AlthingVersionSkew: a rollout that stopped half way"
     interval: 1m
@@ -525,6 +554,7 @@ tests:
               summary: "The nodes of althing have run different versions for an hour"
               description: "An upgrade has stopped halfway. kubectl rollout status shows what it waits for."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingversionskew
+              runbook: deploy/alerts/README.md#althingversionskew
 
   - name: "AlthingReloadFailed: a file with a wrong key"
     interval: 1m
@@ -541,6 +571,7 @@ tests:
               summary: "a refused its new configuration and uses the old one"
               description: "The node still works, but a restart would fail. althing check-config and the log name the error."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingreloadfailed
+              runbook: deploy/alerts/README.md#althingreloadfailed
       - { eval_time: 30m, alertname: AlthingReloadFailed, exp_alerts: [] }
 
   - name: "AlthingConfigurationsDiffer: one of two was not told"
@@ -559,6 +590,7 @@ tests:
               summary: "The nodes of althing have had different configurations for 30 minutes"
               description: "A file was changed or reloaded on some nodes only. Compare the files, and run althing reload on each node."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconfigurationsdiffer
+              runbook: deploy/alerts/README.md#althingconfigurationsdiffer
 
   - name: "AlthingSessionsFell: half of the sessions are gone at once"
     interval: 1m
@@ -576,6 +608,7 @@ tests:
               summary: "althing lost more than 30% of its sessions in 10 minutes"
               description: "Many clients have lost their connections and have not come back."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsfell
+              runbook: deploy/alerts/README.md#althingsessionsfell
 
   - name: "AlthingLoginsFail: three logins in four fail, four a second"
     interval: 1m
@@ -592,6 +625,7 @@ tests:
               summary: "More than half of the logins to althing fail"
               description: "Somebody guesses passwords, or a client keeps trying an old one. The log has the account and address of each attempt (login failed)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsfail
+              runbook: deploy/alerts/README.md#althingloginsfail
 
   - name: "AlthingLoginsUnavailable: every second login cannot be checked"
     interval: 1m
@@ -607,6 +641,7 @@ tests:
               summary: "althing cannot check logins"
               description: "The store fails (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or a source of accounts fails (AlthingAccountSourceFails)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsunavailable
+              runbook: deploy/alerts/README.md#althingloginsunavailable
 
   - name: "AlthingAccountSourceFails: one request to the directory fails each minute"
     interval: 1m
@@ -622,6 +657,7 @@ tests:
               summary: "A source of accounts (ldap) of althing fails"
               description: "A directory, issuer or web service gives no usable answer. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingaccountsourcefails
+              runbook: deploy/alerts/README.md#althingaccountsourcefails
 
   - name: "AlthingSessionSetupSlow: one login in ten takes more than five seconds"
     interval: 1m
@@ -640,6 +676,7 @@ tests:
               summary: "1% of the logins to althing take more than 2.5 s"
               description: "This ends by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
+              runbook: deploy/alerts/README.md#althingsessionsetupslow
 
   - name: "AlthingMessagesSlow: half of the messages are late on one node, and few on the other"
     interval: 1m
@@ -660,6 +697,7 @@ tests:
               summary: "10% of the messages of ordinary users on a wait more than 0.5 s"
               description: "Even users who send one message at a time wait for the store. Run althing stats --top on each node."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmessagesslow
+              runbook: deploy/alerts/README.md#althingmessagesslow
 
   - name: "AlthingConnectionChurn: a thousand connections, two hundred new ones a second"
     interval: 1m
@@ -676,6 +714,7 @@ tests:
               summary: "More than 10% of the connections to althing are replaced each second"
               description: "Clients keep reconnecting. Often the idle timeout of a load balancer is shorter than the interval between pings."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionchurn
+              runbook: deploy/alerts/README.md#althingconnectionchurn
 
   - name: "AlthingConnectionsRejected: a full node, but not a banned client"
     interval: 1m
@@ -692,6 +731,7 @@ tests:
               summary: "a rejects connections (limit)"
               description: "New clients cannot connect, because a limit is reached or a PROXY header is missing."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsrejected
+              runbook: deploy/alerts/README.md#althingconnectionsrejected
 
   - name: "AlthingStanzasDropped: presences that meet full mailboxes; what the rules ask to drop is no matter"
     interval: 1m
@@ -708,6 +748,7 @@ tests:
               summary: "a drops stanzas (mailbox_full)"
               description: "Stanzas do not reach their receivers, because sessions cannot keep up or answers form a loop."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstanzasdropped
+              runbook: deploy/alerts/README.md#althingstanzasdropped
 
   - name: "AlthingMailboxesFull: four stanzas a second meet full mailboxes"
     interval: 1m
@@ -723,6 +764,7 @@ tests:
               summary: "Mailboxes of sessions on a are full"
               description: "Senders are told that the receiver cannot take more. One account is being flooded, or the node is short of CPU."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmailboxesfull
+              runbook: deploy/alerts/README.md#althingmailboxesfull
 
   - name: "AlthingSlowConsumers: a hundred of a thousand clients within five minutes"
     interval: 1m
@@ -739,6 +781,7 @@ tests:
               summary: "a disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
               description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is full."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
+              runbook: deploy/alerts/README.md#althingslowconsumers
 
   - name: "AlthingRoomRequestsWait: a lasting queue, but not a takeover, a busy node or an idle server"
     interval: 1m
@@ -760,6 +803,7 @@ tests:
               summary: "Stanzas on a keep waiting for their rooms"
               description: "Users of this node enter rooms and see their messages late. After about a minute, a waiting stanza returns as an error."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroomrequestswait
+              runbook: deploy/alerts/README.md#althingroomrequestswait
 
   - name: "AlthingCertificateExpires: a certificate for six days more; a node without one shows 0"
     interval: 1m
@@ -777,6 +821,7 @@ tests:
               summary: "The certificate for clients on a has less than 7 days left"
               description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
+              runbook: deploy/alerts/README.md#althingcertificateexpires
 
   - name: "AlthingClusterCertificateExpires: a certificate for 13 days more, and one for 15"
     interval: 1m
@@ -793,6 +838,7 @@ tests:
               summary: "The certificate for other nodes on a has less than 14 days left"
               description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
+              runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
   - name: "AlthingStorageErrors: one failed write"
     interval: 1m
@@ -808,6 +854,7 @@ tests:
               summary: "Reads or writes of the store fail on a"
               description: "The disk has failed, data is damaged, or the store's queue is full; the log says which."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageerrors
+              runbook: deploy/alerts/README.md#althingstorageerrors
 
   - name: "AlthingStorageUnavailable: lasting timeouts, but not those of a start or of a database that is away"
     interval: 1m
@@ -826,6 +873,7 @@ tests:
               summary: "a gets no answers from the store"
               description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
+              runbook: deploy/alerts/README.md#althingstorageunavailable
 
   - name: "AlthingStorageFull: the reserve is reached, and given back"
     interval: 1m
@@ -841,6 +889,7 @@ tests:
               summary: "The disk of a is nearly full"
               description: "Less than storage.reserve_mib is free. Enlarge the volume; never delete files of the data directory."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefull
+              runbook: deploy/alerts/README.md#althingstoragefull
       - { eval_time: 15m, alertname: AlthingStorageFull, exp_alerts: [] }
 
   - name: "AlthingStorageFillsUp: a tenth of what is free goes each hour; a node without a disk is no matter"
@@ -859,6 +908,7 @@ tests:
               summary: "The disk of a will be full within a day"
               description: "At the rate of the last six hours, the store will soon refuse new data. Enlarge the volume."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefillsup
+              runbook: deploy/alerts/README.md#althingstoragefillsup
 
   - name: "AlthingStorageSlow: one write in ten takes more than a second; reads are no matter"
     interval: 1m
@@ -877,6 +927,7 @@ tests:
               summary: "1% of the writes on a take more than 0.5 s"
               description: "Most of the time of a write is the flush to the disk. Give the node a disk of its own, preferably one whose cache is protected against power loss."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageslow
+              runbook: deploy/alerts/README.md#althingstorageslow
 
   - name: "AlthingStorageQueueLong: a disk that stands still"
     interval: 1m
@@ -893,6 +944,7 @@ tests:
               summary: "The write queue of a is half full"
               description: "The disk cannot keep up (AlthingStorageSlow). When the queue is full, requests are refused with resource-constraint."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragequeuelong
+              runbook: deploy/alerts/README.md#althingstoragequeuelong
 
   - name: "AlthingFileCopiesMissing: a replica that is stuck, but not one that catches up"
     interval: 1m
@@ -909,6 +961,7 @@ tests:
               summary: "a lacks copies of uploaded files and does not catch up"
               description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
+              runbook: deploy/alerts/README.md#althingfilecopiesmissing
 
   - name: "AlthingFilesUnavailable: the only node with some files restarts, and later fails"
     interval: 1m
@@ -924,6 +977,7 @@ tests:
               summary: "No running node of althing has some of the uploaded files"
               description: "These files cannot be downloaded, because only nodes that are down have them."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
+              runbook: deploy/alerts/README.md#althingfilesunavailable
 
   - name: "AlthingFileDescriptorsNearLimit: nine in ten descriptors are open"
     interval: 1m
@@ -942,6 +996,7 @@ tests:
               summary: "a uses more than 80% of its file descriptors"
               description: "Each connection needs one. Raise the hard limit of open files (for containers, in the runtime), or add nodes."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfiledescriptorsnearlimit
+              runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
 
   - name: "AlthingDatabaseUnavailable: not a failover, and not one node"
     interval: 1m
@@ -960,6 +1015,7 @@ tests:
               summary: "No node of althing can use its database"
               description: "Nobody can log in, and no message is stored. The log of each node says why."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
+              runbook: deploy/alerts/README.md#althingdatabaseunavailable
       - { eval_time: 16m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
 
   - name: "AlthingDatabaseUnavailable: a new cluster gets five minutes"
@@ -979,6 +1035,7 @@ tests:
               summary: "No node of althing can use its database"
               description: "Nobody can log in, and no message is stored. The log of each node says why."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
+              runbook: deploy/alerts/README.md#althingdatabaseunavailable
 
   - name: "AlthingNodeWithoutDatabase: one node, but not all of them"
     interval: 1m
@@ -995,6 +1052,7 @@ tests:
               summary: "a cannot use the database, but other nodes can"
               description: "This node is not ready, and its connected clients get errors. Check its network, its password file and pg_hba.conf, and whether the database has reached max_connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodewithoutdatabase
+              runbook: deploy/alerts/README.md#althingnodewithoutdatabase
       - { eval_time: 15m, alertname: AlthingNodeWithoutDatabase, exp_alerts: [] }
 
   - name: "AlthingDatabaseFull: one node notices it now and then"
@@ -1012,6 +1070,7 @@ tests:
               summary: "The disk of the database of althing is full"
               description: "New messages, accounts and contacts are refused. Enlarge the disk of the database; never delete files of pg_wal."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasefull
+              runbook: deploy/alerts/README.md#althingdatabasefull
       - { eval_time: 15m, alertname: AlthingDatabaseFull, exp_alerts: [] }
 
   - name: "AlthingDatabaseLostCommits: a failover to a standby that was behind"
@@ -1029,6 +1088,7 @@ tests:
               summary: "The database of althing has lost acknowledged data"
               description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
+              runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - eval_time: 1h
         alertname: AlthingDatabaseLostCommits
         exp_alerts:
@@ -1037,6 +1097,7 @@ tests:
               summary: "The database of althing has lost acknowledged data"
               description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
+              runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - { eval_time: 70m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
 
   - name: "AlthingDatabaseNotDurable: for long, but not just after a failover"
@@ -1055,6 +1116,7 @@ tests:
               summary: "A crash or a failover of the database of althing can lose acknowledged data"
               description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
+              runbook: deploy/alerts/README.md#althingdatabasenotdurable
 
   - name: "AlthingDatabaseRetries: all the time, but not in one failover"
     interval: 1m
@@ -1073,6 +1135,7 @@ tests:
               summary: "Transactions of a keep failing"
               description: "Messages are late, and may end with an error. Usually locks time out. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseretries
+              runbook: deploy/alerts/README.md#althingdatabaseretries
 
   - name: "AlthingWebhookLag: also if another node takes the webhook over"
     interval: 1m
@@ -1089,6 +1152,7 @@ tests:
               summary: "Events of althing have waited for a webhook for more than 5 minutes"
               description: "Nothing is lost yet. althing webhook list names the webhook and its last error; without an error, the endpoint is too slow, or a replay is under way."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhooklag
+              runbook: deploy/alerts/README.md#althingwebhooklag
       - { eval_time: 16m, alertname: AlthingWebhookLag, exp_alerts: [] }
 
   - name: "AlthingWebhookGap: for an hour"
@@ -1105,6 +1169,7 @@ tests:
               summary: "Events of althing were deleted before a webhook got them"
               description: "An application has missed events; althing webhook list shows which one."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhookgap
+              runbook: deploy/alerts/README.md#althingwebhookgap
       - { eval_time: 70m, alertname: AlthingWebhookGap, exp_alerts: [] }
 
   - name: "AlthingDatabaseConnectionFlapping: not while a node waits for a take-over, and not after it"
@@ -1124,6 +1189,7 @@ tests:
               summary: "a keeps reconnecting to the database"
               description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
       - eval_time: 19m
         alertname: AlthingDatabaseConnectionFlapping
         exp_alerts:
@@ -1132,6 +1198,7 @@ tests:
               summary: "a keeps reconnecting to the database"
               description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
       - eval_time: 28m
         alertname: AlthingDatabaseConnectionFlapping
         exp_alerts:
@@ -1140,6 +1207,7 @@ tests:
               summary: "a keeps reconnecting to the database"
               description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
 
   - name: "AlthingServiceFlapping: no node serves in every second scrape, and no other critical alert notices"
     interval: 1m
@@ -1164,6 +1232,7 @@ tests:
               summary: "althing was down at least 3 times in 10 minutes"
               description: "The service keeps failing and coming back, so clients keep losing their connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingserviceflapping
+              runbook: deploy/alerts/README.md#althingserviceflapping
 
   - name: "AlthingServiceFlapping: nodes that fail in turn are no outage; a crashing last node is"
     interval: 1m
@@ -1180,6 +1249,7 @@ tests:
               summary: "althing was down at least 3 times in 10 minutes"
               description: "The service keeps failing and coming back, so clients keep losing their connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingserviceflapping
+              runbook: deploy/alerts/README.md#althingserviceflapping
 
   - name: "AlthingDrainWaits: b waits for three minutes, a for ever"
     interval: 1m
@@ -1196,6 +1266,7 @@ tests:
               summary: "a has waited for 10 minutes to be drained"
               description: "The cluster cannot spare this node, usually because another replica is down or behind."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdrainwaits
+              runbook: deploy/alerts/README.md#althingdrainwaits
 
   - name: "AlthingOutboxNearlyFull: the outbox moves to another node"
     interval: 1m
@@ -1212,6 +1283,7 @@ tests:
               summary: "An outbox of althing for another server is more than 80% full"
               description: "Messages to this server will soon return as errors. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxnearlyfull
+              runbook: deploy/alerts/README.md#althingoutboxnearlyfull
 
   - name: "AlthingOutboxesStuck: other servers accept stanzas, then none does"
     interval: 1m
@@ -1228,6 +1300,7 @@ tests:
               summary: "Messages of althing wait for other servers, and none has been sent for 30 minutes"
               description: "At least 100 messages wait, and no other server accepts anything. The cause is probably here: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxesstuck
+              runbook: deploy/alerts/README.md#althingoutboxesstuck
 
   - name: "AlthingBackupOld: none for an hour, then one that only a knows"
     interval: 5m
@@ -1245,6 +1318,7 @@ tests:
               summary: "The last backup of althing is more than 2 days old"
               description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
+              runbook: deploy/alerts/README.md#althingbackupold
 
   - name: "AlthingMemoryNearLimit: b knows no limit"
     interval: 1m
@@ -1263,3 +1337,4 @@ tests:
               summary: "a uses more than 85% of its memory"
               description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit
+              runbook: deploy/alerts/README.md#althingmemorynearlimit

@@ -192,8 +192,9 @@ def test_no_row_of_a_backup_has_a_text_of_an_erased_user(nodes, tmp_path):
     assert api.get(f"/v1/rooms/{room}/messages", after=last_seen)["items"][-1]["body"] == "after"
     say(bens, room, "<body>later</body>")
     *history, subject = enter(online(third, namesake), room, "Jo")
-    assert [message.findtext("{*}body") for message in history] == ["before", "after", "later"]
+    assert [message.findtext("{*}body") for message in history[-2:]] == ["after", "later"]
     assert not subject.findtext("{*}subject")
+    assert not any(text.encode() in ElementTree.tostring(message) for text in words.values() for message in history)
     assert first.run("user", "erase", ann.jid).endswith("messages: 0, in rooms: 0, pubsub items: 0, reports: 0\n")
 
 
@@ -290,3 +291,17 @@ def test_exports_for_a_user_and_of_rooms_and_groups(nodes, tmp_path):
     first.run("group", "create", "R&D")
     first.run("group", "add", "R&D", ann.jid)
     assert export("--groups").find("{*}group[@name='R&D']/{*}member").get("jid") == ann.jid
+
+
+def test_a_stopped_server_exports_the_files_of_a_user(tmp_path):
+    with Node(tmp_path, 'upload.url = "https://{address}:5281"') as node:
+        ann = node.add_user("ann")
+        anns = online(node, ann)
+        upload(anns, "kept", b"a file")
+        upload(anns, "lost", b"another file")
+    for path in (tmp_path / "data").rglob("*"):
+        if path.is_file() and path.stat().st_size == len(b"another file") and path.read_bytes() == b"another file":
+            path.unlink()
+    errors = node.run("export", "--user", ann.jid, "--personal", tmp_path / "ann", fails=True)
+    assert "lacks 1 of the uploaded files" in errors and (tmp_path / "ann/data.xml").exists()
+    assert {path.name: path.read_bytes() for path in tmp_path.glob("ann/files/*/*")} == {"kept": b"a file"}

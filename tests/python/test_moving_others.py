@@ -149,9 +149,9 @@ def openfire_rows():
             "ofUser",
             "username plainPassword encryptedPassword name creationDate",
             ("ann", None, ENCRYPTED, "Ann A.", at(0)),
-            ("ben", None, None, "Ben B.", at(0)),
+            ("ben", None, "damaged", "Ben B.", at(0)),
             ("cem", "an outdated one", ENCRYPTED_UNICODE, None, "0"),
-            ("dan", None, ENCRYPTED_OTHERWISE, None, at(0)),
+            *((name, None, ENCRYPTED_OTHERWISE, None, at(0)) for name in ("dan", "eve")),
             *((name, PASSWORD, None, None, at(0)) for name in ("locked", "pardoned", r"o\27hara")),
         ),
         insert(
@@ -159,7 +159,7 @@ def openfire_rows():
             "username mechanism storedKey serverKey salt iterations",
             *(
                 (name, "SCRAM-SHA-1", b64(keys.stored), b64(keys.server), b64(b"a salt"), 4096)
-                for name in ("ben", "dan")
+                for name in ("ben", "dan", "eve")
             ),
         ),
         insert(

@@ -48,6 +48,10 @@ pub(super) fn from_seconds(seconds: f64) -> Timestamp {
     Timestamp::from_millis((seconds * 1_000.0) as u64)
 }
 
+pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+}
+
 pub(super) fn text_element(name: &str, namespace: &str, text: &str) -> Element {
     Element::builder(name, namespace).append(text).build()
 }

@@ -3,22 +3,45 @@
 mod ejabberd;
 mod elements;
 mod index;
+mod openfire;
 mod output;
 mod profile;
 mod prosody;
+mod sql;
+mod tigase;
 mod xep0227;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use self::sql::Database;
 use super::model::{OpenError, Source};
 
-const EXPECTED: &str = "Give Prosody's data directory or SQLite database, the file of `ejabberdctl dump`, or a XEP-0227 \
-                        file or a folder of them: see docs/moving.md";
+const EXPECTED: &str = "Give Prosody's data directory, the file of `ejabberdctl dump`, an SQLite database, a URL \
+                        postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/moving.md";
 
-/// The source at `path`. The kind of a file is found by its content.
-pub fn open(path: &Path) -> Result<Box<dyn Source>, OpenError> {
+/// The facts that not every source has.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// The domain of the accounts, for a database that does not name it.
+    pub domain: Option<String>,
+    /// The folder with ejabberd's uploaded files.
+    pub uploads: Option<PathBuf>,
+}
+
+/// Whether `path` is a URL or a connection string, which may contain a password.
+#[must_use]
+pub fn is_url(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    text.contains("://") || (text.contains('=') && !path.exists())
+}
+
+/// The source at `path`, which may be the URL of a database in PostgreSQL. The kind of a file is found by its content.
+pub fn open(path: &Path, options: &Options) -> Result<Box<dyn Source>, OpenError> {
+    if is_url(path) {
+        return open_database(Database::open_postgres(&path.to_string_lossy())?, options);
+    }
     let metadata = fs::metadata(path).map_err(unreadable(path))?;
     if metadata.is_dir() {
         return open_folder(path);
@@ -29,13 +52,32 @@ pub fn open(path: &Path) -> Result<Box<dyn Source>, OpenError> {
     let start = read_start(path)?;
     let text = start.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&start).trim_ascii_start();
     if start.starts_with(b"SQLite format 3\0") {
-        Ok(Box::new(prosody::Prosody::of_database(path)?))
+        match Database::open_sqlite(path)? {
+            database if database.has_table("prosody") => Ok(Box::new(prosody::Prosody::of_database(path)?)),
+            database => open_database(database, options),
+        }
     } else if text.starts_with(b"{tables,") {
-        Ok(Box::new(ejabberd::Dump::new(path)))
+        Ok(Box::new(ejabberd::Dump::new(path, options)?))
     } else if text.starts_with(b"<") && !text.starts_with(b"<\0") {
         Ok(Box::new(xep0227::Export::of_file(path)?))
     } else {
         Err(unknown(path, &explain(text)))
+    }
+}
+
+/// The kind of a database is found by its tables.
+fn open_database(database: Database, options: &Options) -> Result<Box<dyn Source>, OpenError> {
+    if database.has_column("rosterusers", "askmessage") {
+        Ok(Box::new(ejabberd::Tables::new(database, options)?))
+    } else if database.has_table(openfire::USERS) {
+        Ok(Box::new(openfire::Openfire::open(database, options.domain.as_deref())?))
+    } else if database.has_table("prosody") {
+        Err(unknown(
+            database.name(),
+            "is Prosody's database. Copy it into SQLite with prosody-migrator: see docs/moving.md",
+        ))
+    } else {
+        Err(unknown(database.name(), "is a database, but has no tables of Prosody, ejabberd or Openfire"))
     }
 }
 
@@ -52,6 +94,8 @@ fn explain(start: &[u8]) -> String {
         "is a binary file of ejabberd. Give the file that `ejabberdctl dump FILE` writes".to_owned()
     } else if begins(&[b"return", b"item("]) {
         "is a single file of Prosody. Give its data directory, such as /var/lib/prosody".to_owned()
+    } else if begins(&[b"PGDMP", b"--"]) {
+        "is a dump of an SQL database. Load it into PostgreSQL or SQLite, and give that database".to_owned()
     } else if start.is_empty() {
         format!("is empty. {EXPECTED}")
     } else {

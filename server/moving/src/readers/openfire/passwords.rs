@@ -29,12 +29,12 @@ impl Passwords {
         let are_valid =
             provider.is_none_or(|class| OWN_PROVIDERS.iter().any(|own| class.trim().ends_with(own)));
         // Openfire 5.1 can derive the key with a salt that is not in the database. A wrong key gives a valid padding for one
-        // password in 65,536, so it is judged by several.
+        // password in 65,536, so two have to confirm it, unless there are hardly more.
         let sample = database
             .rows("SELECT encryptedpassword FROM ofuser WHERE encryptedpassword > '' LIMIT 20", &[])?;
         let cipher = property(database, "passwordKey")?.and_then(|key| cipher(&key)).filter(|cipher| {
             let texts = sample.iter().filter_map(|row| row.optional("encryptedpassword"));
-            texts.filter_map(|text| decrypt(cipher, text)).count() * 2 >= sample.len()
+            texts.filter_map(|text| decrypt(cipher, text)).count() >= sample.len().div_ceil(2).min(2)
         });
         Ok(Passwords { are_valid, cipher })
     }
@@ -57,7 +57,11 @@ impl Passwords {
         let password = match user.optional("encryptedpassword") {
             Some(text) => match self.cipher.as_ref().and_then(|cipher| decrypt(cipher, text)) {
                 None if keys.is_empty() => {
-                    return Err("the password cannot be decrypted with the property passwordKey".into());
+                    let name = user.text("username")?.escape_debug();
+                    return Err(format!(
+                        "the password of {name} cannot be decrypted with the property passwordKey"
+                    )
+                    .into());
                 }
                 password => password,
             },

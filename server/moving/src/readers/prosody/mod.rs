@@ -1,8 +1,10 @@
 //! Prosody's data: files at `HOST/STORE/OWNER.dat` and `.list`, an SQLite database, or some stores in each of them.
 
+mod circles;
 mod database;
 mod rooms;
 mod stores;
+mod uploads;
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -24,13 +26,13 @@ use super::elements::from_seconds;
 use super::index::{Entry, Index};
 use super::output::{Outcome, Output};
 use super::{entries, unknown, unreadable};
-use crate::model::{OpenError, Position, Sink, Source, Stopped};
+use crate::model::{Coverage, OpenError, Position, Sink, Source, Stopped};
 
 /// The name that Prosody gives its database unless it is configured.
 const DATABASE: &str = "prosody.sqlite";
 /// A folder with one of these stores is a host.
 const MAIN_STORES: [&str; 3] = ["accounts", "roster", "config"];
-const OTHER_FILE: &str = "files that belong to no store, such as uploads and certificates, are not imported";
+const OTHER_FILE: &str = "files that belong to no store, such as certificates, are not imported";
 
 pub(super) struct Prosody {
     path: PathBuf,
@@ -84,23 +86,30 @@ impl Prosody {
     }
 
     fn read_all(&self, out: &mut Output<'_>) -> Outcome {
-        let mut index = Index::new()?;
+        let (mut index, mut contents) = (Index::new()?, 0);
         if let Some(database) = &self.database {
             database.list(&mut index, out)?;
         }
         match self.files {
             Files::None => {}
-            Files::OfOneHost => list_host(&self.path, &mut index, out)?,
+            Files::OfOneHost => list_host(&self.path, &mut index, &mut contents, out)?,
             Files::OfAllHosts => visit_folder(&self.path, out, |out, path| match path.file_name() {
-                _ if path.is_dir() => list_host(path, &mut index, out),
+                _ if path.is_dir() => list_host(path, &mut index, &mut contents, out),
                 Some(name) if name.as_bytes().starts_with(DATABASE.as_bytes()) => Ok(()),
-                _ => out.skip(OTHER_FILE),
+                _ => out.omit(OTHER_FILE),
             })?,
         }
         let (mut owner, mut previous, mut done) = (Owner::default(), Entry::default(), 0);
+        let (mut circles, mut slots) = (Vec::new(), Vec::new());
         index.visit(|entry| {
+            // The files need the accounts of their owners.
+            if entry.owner.is_empty() && entry.part == uploads::LIST {
+                slots.push(entry);
+                return Ok(());
+            }
             if !entry.has_owner_of(&previous) {
                 out.end_user()?;
+                circles.extend(owner.circle.take());
                 owner = Owner::new(&entry.owner, &entry.host);
             }
             let is_shadowed =
@@ -108,7 +117,7 @@ impl Prosody {
             out.move_to(entry.file.as_path(), Position::Whole);
             let outcome = match self.database.as_ref().filter(|_| entry.order == database::ORDER) {
                 _ if is_shadowed => {
-                    out.skip("files of a store that is also in the database are not imported")
+                    out.omit("files of a store that is also in the database are not imported")
                 }
                 _ if !stores::is_imported(&entry.part) || entry.owner.is_empty() => {
                     stores::skip(&entry.part, out)
@@ -120,7 +129,21 @@ impl Prosody {
             out.progress(done, index.length());
             Ok(out.settle(outcome)?)
         })?;
-        Ok(out.end_user()?)
+        out.end_user()?;
+        circles.extend(owner.circle);
+        circles::put_all(circles, out)?;
+        out.each(slots, |out, entry| {
+            out.move_to(entry.file.as_path(), Position::Whole);
+            let host = &mut Owner::new("", &entry.host);
+            let outcome = match self.database.as_ref().filter(|_| entry.order == database::ORDER) {
+                Some(database) => database.read(&entry, host, out),
+                None => read_file(&entry, host, out),
+            };
+            contents = u64::saturating_sub(contents, host.files);
+            outcome
+        })?;
+        out.move_to(self.path.as_path(), Position::Whole);
+        out.skip_many(contents, "uploaded files that the store `uploads` does not name are not imported")
     }
 }
 
@@ -133,6 +156,12 @@ impl Source for Prosody {
             (Files::OfAllHosts, Some(_)) => "Prosody's data directory with an SQLite database",
         }
         .to_owned()
+    }
+
+    fn coverage(&self) -> Coverage {
+        let kind = if self.files == Files::None { "prosody sql" } else { "prosody" };
+        // A copy may have the files of only some users.
+        Coverage { has_all_accounts: false, ..Coverage::of_database(kind) }
     }
 
     fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
@@ -165,13 +194,14 @@ fn decode(name: Option<&OsStr>) -> Outcome<String> {
     Ok(decoded.map_err(|_| "the name is not UTF-8")?.into_owned())
 }
 
-fn list_host(folder: &Path, index: &mut Index, out: &mut Output<'_>) -> Outcome {
+/// `contents` counts the uploaded files.
+fn list_host(folder: &Path, index: &mut Index, contents: &mut u64, out: &mut Output<'_>) -> Outcome {
     let host = decode(folder.file_name())?;
     let mut list = |out: &mut Output<'_>, file: &Path, store: Option<&str>| {
         match file.extension().and_then(OsStr::to_str) {
             // macOS puts files that begin with a dot into archives. Prosody escapes the dot.
             _ if file.file_name().is_some_and(|name| name.as_bytes().starts_with(b".")) => {
-                out.skip(OTHER_FILE)
+                out.omit(OTHER_FILE)
             }
             Some("dat" | "list") if file.is_file() => {
                 let name = decode(file.file_stem())?;
@@ -189,6 +219,11 @@ fn list_host(folder: &Path, index: &mut Index, out: &mut Output<'_>) -> Outcome 
             }
             // The positions of the items in a list.
             Some("lidx") => Ok(()),
+            Some("bin") if store == Some(uploads::CONTENTS) => {
+                *contents += 1;
+                Ok(())
+            }
+            _ if store == Some("http_upload") => out.skip("the files of mod_http_upload are not imported"),
             _ => out.skip(OTHER_FILE),
         }
     };

@@ -41,6 +41,13 @@ pub(super) fn read_config(name: &str, host: &str, room: &Value, out: &mut Output
         return out.skip("temporary and destroyed rooms are not imported").map(|()| false);
     }
     out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: config(data).0 })?;
+    // Snikket closes this room to other servers in its configuration file.
+    if name == "general" && host.starts_with("groups.") && !data.get("members_only").is_true() {
+        out.warn(&format!(
+            "users of other servers can enter general@{} here: make it members-only",
+            host.escape_debug()
+        ))?;
+    }
     out.each(fields(data), |out, field| match field?.0 {
         option if KNOWN.contains(&option) => Ok(()),
         option => out.skip(&format!("the room option `{}` is not imported", option.escape_debug())),

@@ -8,10 +8,11 @@ use althing_proto::sasl::{Hash, ScramKeys, Secret};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 
-use super::rooms;
+use super::circles::{self, Circle};
+use super::{rooms, uploads};
 use crate::model::Record;
 use crate::readers::elements;
-use crate::readers::elements::{Contact, from_seconds, into_client};
+use crate::readers::elements::{Contact, from_hex, from_seconds, into_client};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::profile::Profile;
 
@@ -19,6 +20,7 @@ use crate::readers::profile::Profile;
 const PEP_ITEMS: &str = "pep_";
 const USER_STORES: &[&str] = &[
     "account_details",
+    "account_roles",
     "accounts",
     "archive",
     "archive2",
@@ -29,10 +31,24 @@ const USER_STORES: &[&str] = &[
     "pep",
     "privacy",
     "private",
+    "roles",
     "roster",
     "vcard",
 ];
 const ROOM_STORES: &[&str] = &["config", "muc_log", "state", "vcard_muc"];
+const BOOKKEEPING: &[&str] = &[
+    "account_activity",
+    "archive_cleanup",
+    "cron",
+    "invites_bootstrap",
+    "invites_tracking",
+    "lastlog2",
+    "muc_log_cleanup",
+    "skeletons",
+    "smacks_h",
+    "update_notifications",
+    "upload_stats",
+];
 
 /// An item of a list.
 pub(super) struct ListItem {
@@ -43,7 +59,7 @@ pub(super) struct ListItem {
     pub(super) element: Element,
 }
 
-/// A user or a room, and what its earlier stores have shown.
+/// A user, a room or a circle, and what its earlier stores have shown.
 #[derive(Default)]
 pub(super) struct Owner {
     name: String,
@@ -52,32 +68,41 @@ pub(super) struct Owner {
     is_room: bool,
     has_block_list: bool,
     has_history: bool,
+    has_roles: bool,
     nodes: HashSet<String>,
+    /// The number of uploaded files that the list of a host has named.
+    pub(super) files: u64,
+    pub(super) circle: Option<Circle>,
 }
 
 pub(super) fn is_imported(store: &str) -> bool {
-    USER_STORES.contains(&store) || ROOM_STORES.contains(&store) || store.starts_with(PEP_ITEMS)
+    [USER_STORES, ROOM_STORES, &circles::STORES].iter().any(|stores| stores.contains(&store))
+        || store.starts_with(PEP_ITEMS)
 }
 
 /// Reports a store that is not imported.
 pub(super) fn skip(store: &str, out: &mut Output<'_>) -> Outcome {
-    out.skip(&match store {
+    match store {
         // The configuration of each room says the same.
-        "persistent" => return Ok(()),
-        "archive_cleanup" | "muc_log_cleanup" | "cron" | "smacks_h" | "skeletons" | "upload_stats" => {
-            "Prosody's bookkeeping, such as the times of its cleanups, is not needed".to_owned()
+        "persistent" => Ok(()),
+        _ if BOOKKEEPING.contains(&store) => {
+            out.omit("Prosody's bookkeeping, such as the times of its cleanups, is not needed")
         }
-        "cloud_notify" => {
-            "push registrations are not imported: clients renew them at their next login".to_owned()
+        "cloud_notify" | "push2_registrations" => {
+            out.omit("push registrations are not imported: clients renew them at their next login")
         }
-        "roles" | "account_roles" => {
-            "roles are not imported: name the administrators in the configuration".to_owned()
+        "auth_tokens" | "clients" | "fast_tokens" => {
+            out.omit("tokens and the lists of clients are not imported: clients log in with the password")
         }
+        "accounts_cleanup" => {
+            out.skip("accounts that wait for their deletion stay disabled, and are not deleted")
+        }
+        "invite_token" => out.skip("open invitations are not imported: make new ones"),
         _ if store.starts_with("pubsub_") => {
-            "nodes of the publish-subscribe service are not imported".to_owned()
+            out.skip("nodes of the publish-subscribe service are not imported")
         }
-        _ => format!("the store `{}` is not imported", store.escape_debug()),
-    })
+        _ => out.skip(&format!("the store `{}` is not imported", store.escape_debug())),
+    }
 }
 
 /// The string keys of a table with their values.
@@ -116,10 +141,16 @@ impl Owner {
             self.is_room = rooms::read_config(&self.name, &self.host, value, out)?;
             return Ok(());
         }
+        if circles::STORES.contains(&store) {
+            return self.read_circle(store, value, out);
+        }
         if !self.begin(store, out)? {
             return Ok(());
         }
         match store {
+            // The store `roles` is from before Prosody 13, and stays after the upgrade.
+            "roles" if self.has_roles => Ok(()),
+            "account_roles" | "roles" => self.read_roles(value, out),
             "vcard" | "vcard_muc" => out.put(Record::Vcard(value.to_element()?)),
             "state" if self.has_history => Ok(()),
             "state" => rooms::read_last_message(value, out),
@@ -148,6 +179,9 @@ impl Owner {
     }
 
     pub(super) fn read_item(&mut self, store: &str, item: ListItem, out: &mut Output<'_>) -> Outcome {
+        if store == uploads::LIST {
+            return uploads::read_slot(&self.host, item, &mut self.files, out);
+        }
         if !self.begin(store, out)? {
             return Ok(());
         }
@@ -175,6 +209,36 @@ impl Owner {
         out.put(Record::Archived { id: key, stamp: when.ok_or("the message has no time")?, author, message })
     }
 
+    fn read_circle(&mut self, store: &str, value: &Value, out: &mut Output<'_>) -> Outcome {
+        match (store, &mut self.circle) {
+            ("group_info", circle) => *circle = Some(Circle::new(&self.name, value, &out.origin)?),
+            (_, Some(circle)) => circle.add_members(&self.host, value)?,
+            (_, None) => out.skip("members of a circle without a name are not imported")?,
+        }
+        Ok(())
+    }
+
+    /// `_default` names the primary role, and the other keys are secondary roles.
+    fn read_roles(&mut self, roles: &Value, out: &mut Output<'_>) -> Outcome {
+        self.has_roles = true;
+        let user = format!("{}@{}", self.name, self.host);
+        let user = user.escape_debug();
+        out.each(fields(roles), |out, field| {
+            let (key, value) = field?;
+            match if key == "_default" { value.text().ok_or("the role is no text")? } else { key } {
+                _ if !value.is_true() => Ok(()),
+                "prosody:member" | "prosody:normal" | "prosody:registered" | "prosody:user" => Ok(()),
+                "prosody:admin" | "prosody:operator" => {
+                    out.warn(&format!("{user} was an administrator: name it in xmpp.admins"))
+                }
+                role => out.skip(&format!(
+                    "the role `{}` is not imported: {user} can do what all users can",
+                    role.escape_debug()
+                )),
+            }
+        })
+    }
+
     /// Prosody has no privacy lists any more. At a user's first login, it makes a block list of the default list.
     fn read_privacy(&self, value: &Value, out: &mut Output<'_>) -> Outcome {
         let default = value.get("default").text().filter(|_| !self.has_block_list);
@@ -187,10 +251,6 @@ impl Owner {
         )?;
         out.skip("of Prosody's old privacy lists, only the blocked addresses are imported")
     }
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 fn read_account(account: &Value, out: &mut Output<'_>) -> Outcome {

@@ -308,7 +308,7 @@ def test_other_servers_reach_an_added_domain_and_its_rooms(tmp_path):
         for sender, receiver in ((ann, ben), (ben, ann)):
             sender.chat(receiver.jid, "hello")
             assert receiver.body() == "hello"
-        one.run("room", "create", "team@groups.test", "--owner", "ben@two.test")
+        one.run("room", "create", "team@groups.test", "--owner", "ann@added.test", "membersonly=false")
         assert enter(ben, "team@groups.test") == "entered"
         say(ben, "team@groups.test", "from afar")
 

@@ -23,8 +23,6 @@ use althing_modules::REGISTRY;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{ListStoredDomains, Query, StorageError, StoredDomain};
 
-use crate::parts::warn_uncovered_domains;
-
 /// Time between two reads of the domains.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before the first read is repeated. The store of a node that starts may answer at any moment.
@@ -121,16 +119,27 @@ fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>) -> bool {
 }
 
 fn serve(node: &Arc<NodeContext>, config: &Arc<Config>) -> anyhow::Result<()> {
+    let before = Arc::clone(&node.config());
     let stream = stream_config(config, REGISTRY, node.tls().is_some(), node.decoy_secret)?;
     set_config(node, config);
     node.offer(stream);
-    let added = config.xmpp.domains.get(config.configured_domains().len()..).unwrap_or_default();
-    info!(domains = ?added, "added domains are served");
+    let mut names: Vec<_> =
+        config.xmpp.domains.iter().filter(|domain| !before.serves(domain)).cloned().collect();
+    if !names.is_empty() {
+        info!(domains = ?names, "added domains are served");
+    }
+    names.extend(config.federated_services().into_iter().filter(|service| !before.is_own_domain(service)));
     // Changed files and ACME replace the certificates too.
     while let Some(old) = node.tls() {
         let new = Arc::new(old.with_domains(config)?);
         if node.state::<ServedCertificate>().replace(&old, Arc::clone(&new)) {
-            warn_uncovered_domains(&new, config);
+            let uncovered = new.uncovered(&names);
+            if !uncovered.is_empty() {
+                warn!(
+                    ?uncovered,
+                    "no certificate is for these added names: clients and other servers will refuse them"
+                );
+            }
             break;
         }
     }

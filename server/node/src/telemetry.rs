@@ -231,7 +231,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("to", "JID", "Receiver of the stanza."),
     ("total", "number", "Size of a snapshot in bytes."),
     ("tries", "number", "Number of failed attempts to deliver the stanza to another node."),
-    ("uncovered", "list", "Domains of `xmpp.domains` that the certificate does not contain."),
+    ("uncovered", "list", "Domains of the server that no certificate contains."),
     ("until", "time", "Time at which the certificate or the ban expires."),
     ("url", "text", "URL of the account or the order at the certificate authority."),
     ("user", "text", "JID or nickname of the user whom the change of a room concerns."),

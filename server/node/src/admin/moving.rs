@@ -2,6 +2,7 @@
 //! queries and changes to its store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
 use althing_engine::core::context::NodeContext;
+use althing_modules::rooms;
 use althing_storage::{Change, Command, ImportAction, ImportData, Imported, Query};
 
 use super::protocol::Answer;
@@ -120,7 +122,7 @@ async fn run(
 }
 
 /// Makes an encoded [`UpdateImport`](althing_storage::UpdateImport), or the [`Import`](althing_storage::Import) of an earlier release.
-pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result<Answer> {
+pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::Result<Answer> {
     let command = Command::decode(command).context("the command is of another release than the node")?;
     check_version(node, command.since())?;
     let (outcomes, steps): (_, Vec<_>) = match command {
@@ -141,7 +143,7 @@ pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result
         }
         _ => bail!("the change is no import"),
     };
-    let mut has_keys = false;
+    let (mut has_keys, mut changed_rooms) = (false, Vec::new());
     for ((owner, action), _) in
         steps.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
     {
@@ -150,9 +152,12 @@ pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result
                 tracing::info!(jid = %owner, "account imported by an operator")
             }
             ImportAction::Put(ImportData::Keys(_)) => has_keys = true,
+            // The command ends the changes of a room with an empty one.
+            ImportAction::RoomRows(changes) if changes.is_empty() => changed_rooms.push(owner.clone()),
             _ => {}
         }
     }
+    rooms::refresh(node, &changed_rooms).await;
     if has_keys {
         missing_keys::refresh(node).await?;
     }

@@ -33,9 +33,9 @@ def form(kind: str, **fields: str) -> str:
 class User(Inbox):
     """A client of one of the users."""
 
-    def __init__(self, endpoint: Endpoint, domain: str, name: str, register: bool) -> None:
+    def __init__(self, endpoint: Endpoint, domain: str, name: str, register: bool, password: str) -> None:
         self.bare = f"{name}@{domain}"
-        self.client = SlixClient(endpoint, Account(self.bare, PASSWORDS[name]), register=register, resource="phone")
+        self.client = SlixClient(endpoint, Account(self.bare, password), register=register, resource="phone")
         super().__init__(self.client, lambda: self.bare)
 
     async def publish(self, node: str, item: str, payload: str, **options: str) -> None:
@@ -63,8 +63,8 @@ class User(Inbox):
         return [result for stanza in found for result in stanza.findall("result")]
 
 
-async def log_in(endpoint: Endpoint, domain: str, name: str, register: bool = False) -> User:
-    user = User(endpoint, domain, name, register)
+async def log_in(endpoint: Endpoint, domain: str, name: str, register: bool = False, password: str = "") -> User:
+    user = User(endpoint, domain, name, register, password or PASSWORDS[name])
     await user.client.log_in()
     return user
 

@@ -3,6 +3,7 @@
 import pathlib
 import shutil
 import subprocess
+import textwrap
 import time
 
 from lab import HOSTS, POLL_S, START_S, Lab, Server, is_listening
@@ -12,6 +13,11 @@ COMMAND_S = 120
 
 class OldLab(Lab):
     """Starts one old server. Its data is below `directory`."""
+
+    @property
+    def uploads(self) -> pathlib.Path:
+        """The folder of the files that users have uploaded to ejabberd."""
+        return self.directory / "ejabberd.test/upload"
 
     def _until_listening(self, domain: str, process: subprocess.Popen[bytes]) -> Server:
         deadline = time.monotonic() + START_S
@@ -30,6 +36,7 @@ class OldLab(Lab):
             certificates = "{self.certificates}"
             log = {{ {self.level} = "*stdout" }}
             interfaces = {{ "{HOSTS[domain][0]}" }}
+            http_interfaces = {{ "{HOSTS[domain][0]}" }}
             modules_enabled = {{ {", ".join(map(repr, modules.split()))} }}
             authentication = "internal_hashed"
             allow_registration = true
@@ -38,6 +45,9 @@ class OldLab(Lab):
             VirtualHost "{domain}"
             Component "conference.{domain}" "muc"
             modules_enabled = {{ "muc_mam" }}
+            Component "upload.{domain}" "http_file_share"
+            http_host = "{HOSTS[domain][0]}"
+            http_external_url = "http://{HOSTS[domain][0]}:5280/"
             """
         start = f"mkdir data && exec prosody -F --config {self._write(f'{domain}.lua', config)}"
         return self._until_listening(domain, self._spawn(domain, ["sh", "-c", start], "prosody"))
@@ -66,8 +76,8 @@ class OldLab(Lab):
         self._run("unshare", "--mount", "sh", "-c", mounted, str(self._write("migrator.lua", config)))
         return output
 
-    def old_ejabberd(self) -> Server:
-        """Starts ejabberd with Mnesia and hashed passwords, as Debian configures it."""
+    def old_ejabberd(self, storage: str = "auth_password_format: scram") -> Server:
+        """Starts ejabberd. `storage` has lines of its configuration: by default, it uses Mnesia."""
         domain = "ejabberd.test"
         config = f"""
             hosts: [{domain}]
@@ -75,10 +85,19 @@ class OldLab(Lab):
             acme: {{auto: false}}
             certfiles: [{self.certificates / domain}.pem, {self.certificates / domain}.key]
             registration_timeout: infinity
-            auth_password_format: scram
             listen:
               - {{ip: {HOSTS[domain][0]}, port: 5222, module: ejabberd_c2s, starttls_required: true}}
+              - ip: {HOSTS[domain][0]}
+                port: 5280
+                module: ejabberd_http
+                request_handlers: {{/upload: mod_http_upload}}
             modules:
+              mod_http_upload:
+                access: all
+                put_url: "http://{HOSTS[domain][0]}:5280/upload"
+                docroot: "{self.uploads}"
+              mod_shared_roster: {{}}
+              mod_admin_extra: {{}}
               mod_mam: {{default: always}}
               mod_muc: {{default_room_options: {{mam: true}}}}
               mod_pubsub:
@@ -87,7 +106,7 @@ class OldLab(Lab):
             """
         modules = "blocking caps disco last offline ping privacy private register roster vcard".split()
         config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
-        self._write("ejabberd.yml", config)
+        self._write("ejabberd.yml", textwrap.dedent(config) + storage)
         self._write("ejabberdctl.cfg", "ERL_OPTIONS='+S 1 +sbwt none +sbwtdcpu none +sbwtdio none'")
         shutil.copy("/etc/ejabberd/inetrc", self.directory)
         return self._until_listening(domain, self._spawn(domain, self._ejabberdctl("foreground-quiet"), "ejabberd"))
@@ -96,9 +115,12 @@ class OldLab(Lab):
         """Returns the file of `ejabberdctl dump` and the folder of `ejabberdctl export_piefxis`."""
         dump, folder = self._folder("dump", "ejabberd") / "ejabberd.dump", self._folder("piefxis", "ejabberd")
         for words in (["dump", str(dump)], ["export_piefxis", str(folder)], ["stop"]):
-            self._run(*self._ejabberdctl(*words), user="ejabberd")
+            self.ejabberdctl(*words)
         self.processes["ejabberd.test"].wait(COMMAND_S)
         return dump, folder
+
+    def ejabberdctl(self, *words: str) -> None:
+        self._run(*self._ejabberdctl(*words), user="ejabberd")
 
     def _ejabberdctl(self, *words: str) -> list[str]:
         home = str(self.directory / "ejabberd.test")

@@ -1,7 +1,8 @@
 """Users of Debian's Prosody and ejabberd move to Althing, and find their data. Needs root.
 
-    run.py [--fixtures]
+    run.py [--fixtures] [internal | sql | ejabberd | pg | pg.new | lite]...
 
+The words select old servers: Prosody's two stores, ejabberd's Mnesia, and three of its SQL schemas.
 With --fixtures, the data of the old servers replaces that in data/, which tests/python/test_readers.py imports.
 """
 
@@ -13,13 +14,18 @@ import shutil
 import sqlite3
 import sys
 
+import ejabberd_tables
 import lab
 from harness.node import Node
-from new_server import KEEP_ALL, import_twice
+from harness.postgres import PORT, SUPERUSER, Postgres
+from later_life import CONTENT, change, download, upload, verify_changes
+from new_server import KEEP_ALL, disabled_users, effects, import_twice, report_of
 from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, populate, verify
 from old_servers import OldLab
 
 FIXTURES = pathlib.Path(__file__).with_name("data")
+SCHEMAS = pathlib.Path("/usr/share/ejabberd/sql")
+OLD_SERVERS = ("internal", "sql", "ejabberd", "pg", "pg.new", "lite")
 
 
 def keep(name: str, source: pathlib.Path) -> None:
@@ -40,6 +46,8 @@ def move(old: str, keeps_fixtures: bool) -> None:
     with OldLab.open("certs") as servers:
         server = servers.old_ejabberd() if old == "ejabberd" else servers.old_prosody(old)
         ids = asyncio.run(populate(server.endpoints[0], server.domain))
+        # The fixtures have no files.
+        path = None if keeps_fixtures else asyncio.run(upload(server.endpoints[0], server.domain))
         if old == "ejabberd":
             dump, folder = servers.ejabberd_exports()
             sources = [("ejabberd.dump", dump, EVERYTHING), ("ejabberd-xep0227", folder, EJABBERD_XEP0227)]
@@ -52,20 +60,66 @@ def move(old: str, keeps_fixtures: bool) -> None:
             if keeps_fixtures:
                 keep(name, source)
             with Node(servers.directory / f"new-{name}", KEEP_ALL, server.domain) as node:
-                import_twice(node, source)
+                import_twice(node, source, *(["--uploads", servers.uploads] if path and source.is_file() else []))
+                assert not path or parts != EVERYTHING or download(node, path) == (200, "image/png", CONTENT)
                 asyncio.run(verify(node, server.domain, parts, ids))
             print(f"ok: {name}", flush=True)
 
 
+def move_from_sql(schema: str, keeps_fixtures: bool) -> None:
+    """Imports while ejabberd runs, and again after its users have gone on. SQLite has the passwords in plain text."""
+    with OldLab.open("certs") as servers, contextlib.ExitStack() as stack:
+        storage = "auth_method: sql\ndefault_db: sql\n"
+        if schema == "lite":
+            source = str(servers.directory / "ejabberd.test/ejabberd.db")
+            storage += f"sql_type: sqlite\nsql_database: {source}\n"
+        else:
+            postgres = stack.enter_context(Postgres("127.0.0.21"))
+            postgres.sql((SCHEMAS / f"{schema}.sql").read_text())
+            source = postgres.url("postgres")
+            storage += f"sql_type: pgsql\nsql_server: {postgres.address}\nsql_port: {PORT}\nsql_database: postgres\n"
+            storage += f"sql_username: {SUPERUSER}\nauth_password_format: scram\n"
+            storage += "new_sql_schema: true\nauth_scram_hash: sha256\n" if schema == "pg.new" else ""
+        server = servers.old_ejabberd(storage)
+        old, domain = server.endpoints[0], server.domain
+        ids, path = asyncio.run(populate(old, domain)), asyncio.run(upload(old, domain))
+        if keeps_fixtures and schema == "lite":
+            ejabberd_tables.keep(source, FIXTURES / "ejabberd-sql.json")
+        node = stack.enter_context(Node(servers.directory / "new", KEEP_ALL, domain))
+        if not keeps_fixtures:
+            import_twice(node, source, "--uploads", servers.uploads)
+            asyncio.run(verify(node, domain, EVERYTHING, ids))
+            assert download(node, path) == (200, "image/png", CONTENT)
+
+        asyncio.run(change(old, domain))
+        servers.ejabberdctl("srg_create", "staff", domain, "Staff", "", "staff")
+        for name in ("bob", "zoë.o-k"):
+            servers.ejabberdctl("srg_user_add", name, domain, "staff", domain)
+        servers.ejabberdctl("stop")
+        if keeps_fixtures:
+            if schema == "lite":
+                ejabberd_tables.keep(source, FIXTURES / "ejabberd-sql-later.json")
+            return
+        done = effects(report_of(node, source))
+        assert (done["passwords changed"], done["archived_messages new"], done["group_members new"]) == (1, 2, 2), done
+        asyncio.run(verify_changes(node, domain))
+        assert disabled_users(node) == [f"carol@{domain}"]
+        print(f"ok: ejabberd with {schema}.sql", flush=True)
+
+
 def main() -> None:
-    if sys.argv[1:] not in ([], ["--fixtures"]):
+    keeps_fixtures, chosen = "--fixtures" in sys.argv, [word for word in sys.argv[1:] if word != "--fixtures"]
+    if not set(chosen) <= set(OLD_SERVERS):
         sys.exit(__doc__)
     lab.PACKAGES["lua-dbi-sqlite3"] = "usr/lib/*/lua/*/dbd/sqlite3.so"
+    lab.PACKAGES["erlang-p1-pgsql"] = "usr/lib/erlang/lib/p1_pgsql-*"
+    lab.PACKAGES["erlang-p1-sqlite3"] = "usr/lib/erlang/lib/*sqlite3-*"
+    lab.PACKAGES["postgresql"] = "usr/lib/postgresql/*/bin/postgres"
     lab.enter_namespaces()
     # The tasks of closed clients would each be reported at the end.
     logging.getLogger("asyncio").setLevel(logging.CRITICAL)
-    for old in ("internal", "sql", "ejabberd"):
-        move(old, keeps_fixtures=bool(sys.argv[1:]))
+    for old in chosen or OLD_SERVERS:
+        (move if old in OLD_SERVERS[:3] else move_from_sql)(old, keeps_fixtures)
 
 
 if __name__ == "__main__":

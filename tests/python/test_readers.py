@@ -110,7 +110,7 @@ def test_older_and_newer_forms_of_prosodys_files_are_read(stopped, tmp_path):
     for name, is_persistent in (("kept", "true"), ("temporary", "false")):
         text = room % is_persistent + '{ ["a@prosody.test"] = "owner" } };'
         write(tmp_path / f"old/conference%2e{HOST}/config/{name}.dat", text)
-    counts = new(report_of(stopped, tmp_path / "old"))
+    counts = new(report_of(stopped, tmp_path / "old", code=4))
     assert [counts[kind] for kind in ("accounts", "subscription_requests", "blocked_addresses", "rooms")] == [
         2,
         1,
@@ -166,7 +166,7 @@ def test_the_deviations_of_openfire_and_older_ejabberds(stopped, tmp_path):
         <delay xmlns="urn:xmpp:delay" from="prosody.test" stamp="Thu Jan 21 14:17:35 CET 2016"/>
         </message></offline-messages>
         <query xmlns="jabber:iq:roster"><item jid="x@example.org" subscription="both"><group/></item></query></user>"""
-    report = report_of(stopped, write(tmp_path / "users.xml", users(text)))
+    report = report_of(stopped, write(tmp_path / "users.xml", users(text)), code=4)
     assert any("Openfire" in reason for reason in report["skipped"])
     export = exported(stopped)
     assert export.find(".//{*}user[@name='hashed']/{*}scram-credentials") is None

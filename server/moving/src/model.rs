@@ -8,7 +8,7 @@
 //! 1. [`Record::User`] or [`Record::Room`] begins an owner, and all its records follow before the next owner.
 //! 2. Within an owner any order is allowed, except that archived messages, waiting messages and the items of a node each
 //!    come oldest first, and that the archived messages of a room are its last records.
-//! 3. [`Record::Group`] comes after all users.
+//! 3. [`Record::Group`] comes after all users, and [`Record::File`] after its owner.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -35,6 +35,8 @@ pub enum Position {
     Whole,
     /// A line; the first is 1.
     Line(u64),
+    /// A table of a database.
+    Table(&'static str),
     /// A row of a database table.
     Row { table: &'static str, id: i64 },
 }
@@ -45,6 +47,7 @@ impl fmt::Display for Origin {
         match self.position {
             Position::Whole => write!(f, "{file}"),
             Position::Line(line) => write!(f, "{file}:{line}"),
+            Position::Table(table) => write!(f, "{file}: table {table}"),
             Position::Row { table, id } => write!(f, "{file}: table {table}, row {id}"),
         }
     }
@@ -108,6 +111,23 @@ pub enum Record {
     Subject { text: String, nick: Option<String>, stamp: Option<Timestamp> },
     /// A shared roster group, with the addresses of its members.
     Group { name: String, members: Vec<String> },
+    /// An uploaded file (XEP-0363). It ends the current owner.
+    File(UploadedFile),
+}
+
+/// A file whose URL ends with `/SECRET/NAME`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UploadedFile {
+    /// The address of the user who has uploaded it.
+    pub owner: String,
+    /// The part of the URL that nobody can guess.
+    pub secret: String,
+    /// Its name, without the escapes of a URL.
+    pub name: String,
+    /// Its media type, if the source has one.
+    pub media_type: Option<String>,
+    /// The place of its content.
+    pub path: PathBuf,
 }
 
 /// A field of a configuration form. Flags are `1` or `0`.
@@ -128,9 +148,19 @@ pub trait Sink {
     /// Takes the next record. Records of owners on other hosts are given too: the sink selects.
     fn record(&mut self, origin: &Origin, record: Record) -> Result<(), Stopped>;
 
-    /// Reports valid data that has no place in this server. `reason` is the same for all data of its kind, such as "the store
-    /// `cloud_notify` is not imported: clients enable push again", because the report counts by it.
-    fn skipped(&mut self, origin: &Origin, reason: &str);
+    /// Reports `count` pieces of valid data that have no place in this server, and that users may miss. `reason` is the same for all
+    /// data of its kind, such as "hats are not imported", because the report counts by it.
+    fn skipped(&mut self, origin: &Origin, count: u64, reason: &str);
+
+    /// The same for data that is not needed here, such as a cache.
+    fn omitted(&mut self, origin: &Origin, count: u64, reason: &str);
+
+    /// Reports something that the operator has to know.
+    fn warn(&mut self, warning: &str);
+
+    /// The time from which the archive of the current owner has to be read, since an earlier import has brought the messages before it.
+    /// A reader that asks this gives all later messages.
+    fn archive_start(&mut self) -> Timestamp;
 
     /// Reports data that cannot be read. The reader continues with the next part that it can find. `problem` contains no password
     /// and no text of a message.
@@ -140,10 +170,41 @@ pub trait Sink {
     fn progress(&mut self, done: u64, total: u64);
 }
 
+/// The data that a source is sure to have. A later import takes the lack of such data for its deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Coverage {
+    /// The name of this kind of source in the marks of imports, which never changes. Only the same kind replaces imported data.
+    pub kind: &'static str,
+    /// Whether it has all contacts, lists, items and waiting messages of its accounts.
+    pub has_whole_accounts: bool,
+    /// Whether it has all accounts of its domains.
+    pub has_all_accounts: bool,
+    /// Whether it reads [`Options::uploads`](crate::readers::Options::uploads).
+    pub has_upload_folder: bool,
+}
+
+impl Coverage {
+    /// That of a server's whole database.
+    #[must_use]
+    pub const fn of_database(kind: &'static str) -> Self {
+        Coverage { kind, has_whole_accounts: true, has_all_accounts: true, has_upload_folder: false }
+    }
+}
+
 /// Data of another server.
 pub trait Source: Send {
     /// The kind of source, for the operator: "Prosody's data directory".
     fn description(&self) -> String;
+
+    /// The data that it is sure to have. An export can have any part.
+    fn coverage(&self) -> Coverage {
+        Coverage {
+            kind: "export",
+            has_whole_accounts: false,
+            has_all_accounts: false,
+            has_upload_folder: false,
+        }
+    }
 
     /// Reads everything once, with memory that does not grow with the number of users or messages.
     fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped>;

@@ -239,7 +239,9 @@ impl Exchange {
                 self.finish(Answer::forbidden(), client)
             }
             _ if request::lacks_host(&request) => self.finish(Answer::bad_request(), client),
-            Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
+            Some("upload" | "file_share") => {
+                upload::answer(&self.node, client.address, &self.send_budget, request).await
+            }
             _ if request::is_for_bosh(request.uri().path()) => {
                 Box::pin(self.answer_bosh(request, client)).await
             }

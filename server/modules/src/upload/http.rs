@@ -24,7 +24,7 @@ use althing_engine::core::context::NodeContext;
 use althing_storage::{GetUploads, IN_BUCKET, StorageError, Upload, UploadId};
 
 use super::range::RequestedRange;
-use super::{Uploads, content, headers, receive, slot};
+use super::{Uploads, content, headers, imported, receive, slot};
 
 const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, HEAD, GET, PUT");
 
@@ -141,7 +141,7 @@ fn set_text(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// Answers a request whose path begins with [`PATH`](slot::PATH). `budget` is that of its connection.
+/// Answers a request whose path begins with [`PATH`](slot::PATH), or with Prosody's `/file_share/`. `budget` is that of its connection.
 pub async fn answer<B>(
     node: &Arc<NodeContext>,
     client: IpAddr,
@@ -206,17 +206,28 @@ pub(super) async fn find(node: &NodeContext, id: UploadId) -> Result<Option<Uplo
     Ok(node.storage.ask(GetUploads { ids: vec![id] }).await?.pop().flatten())
 }
 
+/// The file that has this path here, or had it on another server.
+async fn find_by_path(node: &NodeContext, path: &str) -> Result<Option<(UploadId, Upload)>, StorageError> {
+    if let Some((id, name)) = slot::read_path(path)
+        && let Some(file) = find(node, id).await?
+    {
+        return Ok((file.name == name).then_some((id, file)));
+    }
+    let Some(id) = imported::read_path(path) else { return Ok(None) };
+    Ok(find(node, id).await?.map(|file| (id, file)))
+}
+
 /// Sends a file, or a part of it.
 async fn get<B>(
     node: &Arc<NodeContext>,
     budget: &SendBudget,
     request: Request<B>,
 ) -> Result<Response<WebBody>, Refusal> {
-    let (id, name) = slot::read_path(request.uri().path()).ok_or(Refusal::NotFound)?;
     let now = node.now();
-    let file = find(node, id).await?.filter(|file| file.name == name);
-    let file =
-        file.filter(|file| file.expires.is_none_or(|expires| expires > now)).ok_or(Refusal::NotFound)?;
+    let found = find_by_path(node, request.uri().path()).await?;
+    let (id, file) = found
+        .filter(|(_, file)| file.expires.is_none_or(|expires| expires > now))
+        .ok_or(Refusal::NotFound)?;
     let mut answer = Response::new(whole(""));
     if file.node == IN_BUCKET {
         let bucket = node.state::<Uploads>().bucket.load_full().ok_or(Refusal::Lost)?;

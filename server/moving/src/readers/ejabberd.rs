@@ -1,6 +1,10 @@
 //! The file of `ejabberdctl dump`: the rows of ejabberd's Mnesia tables, one table after another.
 //!
-//! The first pass puts the place of each row into an index, and the second reads the rows by their owners.
+//! The first pass puts the place of each row into an index, and the second reads the rows by their owners. The SQL database has many
+//! of the same terms, so its reader uses the functions for them.
+
+mod tables;
+mod uploads;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -15,10 +19,13 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own};
 
+pub(super) use self::tables::Tables;
+use self::uploads::UploadFolder;
+use super::Options;
 use super::elements::{self, Contact, EncodedKeys, RoomConfig, into_client, text_element};
 use super::index::{Entry, Index};
 use super::output::{Outcome, Output};
-use crate::model::{Position, Record, Setting, Sink, Source, Stopped};
+use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
 
 /// The tables that are imported.
 const TABLES: &[&str] = &[
@@ -37,9 +44,21 @@ const TABLES: &[&str] = &[
     "sr_user",
     "vcard",
 ];
-/// Tables that ejabberd derives from others, or uses as caches.
-const DERIVED: &[&str] =
-    &["caps_features", "pubsub_index", "pubsub_orphan", "roster_version", "vcard_search"];
+/// Tables without data of users.
+const UNNEEDED_TABLES: &[&str] = &[
+    "caps_features",
+    "last_activity",
+    "motd",
+    "motd_users",
+    "push_session",
+    "pubsub_index",
+    "pubsub_orphan",
+    "roster_version",
+    "vcard_search",
+];
+const SERVICE_NODES: &str = "nodes of the publish-subscribe service are not imported";
+const EMPTY_ITEMS: &str = "PEP items without a payload are not imported";
+const TEMPORARY_ARCHIVES: &str = "archives of rooms without a persistent configuration are not imported";
 /// The host of shared roster groups in the index, so that they come after all users.
 const LAST_HOST: &str = "\u{10FFFF}";
 /// The options of a PEP node that XEP-0060 §16.4.4 has under the same name. The others describe ejabberd.
@@ -62,16 +81,27 @@ const NODE_OPTIONS: &[&str] = &[
     "type",
 ];
 
+/// Why a table without data of users is not imported.
+fn unneeded(table: &str) -> &'static str {
+    match table {
+        "last" | "last_activity" => "the times of the last logins are not imported",
+        "motd" | "motd_users" => "the message of the day is not imported",
+        "push_session" => "push registrations are not imported: clients renew them at their next login",
+        _ => "ejabberd's indexes and caches are not needed",
+    }
+}
+
 pub(super) struct Dump {
     path: PathBuf,
+    uploads: UploadFolder,
 }
 
 impl Dump {
-    pub(super) fn new(path: &Path) -> Self {
-        Dump { path: path.to_owned() }
+    pub(super) fn new(path: &Path, options: &Options) -> Result<Self, OpenError> {
+        Ok(Dump { path: path.to_owned(), uploads: UploadFolder::open(options)? })
     }
 
-    fn read_all(&self, out: &mut Output<'_>) -> Outcome {
+    fn read_all(&mut self, out: &mut Output<'_>) -> Outcome {
         let mut file = BufReader::new(File::open(&self.path)?);
         let bytes = file.get_ref().metadata()?.len();
         let mut records = Records::new(&mut file, erlang::ROW_START, 1);
@@ -87,28 +117,31 @@ impl Dump {
             list(&record, &columns, &mut index, out)
         })?;
         if !has_accounts {
-            out.origin.position = Position::Whole;
-            out.skip(
-                "the dump has no accounts. If ejabberd keeps them in SQL, use `ejabberdctl export_piefxis`",
-            )?;
+            out.warn("the dump has no accounts. If ejabberd keeps data in SQL, import that database too")?;
         }
         let mut reader = Reader { file, columns, index: &index, done: 0, owner: Owner::None };
         let mut previous = Entry::default();
         index.visit(|entry| {
             if !entry.has_owner_of(&previous) {
                 reader.owner = Owner::None;
+                self.uploads.add_user(&entry.owner, &entry.host);
             }
             let outcome = reader.load(&entry, out).and_then(|row| reader.read_row(&entry, &row, out));
             out.progress(bytes + reader.done, 2 * bytes);
             previous = entry;
             Ok(out.settle(outcome)?)
-        })
+        })?;
+        self.uploads.read(out)
     }
 }
 
 impl Source for Dump {
     fn description(&self) -> String {
         "a dump of ejabberd".to_owned()
+    }
+
+    fn coverage(&self) -> Coverage {
+        Coverage { has_upload_folder: true, ..Coverage::of_database("ejabberd dump") }
     }
 
     fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
@@ -195,8 +228,8 @@ fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Outp
         record.bytes.get(1..).unwrap_or_default().split(|byte| *byte == b',').next().unwrap_or_default();
     let table = std::str::from_utf8(name).ok().filter(|table| columns.0.contains_key(*table));
     let table = table.ok_or("the row does not begin with the name of a table")?;
-    if DERIVED.contains(&table) {
-        return out.skip("ejabberd's indexes and caches are not needed");
+    if UNNEEDED_TABLES.contains(&table) {
+        return out.omit(unneeded(table));
     } else if !TABLES.contains(&table) {
         return out.skip(&format!("the table `{}` is not imported", table.escape_debug()));
     }
@@ -206,7 +239,7 @@ fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Outp
         "muc_room" => of(row.get("name_host"))?,
         "private_storage" => of(row.get("usns"))?,
         "pubsub_node" if row.get("nodeid").at(0).text().is_some() => {
-            return out.skip("nodes of the publish-subscribe service are not imported");
+            return out.skip(SERVICE_NODES);
         }
         "pubsub_node" => of(row.get("nodeid").at(0))?,
         "pubsub_item" => (String::new(), node_key(row.get("itemid").at(1))?),
@@ -277,10 +310,14 @@ impl Reader<'_> {
         let table = atom(row.get("table"))?;
         match (table, self.owner) {
             ("sr_group", _) => return self.read_group(row, out),
-            ("muc_room", _) => return self.read_room(entry, row.get("opts"), out),
+            ("muc_room", _) => {
+                let is_persistent = read_room(&entry.owner, &entry.host, row.get("opts"), out)?;
+                self.owner = if is_persistent { Owner::Room } else { Owner::None };
+                return Ok(());
+            }
             ("archive_msg", Owner::Room) => return out.put(room_message(entry, row)?),
             ("archive_msg", Owner::None) if row.get("type").atom() == Some("groupchat") => {
-                return out.skip("archives of rooms without a persistent configuration are not imported");
+                return out.skip(TEMPORARY_ARCHIVES);
             }
             (_, Owner::Room) => {
                 return out.skip(&format!("rows of rooms in the table `{table}` are not imported"));
@@ -323,7 +360,7 @@ impl Reader<'_> {
             }
             let payload = row.get("payload").parts().iter().find(|part| part.at(0).atom() == Some("xmlel"));
             let Some(payload) = payload else {
-                return out.skip("PEP items without a payload are not imported");
+                return out.skip(EMPTY_ITEMS);
             };
             out.put(Record::Item {
                 node: node.to_owned(),
@@ -335,69 +372,78 @@ impl Reader<'_> {
         })
     }
 
-    fn read_room(&mut self, entry: &Entry, options: &Term, out: &mut Output<'_>) -> Outcome {
-        // ejabberd also stores a temporary room while it sleeps.
-        if !is_true(options.get("persistent")) {
-            return out.skip("temporary rooms are not imported");
-        }
-        out.put(Record::Room {
-            name: entry.owner.clone(),
-            host: entry.host.clone(),
-            config: room_config(options).0,
-        })?;
-        self.owner = Owner::Room;
-        out.each(options.get("affiliations").parts(), |out, pair| {
-            // Newer versions have a reason beside the affiliation.
-            let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
-            out.put(Record::RoomAffiliation { jid: address(pair.at(0))?, affiliation, nick: None })
-        })?;
-        let (subject, author) = (options.get("subject"), options.get("subject_author"));
-        if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
-            let nick =
-                author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
-            out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
-        }
-        for option in ["subscribers", "hats_users", "captcha_protected", "logging"] {
-            if is_true(options.get(option)) || !options.get(option).parts().is_empty() {
-                out.skip(&format!("the room option `{option}` is not imported"))?;
-            }
-        }
-        let Some(vcard) = options.get("vcard").text().filter(|xml| !xml.is_empty()) else { return Ok(()) };
-        out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
-    }
-
-    /// The members of a group here see each other. In ejabberd, each group lists the groups that its members see.
     fn read_group(&mut self, row: &Term, out: &mut Output<'_>) -> Outcome {
-        let (id, options) = (row.get("group_host").at(0), row.get("opts"));
-        let displayed = options.get("displayed_groups").parts();
-        let is_rule = is_true(options.get("all_users")) || is_true(options.get("online_users"));
-        if is_rule || !displayed.contains(id) {
-            return out.skip(
-                "shared roster groups are only imported if they list their members, and these see each other",
-            );
-        }
-        if displayed.len() > 1 {
-            out.skip("members of a shared roster group do not see the members of other groups")?;
-        }
+        let Some(name) = group_name(text(row.get("group_host").at(0))?, row.get("opts"), false, out)? else {
+            return Ok(());
+        };
         let mut members = Vec::new();
         self.read_attached(&group_key(row.get("group_host"))?, out, |row, _| {
             members.push(address(row.get("us"))?);
             Ok(())
         })?;
-        let labels = [options.get("label"), options.get("name"), id];
-        let name = labels.into_iter().filter_map(Term::text).find(|name| !name.is_empty());
-        out.put(Record::Group { name: name.ok_or("the group has no name")?.to_owned(), members })
+        out.put(Record::Group { name, members })
     }
 }
 
-fn password(term: &Term) -> Outcome<Option<Record>> {
-    let (hash, iterations) = match term.parts() {
-        [] => {
-            return Ok(Some(text(term)?)
-                .filter(|text| !text.is_empty())
-                .map(Secret::new)
-                .map(Record::Password));
+/// Begins a room, with all its data but the archive. Returns `false` if it is temporary.
+fn read_room(name: &str, host: &str, options: &Term, out: &mut Output<'_>) -> Outcome<bool> {
+    // ejabberd also stores a temporary room while it sleeps.
+    if !is_true(options.get("persistent")) {
+        return out.omit("temporary rooms are not imported").map(|()| false);
+    }
+    out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(options).0 })?;
+    out.each(options.get("affiliations").parts(), |out, pair| {
+        // Newer versions have a reason beside the affiliation.
+        let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
+        out.put(Record::RoomAffiliation { jid: address(pair.at(0))?, affiliation, nick: None })
+    })?;
+    let (subject, author) = (options.get("subject"), options.get("subject_author"));
+    if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
+        let nick = author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
+        out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
+    }
+    for option in ["subscribers", "hats_users", "captcha_protected", "logging"] {
+        if is_true(options.get(option)) || !options.get(option).parts().is_empty() {
+            out.skip(&format!("the room option `{option}` is not imported"))?;
         }
+    }
+    out.each(options.get("vcard").text().filter(|xml| !xml.is_empty()), |out, vcard| {
+        out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
+    })?;
+    Ok(true)
+}
+
+/// The name of a group, unless it is skipped. The members of a group here see each other. In ejabberd, each group lists the groups that
+/// its members see. `can_list_all` says whether the reader can list all users as members.
+fn group_name(id: &str, options: &Term, can_list_all: bool, out: &mut Output<'_>) -> Outcome<Option<String>> {
+    let displayed = options.get("displayed_groups").parts();
+    let is_rule =
+        (is_true(options.get("all_users")) && !can_list_all) || is_true(options.get("online_users"));
+    if is_rule || !displayed.iter().any(|group| group.text() == Some(id)) {
+        let reason =
+            "shared roster groups are only imported if they list their members, and these see each other";
+        return out.skip(reason).map(|()| None);
+    }
+    if displayed.len() > 1 {
+        out.skip("members of a shared roster group do not see the members of other groups")?;
+    }
+    let mut labels = [options.get("label"), options.get("name")].into_iter().filter_map(Term::text);
+    Ok(Some(labels.find(|name| !name.is_empty()).unwrap_or(id).to_owned()))
+}
+
+/// Before ejabberd 24.06, `ejabberdctl ban_account` has only replaced the password.
+fn plain_password(password: &str) -> Vec<Record> {
+    let banned = password.starts_with("BANNED_ACCOUNT--").then_some(Record::Disabled);
+    (!password.is_empty())
+        .then(|| Record::Password(Secret::new(password)))
+        .into_iter()
+        .chain(banned)
+        .collect()
+}
+
+fn password(term: &Term) -> Outcome<Vec<Record>> {
+    let (hash, iterations) = match term.parts() {
+        [] => return Ok(plain_password(text(term)?)),
         [_, _, _, _, iterations] => ("sha", iterations),
         [_, _, _, _, hash, iterations] => (atom(hash)?, iterations),
         _ => return Err("the password has no known form".into()),
@@ -409,31 +455,51 @@ fn password(term: &Term) -> Outcome<Option<Record>> {
         server_key: text(term.at(2))?,
         salt: text(term.at(3))?,
     };
-    keys.to_record().map(Some)
+    Ok(vec![keys.to_record()?])
 }
 
-/// A row is a contact, a request that is not answered, or both.
+/// A contact, a request that is not answered, or both.
+struct RosterRow<'a> {
+    jid: &'a str,
+    name: &'a str,
+    subscription: &'a str,
+    ask: &'a str,
+    is_approved: bool,
+    groups: Vec<&'a str>,
+    /// The text of the contact's request.
+    request: Option<&'a str>,
+}
+
+impl RosterRow<'_> {
+    fn put(self, out: &mut Output<'_>) -> Outcome {
+        let RosterRow { jid, name, subscription, ask, is_approved, groups, request } = self;
+        if (subscription, ask, name) != ("none", "in", "") || !groups.is_empty() {
+            let is_asked = ["out", "both", "subscribe"].contains(&ask);
+            let (name, subscription) = (Some(name), Some(subscription));
+            out.put(Contact { jid, name, subscription, is_asked, is_approved, groups }.into_record())?;
+        }
+        if !["in", "both"].contains(&ask) {
+            return Ok(());
+        }
+        let status = request.map(|text| text_element("status", ns::CLIENT, text));
+        out.put(elements::subscription_request(
+            jid,
+            Element::builder("presence", ns::CLIENT).append_all(status).build(),
+        ))
+    }
+}
+
 fn read_contact(row: &Term, out: &mut Output<'_>) -> Outcome {
-    let (jid, subscription, ask) =
-        (address(row.get("jid"))?, atom(row.get("subscription"))?, atom(row.get("ask"))?);
-    let contact = Contact {
-        jid: &jid,
-        name: Some(text(row.get("name"))?),
-        subscription: Some(subscription),
-        is_asked: ["out", "both", "subscribe"].contains(&ask),
+    let contact = RosterRow {
+        jid: &address(row.get("jid"))?,
+        name: text(row.get("name"))?,
+        subscription: atom(row.get("subscription"))?,
+        ask: atom(row.get("ask"))?,
         is_approved: is_true(row.get("approved")),
         groups: row.get("groups").parts().iter().map(text).collect::<Outcome<_>>()?,
+        request: row.get("askmessage").text().filter(|text| !text.is_empty()),
     };
-    if (subscription, ask, contact.name) != ("none", "in", Some("")) || !contact.groups.is_empty() {
-        out.put(contact.into_record())?;
-    }
-    if !["in", "both"].contains(&ask) {
-        return Ok(());
-    }
-    let status = row.get("askmessage").text().filter(|text| !text.is_empty());
-    let presence = Element::builder("presence", ns::CLIENT)
-        .append_all(status.map(|text| text_element("status", ns::CLIENT, text)));
-    out.put(elements::subscription_request(&jid, presence.build()))
+    contact.put(out)
 }
 
 fn read_privacy(row: &Term, out: &mut Output<'_>) -> Outcome {
@@ -530,11 +596,14 @@ fn archived(row: &Term, author: Option<String>, message: Element) -> Outcome<Rec
 }
 
 /// ejabberd archives a message as its author has sent it to the room.
-fn room_message(room: &Entry, row: &Term) -> Outcome<Record> {
-    let (mut message, nick) = (message(row)?, text(row.get("nick"))?);
-    let separator = if nick.is_empty() { "" } else { "/" };
-    message.set(name!("from"), format!("{}@{}{separator}{nick}", room.owner, room.host));
+fn set_occupant(message: &mut Element, room: &str, nick: &str) {
+    message.set(name!("from"), if nick.is_empty() { room.to_owned() } else { format!("{room}/{nick}") });
     message.unset(name!("to"));
     while message.remove_child("x", ns::MUC_USER).is_some() {}
+}
+
+fn room_message(room: &Entry, row: &Term) -> Outcome<Record> {
+    let mut message = message(row)?;
+    set_occupant(&mut message, &format!("{}@{}", room.owner, room.host), text(row.get("nick"))?);
     archived(row, Some(address(row.get("bare_peer"))?), message)
 }

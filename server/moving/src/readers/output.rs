@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use althing_proto::foreign::Damage;
+use althing_proto::time::Timestamp;
 
 use super::profile::Profile;
 use crate::model::{Origin, Position, Record, Sink, Stopped};
@@ -15,6 +16,8 @@ pub(super) enum Failure {
     Broken(String),
     /// A parser has found damage in the current file.
     Damaged(Damage),
+    /// Nothing more can be read.
+    Fatal(String),
     Stopped,
 }
 
@@ -89,10 +92,38 @@ impl<'a> Output<'a> {
         self.sink.record(&origin, Record::Vcard(vcard))
     }
 
-    /// Reports data that has no place here. It is no failure.
+    /// Reports data that has no place here, and that users may miss. It is no failure.
     pub(super) fn skip(&mut self, reason: &str) -> Outcome {
-        self.sink.skipped(&self.origin, reason);
+        self.skip_many(1, reason)
+    }
+
+    pub(super) fn skip_many(&mut self, count: u64, reason: &str) -> Outcome {
+        if count > 0 {
+            self.sink.skipped(&self.origin, count, reason);
+        }
         Ok(())
+    }
+
+    /// Reports data that is not needed here.
+    pub(super) fn omit(&mut self, reason: &str) -> Outcome {
+        self.omit_many(1, reason)
+    }
+
+    pub(super) fn omit_many(&mut self, count: u64, reason: &str) -> Outcome {
+        if count > 0 {
+            self.sink.omitted(&self.origin, count, reason);
+        }
+        Ok(())
+    }
+
+    pub(super) fn warn(&mut self, warning: &str) -> Outcome {
+        self.sink.warn(warning);
+        Ok(())
+    }
+
+    /// See [`Sink::archive_start`].
+    pub(super) fn archive_start(&mut self) -> Timestamp {
+        self.sink.archive_start()
     }
 
     /// Reports a part that has failed, so that the reader can continue with the next.
@@ -100,6 +131,10 @@ impl<'a> Output<'a> {
         match outcome {
             Ok(()) => {}
             Err(Failure::Stopped) => return Err(Stopped),
+            Err(Failure::Fatal(problem)) => {
+                self.sink.broken(&self.origin, &problem);
+                return Err(Stopped);
+            }
             Err(Failure::Broken(problem)) => self.sink.broken(&self.origin, &problem),
             Err(Failure::Damaged(Damage { line, problem })) => {
                 self.sink.broken(&Origin { position: Position::Line(line), ..self.origin.clone() }, &problem);

@@ -47,7 +47,7 @@ impl Context<'_> {
         for option in unused {
             match option {
                 UnusedOption::Unknown(var) => {
-                    self.report.skip(self.origin, &format!("this server has no option {var}"))
+                    self.report.omit(self.origin, &format!("this server has no option {var}"))
                 }
                 UnusedOption::Invalid(var) => {
                     self.report.skip(
@@ -108,6 +108,18 @@ impl Account {
             archived_at: SameTime::default(),
             waiting_at: SameTime::default(),
         }
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        self.has_plain_password() || !self.credentials.is_empty()
+    }
+
+    pub(super) fn has_plain_password(&self) -> bool {
+        self.password.is_some()
+    }
+
+    pub(super) fn disable(&mut self) {
+        self.is_disabled = true;
     }
 
     /// Takes a record. Returns it if it is a message.

@@ -1,39 +1,52 @@
-//! Decides which accounts and rooms of a source are imported, and sends their data to the store.
+//! Decides which accounts and rooms of a source are imported, and sends what is new or changed to the store.
 //!
 //! One small batch is in progress at a time, so the changes of users wait for at most one of them.
 
-use std::collections::BTreeSet;
+mod files;
+mod groups;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_base::runtime::clock;
 use althing_cluster::wire;
-use althing_modules::groups::check_name;
-use althing_moving::model::{Origin, Record, Setting, Sink, Stopped};
+use althing_moving::model::{Coverage, Origin, Record, Setting, Sink, Stopped};
 use althing_node::missing_keys;
 use althing_proto::jid::{BareJid, DomainPart, NodePart};
 use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CheckImportMarks, GetImportState, Import, ImportData, ImportEntry, ImportState, Imported,
-    MAX_IMPORT_ENTRIES,
+    GetAccount, GetImportState, ImportAction, ImportData, ImportPlace, ImportState, ImportUpdate, Imported,
+    ListAccounts, ListImportMarks, MAX_IMPORT_ENTRIES, ReadRoomRows, RoomChange, RoomPart, UpdateImport,
+    import_digest,
 };
 
 use super::ImportArgs;
 use super::account::{Account, Context, DAY};
-use super::messages::{Unusable, address};
-use super::report::{Kind, Report};
+use super::earlier::Earlier;
+use super::messages::Unusable;
+use super::report::{Effect, Kind, Report};
 use super::room::Room;
 use super::store::Store;
 use crate::cli::backup::{Progress, note};
 
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
 const BATCH_BYTES: usize = 48 << 10;
+/// Number of changed rows of a room in one entry.
+const ROOM_ROWS_PER_ENTRY: usize = 50;
+/// Number of accounts that are listed at a time.
+const ACCOUNTS_PER_PAGE: usize = 500;
+/// An archive is read again from this long before its last imported message, since the old server may store a message after later ones.
+const ARCHIVE_OVERLAP: Duration = Duration::from_secs(3_600);
+/// The start of the archive of an owner that is not imported: the last millisecond of the year 9999.
+const NEVER: Timestamp = Timestamp::from_millis(253_402_300_799_999);
 
-/// The warning for an account that is imported again.
-const EARLIER_PASSWORD: &str =
-    "the account keeps the password and the lock of its first import, also if the source has changed them";
+const OTHER_SOURCE: &str = "it was imported from another kind of source, or by an earlier release: its password and other \
+                            data are not replaced by newer ones";
+const DAMAGED: &str = "data that the source no longer has stays, because a part of the source cannot be used";
 
 /// The account or room whose records arrive.
 struct Owner {
@@ -41,15 +54,25 @@ struct Owner {
     origin: Origin,
     /// Whether it is on this server already.
     exists: bool,
+    earlier: Earlier,
+    /// Whether some of its data could not be used. Missing data may then still be in the source.
+    is_damaged: bool,
+    /// Present while the reader can continue the archive in a later import, and has left out no message.
+    archive: Option<ArchiveEnd>,
     draft: Draft,
 }
+
+/// The time of the newest message that was read, if there is one.
+struct ArchiveEnd(Option<Timestamp>);
 
 /// Why an account or a room is not imported.
 #[derive(Debug, thiserror::Error)]
 enum SkipReason {
     #[error("{0} is not in xmpp.domains")]
     Domain(String),
-    #[error("this server has no rooms at {0}, only at conference.DOMAIN for each of xmpp.domains")]
+    #[error(
+        "this server has no rooms at {0}: set rooms = \"{0}\" for its domain in [[xmpp.hosts]] (docs/domains.md)"
+    )]
     RoomDomain(String),
     #[error("an account with this name exists here: if it is the same person, import again with --merge")]
     AccountExists,
@@ -64,29 +87,61 @@ enum Draft {
     Room(Box<Room>),
 }
 
-/// Entries that are not sent yet.
+/// The facts for the report about an update.
+struct Note {
+    origin: Origin,
+    /// `None` for settings that belong to other data.
+    kind: Option<Kind>,
+    effect: Effect,
+}
+
+/// Updates that are not sent yet.
 #[derive(Default)]
 struct Batch {
-    entries: Vec<ImportEntry>,
-    origins: Vec<Origin>,
+    updates: Vec<ImportUpdate>,
+    notes: Vec<Note>,
     bytes: usize,
-    /// The owners that may have sessions.
+    /// The accounts that may have sessions, and the rooms that may run.
     existing: BTreeSet<BareJid>,
+}
+
+/// The owners for which the reader has reported broken data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Damage {
+    /// The reader has not begun an owner yet.
+    NotYet,
+    None,
+    /// It may be that of the next owner.
+    Next,
+    /// It was found while the reader has sorted the source, so it may be that of any owner.
+    All,
 }
 
 /// Takes the records of a source.
 pub(super) struct Loader<'a> {
     store: Store,
     args: &'a ImportArgs,
+    coverage: Coverage,
+    /// The digest of the kind of the source.
+    source: u64,
     report: Report,
     progress: Progress,
     /// `None` if the records that arrive are not imported.
     owner: Option<Owner>,
+    damage: Damage,
     batch: Batch,
     /// The addresses of `--only` that the source has.
     found: BTreeSet<BareJid>,
-    /// The time of the oldest imported message.
-    oldest: Option<Timestamp>,
+    /// The digests of the accounts in the source.
+    accounts: HashSet<u64>,
+    /// The domains for which this source has brought accounts before, each with the place of one.
+    continued: Vec<(String, Origin)>,
+    /// The groups and members of earlier imports that the source has not named again.
+    memberships: BTreeSet<(String, BareJid)>,
+    /// The rooms of earlier imports that have changed, each with the place of a change. A node may have them in its memory.
+    changed_rooms: BTreeMap<BareJid, Origin>,
+    /// The time at which the first imported message expires, and the days for which it is kept.
+    first_expiry: Option<(Timestamp, u32)>,
     has_missing_keys: bool,
     /// Why the import has stopped.
     failure: Option<anyhow::Error>,
@@ -102,17 +157,32 @@ fn parse_owner(name: &str, host: &str) -> Option<BareJid> {
     Some(BareJid::from_parts(Some(&NodePart::new(name).ok()?), &DomainPart::new(host).ok()?))
 }
 
+fn digest_of(jid: &BareJid) -> u64 {
+    import_digest(&[jid.as_str().as_bytes()])
+}
+
+fn date(time: Timestamp) -> String {
+    time.to_xep0082().split('T').next().unwrap_or_default().to_owned()
+}
+
 impl<'a> Loader<'a> {
-    pub(super) fn new(store: Store, args: &'a ImportArgs) -> Self {
+    pub(super) fn new(store: Store, args: &'a ImportArgs, coverage: Coverage) -> Self {
         Loader {
             store,
             args,
+            coverage,
+            source: import_digest(&[coverage.kind.as_bytes()]),
             report: Report::new(args.dry_run, args.verbose),
             progress: Progress::default(),
             owner: None,
+            damage: Damage::NotYet,
             batch: Batch::default(),
             found: BTreeSet::new(),
-            oldest: None,
+            accounts: HashSet::new(),
+            continued: Vec::new(),
+            memberships: BTreeSet::new(),
+            changed_rooms: BTreeMap::new(),
+            first_expiry: None,
             has_missing_keys: false,
             failure: None,
         }
@@ -122,12 +192,12 @@ impl<'a> Loader<'a> {
     pub(super) fn finish(mut self, is_complete: bool) -> (Report, anyhow::Result<()>) {
         let mut outcome = match self.failure.take() {
             Some(failure) => Err(failure),
-            None if is_complete => self.end_owner(),
+            None if is_complete => self.end_source(),
             None => Err(anyhow!("the source was not read to its end")),
         };
-        outcome = outcome.and(self.flush());
+        outcome = outcome.and(self.flush().and_then(|()| self.refresh_rooms()));
         self.report.owner = None;
-        self.warn();
+        self.warn_of_settings();
         if let Some(jid) = self.args.only.iter().find(|jid| !self.found.contains(*jid)) {
             outcome = outcome.and(Err(anyhow!("the source does not have {jid}")));
         }
@@ -140,22 +210,51 @@ impl<'a> Loader<'a> {
         (report, outcome.and(store.close()))
     }
 
+    fn end_source(&mut self) -> anyhow::Result<()> {
+        self.end_owner()?;
+        self.leave_groups()?;
+        if self.args.only.is_empty() && self.coverage.has_whole_accounts {
+            for (domain, origin) in std::mem::take(&mut self.continued) {
+                self.find_deleted_accounts(&domain, &origin)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the rooms that run read their rows again.
+    fn refresh_rooms(&mut self) -> anyhow::Result<()> {
+        for (room, origin) in std::mem::take(&mut self.changed_rooms) {
+            self.queue(
+                &room,
+                ImportAction::RoomRows(Vec::new()),
+                Note { origin, kind: None, effect: Effect::Known },
+            )?;
+        }
+        self.flush()
+    }
+
     /// Reports what the operator has to know of the import as a whole.
-    fn warn(&mut self) {
+    fn warn_of_settings(&mut self) {
         let settings = &self.store.settings;
-        if let Some(oldest) = self.oldest.filter(|_| settings.retention_days > 0) {
-            let (days, time) =
-                (settings.retention_days, oldest.after(DAY * settings.retention_days).to_xep0082());
-            let date = time.split('T').next().unwrap_or_default();
+        if let Some((time, days)) = self.first_expiry {
             self.report.warn(&format!(
-                "archive.retention_days = {days} deletes imported messages too, the oldest on {date}; 0 keeps all"
+                "archive.retention_days = {days} deletes imported messages too, the oldest on {}; 0 keeps all",
+                date(time)
             ));
         }
-        if self.oldest.is_some() && !settings.has_archive {
+        let messages = self.report.total(Kind::ArchivedMessages) + self.report.total(Kind::RoomMessages);
+        if messages > 0 && !settings.has_archive {
             self.report.warn("users cannot read the imported archives until archive.enabled is true");
         }
         if self.report.total(Kind::WaitingMessages) > 0 && !settings.has_offline {
             self.report.warn("users do not get their waiting messages until offline.enabled is true");
+        }
+        if self.report.total(Kind::Files) > 0 && settings.upload_days > 0 {
+            let days = settings.upload_days;
+            self.report.warn(&format!(
+                "upload.expiry_days = {days} deletes imported files too, counted from their import; 0 keeps those that are \
+                 imported afterwards"
+            ));
         }
     }
 
@@ -167,6 +266,11 @@ impl<'a> Loader<'a> {
                 self.end_owner()?;
                 self.flush()?;
                 self.add_group(origin, &name, &members)
+            }
+            Record::File(file) => {
+                self.end_owner()?;
+                self.flush()?;
+                self.add_file(origin, &file)
             }
             record => self.add_to_owner(origin, record),
         }
@@ -181,41 +285,90 @@ impl<'a> Loader<'a> {
         config: Option<Vec<Setting>>,
     ) -> anyhow::Result<()> {
         self.end_owner()?;
+        let is_damaged = matches!(self.damage, Damage::Next | Damage::All);
+        if self.damage != Damage::All {
+            self.damage = Damage::None;
+        }
         let Some(jid) = parse_owner(name, host) else {
             self.report.broken(origin, &format!("{:?} is no address", format!("{name}@{host}")));
             return Ok(());
         };
-        let is_named = self.args.only.contains(&jid);
+        let (is_named, is_room) = (self.args.only.contains(&jid), config.is_some());
         if !is_named && !self.args.only.is_empty() {
             return Ok(());
         }
         self.found.extend(is_named.then(|| jid.clone()));
+        self.accounts.extend((!is_room).then(|| digest_of(&jid)));
         self.report.owner = Some(jid.clone());
-        let state = match self.select(&jid, config.is_some(), is_named)? {
+        let state = match self.select(&jid, is_room, is_named)? {
             Ok(state) => state,
+            Err(reason @ SkipReason::Deleted) => {
+                self.report.omit(origin, &reason.to_string());
+                return Ok(());
+            }
             Err(reason) => {
                 self.report.skip(origin, &reason.to_string());
                 return Ok(());
             }
         };
         let (now, exists) = (clock::now(), matches!(state, ImportState::Imported | ImportState::Other));
+        let earlier = match state {
+            ImportState::Imported => self.read_marks(&jid, is_room)?,
+            _ => Earlier::new(self.source, Vec::new()),
+        };
         let draft = match config {
             Some(config) => {
+                let stored = if exists {
+                    self.store.list(ReadRoomRows::new(&jid, RoomPart::Settings))?
+                } else {
+                    Vec::new()
+                };
                 let context =
                     &mut Context { settings: &self.store.settings, now, origin, report: &mut self.report };
-                Draft::Room(Box::new(Room::new(jid.clone(), config, random()?, is_named, context)))
+                let mut room = Room::new(jid.clone(), config, random()?, is_named, context);
+                if let Some(row) = stored.first()
+                    && !room.rows.continue_room(&row.value)?
+                {
+                    self.report.omit(origin, &SkipReason::Deleted.to_string());
+                    return Ok(());
+                }
+                Draft::Room(Box::new(room))
             }
             None => Draft::Account(Box::new(Account::new(jid.clone(), now))),
         };
-        let owner = Owner { jid, origin: origin.clone(), exists, draft };
-        if matches!(owner.draft, Draft::Account(_)) {
-            self.queue(
-                &owner,
-                origin,
-                ImportData::Account { now, merges: self.args.merge, recreates: is_named },
-            )?;
+        let mut owner =
+            Owner { jid, origin: origin.clone(), exists, earlier, is_damaged, archive: None, draft };
+        if !is_room {
+            self.begin_account(&mut owner, state, is_named)?;
         }
         self.owner = Some(owner);
+        Ok(())
+    }
+
+    fn read_marks(&mut self, owner: &BareJid, is_room: bool) -> anyhow::Result<Earlier> {
+        let marks = self.store.list(ListImportMarks { owner: owner.clone(), is_room, after: None })?;
+        Ok(Earlier::new(self.source, marks))
+    }
+
+    fn begin_account(
+        &mut self,
+        owner: &mut Owner,
+        state: ImportState,
+        recreates: bool,
+    ) -> anyhow::Result<()> {
+        let (origin, domain) = (owner.origin.clone(), owner.jid.domain().as_str());
+        if state != ImportState::Imported {
+            let account = ImportData::Account { now: clock::now(), merges: self.args.merge, recreates };
+            return self.put(owner, &origin, account);
+        }
+        self.report.count(Kind::Accounts, Effect::Known);
+        if owner.earlier.own(&ImportPlace::Keys).is_none() {
+            if owner.earlier.has(&ImportPlace::Keys) {
+                self.report.warn(OTHER_SOURCE);
+            }
+        } else if self.continued.iter().all(|(known, _)| known != domain) {
+            self.continued.push((domain.to_owned(), origin));
+        }
         Ok(())
     }
 
@@ -244,10 +397,14 @@ impl<'a> Loader<'a> {
 
     fn add_to_owner(&mut self, origin: &Origin, mut record: Record) -> anyhow::Result<()> {
         let (Some(mut owner), now) = (self.owner.take(), clock::now()) else { return Ok(()) };
+        let is_archived = matches!(record, Record::Archived { .. });
         if let Record::Archived { stamp, .. } = &mut record {
             // A message from the future would never expire.
             *stamp = now.min(*stamp);
-            if !self.keeps_message(origin, *stamp, now)? {
+            if let Some(ArchiveEnd(end)) = &mut owner.archive {
+                *end = Some(*stamp).max(*end);
+            }
+            if !self.keeps_message(&owner.jid, origin, *stamp, now)? {
                 self.owner = Some(owner);
                 return Ok(());
             }
@@ -259,26 +416,39 @@ impl<'a> Loader<'a> {
         };
         match added {
             Ok(Some(_)) if !self.begin_room(&mut owner)? => return Ok(()),
-            Ok(Some(message)) => self.queue(&owner, origin, message)?,
+            Ok(Some(message)) => self.put(&mut owner, origin, message)?,
             Ok(None) => {}
-            Err(unusable) => self.report_unusable(origin, unusable),
+            Err(unusable) => {
+                owner.archive.take_if(|_| is_archived);
+                owner.is_damaged |= !is_archived;
+                self.report_unusable(origin, unusable);
+            }
         }
         self.owner = Some(owner);
         Ok(())
     }
 
     /// Whether an archived message is imported. One that the server would delete at once needs a decision of the operator.
-    fn keeps_message(&mut self, origin: &Origin, stamp: Timestamp, now: Timestamp) -> anyhow::Result<bool> {
-        let days = self.store.settings.retention_days;
-        if days == 0 || now.since(stamp) <= DAY * days {
-            self.oldest = Some(self.oldest.map_or(stamp, |oldest| oldest.min(stamp)));
+    fn keeps_message(
+        &mut self,
+        owner: &BareJid,
+        origin: &Origin,
+        stamp: Timestamp,
+        now: Timestamp,
+    ) -> anyhow::Result<bool> {
+        let days = self.store.settings.retention_of(owner.domain().as_str());
+        if days == 0 {
+            return Ok(true);
+        } else if now.since(stamp) <= DAY * days {
+            let expiry = (stamp.after(DAY * days), days);
+            self.first_expiry = Some(self.first_expiry.map_or(expiry, |first| first.min(expiry)));
             return Ok(true);
         }
         let problem = format!("the message is older than archive.retention_days = {days}");
         let choice =
             "To keep such messages, set it to 0 and reload the server. To leave them out, use --skip-expired";
         match (self.args.skip_expired, self.args.dry_run) {
-            (true, _) => self.report.skip(origin, &problem),
+            (true, _) => self.report.omit(origin, &problem),
             (false, true) => {
                 self.report.skip(origin, &format!("{problem}, so the import would stop. {choice}"))
             }
@@ -287,36 +457,161 @@ impl<'a> Loader<'a> {
         Ok(false)
     }
 
+    /// The place of the mark of an archive. With other limits, messages that were left out or deleted have to be read again.
+    fn archive_place(&self, owner: &BareJid) -> ImportPlace {
+        let settings = &self.store.settings;
+        let days = settings.retention_of(owner.domain().as_str());
+        ImportPlace::Archive {
+            limits: import_digest(&[&days.to_be_bytes(), &settings.archive_bytes.to_be_bytes()]),
+        }
+    }
+
     /// Queues all data of a room but its messages, unless that is done. Returns `false` if the room is skipped.
     fn begin_room(&mut self, owner: &mut Owner) -> anyhow::Result<bool> {
         let Draft::Room(room) = &mut owner.draft else { return Ok(true) };
-        match room.begin(clock::now()) {
-            Ok(data) => {
-                data.into_iter().try_for_each(|data| self.queue(owner, &owner.origin, data)).map(|()| true)
-            }
+        let data = match room.begin(clock::now()) {
+            Ok(data) if data.is_empty() => return Ok(true),
+            Ok(data) => data,
             Err(unusable) => {
                 self.report_unusable(&owner.origin, unusable);
-                Ok(false)
+                return Ok(false);
+            }
+        };
+        let (settings, members) = (room.rows.settings_digest()?, room.rows.members_digest());
+        let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
+        let origin = owner.origin.clone();
+        if let Some(earlier) = earlier(ImportPlace::RoomSettings).zip(earlier(ImportPlace::RoomMembers)) {
+            let mut changes =
+                if earlier.0 == settings { Vec::new() } else { room.rows.settings_changes()? };
+            if earlier.1 != members {
+                let stored = self.store.list(ReadRoomRows::new(&owner.jid, RoomPart::Affiliations))?;
+                changes.extend(room.rows.member_changes(stored.iter().map(|row| &row.value[..]))?);
+            }
+            if !self.change_room(owner, changes)? || earlier == (settings, members) {
+                return Ok(true);
+            }
+        } else {
+            data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
+            if owner.earlier.has(&ImportPlace::RoomMembers) {
+                self.report.warn(OTHER_SOURCE);
+                return Ok(true);
             }
         }
+        self.mark(owner, ImportPlace::RoomSettings, settings)?;
+        self.mark(owner, ImportPlace::RoomMembers, members).map(|()| true)
+    }
+
+    /// Queues the changes of a room that was imported before. Returns `false` if some are held back.
+    fn change_room(&mut self, owner: &Owner, mut changes: Vec<RoomChange>) -> anyhow::Result<bool> {
+        let all = changes.len();
+        changes.retain(|change| {
+            !(owner.is_damaged && matches!(change, RoomChange::Affiliation { value: None, .. }))
+        });
+        if changes.len() < all {
+            self.report.warn(DAMAGED);
+        }
+        self.report.count(Kind::Rooms, if changes.is_empty() { Effect::Known } else { Effect::Changed });
+        for part in changes.chunks(ROOM_ROWS_PER_ENTRY) {
+            let note = Note { origin: owner.origin.clone(), kind: None, effect: Effect::Changed };
+            self.queue(&owner.jid, ImportAction::RoomRows(part.to_vec()), note)?;
+            self.batch.existing.insert(owner.jid.clone());
+        }
+        Ok(changes.len() == all)
     }
 
     fn end_owner(&mut self) -> anyhow::Result<()> {
         if let Some(mut owner) = self.owner.take()
             && self.begin_room(&mut owner)?
-            && let Draft::Account(account) = &mut owner.draft
         {
-            let (now, settings, salt) = (clock::now(), &self.store.settings, random()?);
-            let account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
-            let derive = |password: &Secret| {
-                anyhow::Ok(Credentials::derive(password.expose(), settings.scram_iterations, salt)?)
-            };
-            let context = &mut Context { settings, now, origin: &owner.origin, report: &mut self.report };
-            for data in account.finish(context, derive) {
-                self.queue(&owner, &owner.origin, data)?;
+            self.end_account(&mut owner)?;
+            if let Some(ArchiveEnd(Some(end))) = owner.archive {
+                let place = self.archive_place(&owner.jid);
+                if owner
+                    .earlier
+                    .own(&place)
+                    .is_none_or(|mark| mark.place != place || mark.digest != end.as_millis())
+                {
+                    self.mark(&owner, place, end.as_millis())?;
+                }
             }
         }
         self.report.owner = None;
+        Ok(())
+    }
+
+    /// Queues the collected data of an account. Removals come first, since a full PEP node takes no item.
+    fn end_account(&mut self, owner: &mut Owner) -> anyhow::Result<()> {
+        let Draft::Account(account) = &mut owner.draft else { return Ok(()) };
+        let (now, salt, origin) = (clock::now(), random()?, owner.origin.clone());
+        let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
+        let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);
+        if had_password && !account.has_password() && self.coverage.has_all_accounts && !owner.is_damaged {
+            // The old server has deleted the account, but not all of its data.
+            self.report.warn("the account has lost its password in the source, and is disabled");
+            account.disable();
+        }
+        let stored = match account.has_plain_password() && owner.earlier.has(&ImportPlace::Keys) {
+            true => {
+                self.store.ask(GetAccount { user: owner.jid.clone() })?.map(|account| account.credentials)
+            }
+            false => None,
+        };
+        let settings = &self.store.settings;
+        // With a new salt, each import would find a new password.
+        let derive = |password: &Secret| match stored.filter(|keys| keys.verify_password(password.expose())) {
+            Some(keys) => anyhow::Ok(keys),
+            None => Ok(Credentials::derive(password.expose(), settings.scram_iterations, salt)?),
+        };
+        let data =
+            account.finish(&mut Context { settings, now, origin: &origin, report: &mut self.report }, derive);
+        let mut is_held_back = false;
+        let gone = if self.coverage.has_whole_accounts { owner.earlier.gone(&data) } else { Vec::new() };
+        for place in gone {
+            match place {
+                ImportPlace::GroupMember(group) => drop(self.memberships.insert((group, owner.jid.clone()))),
+                _ if owner.is_damaged => is_held_back = true,
+                place => {
+                    let note =
+                        Note { origin: origin.clone(), kind: Kind::at(&place), effect: Effect::Removed };
+                    self.queue(&owner.jid, ImportAction::Remove(place), note)?;
+                    self.batch.existing.insert(owner.jid.clone());
+                }
+            }
+        }
+        if is_held_back {
+            self.report.warn(DAMAGED);
+        }
+        data.into_iter().try_for_each(|data| self.put(owner, &origin, data))
+    }
+
+    /// Disables the accounts whose passwords an earlier import has brought from this source, and that it no longer has.
+    fn find_deleted_accounts(&mut self, domain: &str, origin: &Origin) -> anyhow::Result<()> {
+        let mut users = self.store.ask(ListAccounts::of(domain, None, ACCOUNTS_PER_PAGE))?.rows;
+        while !users.is_empty() {
+            for user in &users {
+                if self.accounts.contains(&digest_of(user)) {
+                    continue;
+                }
+                let mut earlier = self.read_marks(user, false)?;
+                if !earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored) {
+                    continue;
+                }
+                if !self.coverage.has_all_accounts || self.damage == Damage::All {
+                    let warning = "the account is no longer in the source: if it was deleted there, use `althing user delete`";
+                    self.report.warn_of(Some(user), warning);
+                    continue;
+                }
+                let warning = "the account is no longer in the source, and is disabled: `althing user delete` deletes it";
+                self.report.warn_of(Some(user), warning);
+                let standing = ImportData::Standing { created: None, disabled: Some(clock::now()) };
+                if earlier.compare(&standing) != Effect::Known {
+                    let note = Note { origin: origin.clone(), kind: None, effect: Effect::Changed };
+                    self.queue(user, ImportAction::Put(standing), note)?;
+                    self.batch.existing.insert(user.clone());
+                }
+            }
+            users = self.store.ask(ListAccounts::of(domain, users.last(), ACCOUNTS_PER_PAGE))?.rows;
+        }
         Ok(())
     }
 
@@ -327,109 +622,102 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Adds data to the batch, after sending the batch if it is full.
-    fn queue(&mut self, owner: &Owner, origin: &Origin, data: ImportData) -> anyhow::Result<()> {
-        let (kind, entry) = (Kind::of(&data), ImportEntry { owner: owner.jid.clone(), data });
-        if entry.check().is_err() {
+    /// Queues data of an owner, unless an earlier import has brought the same.
+    fn put(&mut self, owner: &mut Owner, origin: &Origin, data: ImportData) -> anyhow::Result<()> {
+        let kind = Kind::of(&data);
+        let is_known =
+            owner.exists && matches!(kind, Some(Kind::Accounts | Kind::Rooms)) && self.args.dry_run;
+        let effect = if is_known { Effect::Known } else { owner.earlier.compare(&data) };
+        if effect == Effect::Known {
+            kind.into_iter().for_each(|kind| self.report.count(kind, effect));
+        } else if data.check(&owner.jid).is_err() {
             let kind = kind.map_or("settings", Kind::name);
             self.report.skip(origin, &format!("{kind}: larger than this server stores"));
-            return Ok(());
+            owner.archive = None;
+        } else {
+            self.queue(&owner.jid, ImportAction::Put(data), Note { origin: origin.clone(), kind, effect })?;
+            if owner.exists {
+                self.batch.existing.insert(owner.jid.clone());
+            }
         }
+        Ok(())
+    }
+
+    /// Queues a mark, after the data that it stands for.
+    fn mark(&mut self, owner: &Owner, place: ImportPlace, digest: u64) -> anyhow::Result<()> {
+        let action = ImportAction::Mark { place, digest, is_room: matches!(owner.draft, Draft::Room(_)) };
+        self.queue(
+            &owner.jid,
+            action,
+            Note { origin: owner.origin.clone(), kind: None, effect: Effect::Known },
+        )
+    }
+
+    /// Adds an update to the batch, after sending the batch if it is full.
+    fn queue(&mut self, owner: &BareJid, action: ImportAction, note: Note) -> anyhow::Result<()> {
         if self.args.dry_run {
-            let is_known = owner.exists && matches!(kind, Some(Kind::Accounts | Kind::Rooms));
-            kind.into_iter().for_each(|kind| self.report.count(kind, !is_known));
+            note.kind.into_iter().for_each(|kind| self.report.count(kind, note.effect));
+            self.batch.existing.clear();
             return Ok(());
         }
-        let bytes = wire::encode(&entry)?.len();
-        if self.batch.bytes + bytes > BATCH_BYTES || self.batch.entries.len() == MAX_IMPORT_ENTRIES {
+        let update = ImportUpdate { owner: owner.clone(), action };
+        let bytes = wire::encode(&update)?.len();
+        if self.batch.bytes + bytes > BATCH_BYTES || self.batch.updates.len() == MAX_IMPORT_ENTRIES {
             self.flush()?;
         }
-        if owner.exists {
-            self.batch.existing.insert(owner.jid.clone());
-        }
         self.batch.bytes += bytes;
-        self.batch.entries.push(entry);
-        self.batch.origins.push(origin.clone());
+        self.batch.updates.push(update);
+        self.batch.notes.push(note);
         Ok(())
     }
 
     /// Sends the batch, and counts its results.
     fn flush(&mut self) -> anyhow::Result<()> {
-        let Batch { entries, origins, existing, .. } = std::mem::take(&mut self.batch);
-        if entries.is_empty() {
+        let Batch { updates, notes, existing, .. } = std::mem::take(&mut self.batch);
+        if updates.is_empty() {
             return Ok(());
         }
-        let outcomes = self.store.import(Import { entries: entries.clone() })?;
+        let outcomes = self.store.import(UpdateImport { source: self.source, updates: updates.clone() })?;
         let mut outdated = BTreeSet::new();
-        for ((ImportEntry { owner, data }, origin), outcome) in entries.into_iter().zip(origins).zip(outcomes)
+        for ((ImportUpdate { owner, action }, note), outcome) in updates.into_iter().zip(notes).zip(outcomes)
         {
-            match (Kind::of(&data), outcome) {
+            match (note.kind, outcome) {
                 (kind, Imported::Conflict) => {
-                    let kind = kind.map_or("settings", Kind::name);
-                    self.report.skip_of(
-                        Some(&owner),
-                        &origin,
-                        &format!("{kind}: what this server has in their place stays"),
+                    let reason = format!(
+                        "{}: what this server has in their place stays",
+                        kind.map_or("settings", Kind::name)
                     );
+                    match kind {
+                        Some(Kind::Passwords) => self.report.omit_of(Some(&owner), &note.origin, 1, &reason),
+                        _ => self.report.skip_of(Some(&owner), &note.origin, 1, &reason),
+                    }
                 }
-                (Some(kind), outcome) => self.report.count(kind, outcome == Imported::Added),
+                (Some(kind), Imported::Added) => self.report.count(kind, note.effect),
+                (Some(kind), Imported::Known) => self.report.count(kind, Effect::Known),
                 (None, _) => {}
             }
-            match data {
-                ImportData::Keys(_) if outcome == Imported::Known => {
-                    self.report.warn_of(Some(&owner), EARLIER_PASSWORD)
-                }
+            match action {
                 _ if outcome != Imported::Added => {}
-                ImportData::Keys(keys) => {
-                    self.has_missing_keys |= !Hash::ALL.into_iter().all(|hash| keys.has(hash))
+                ImportAction::Put(ImportData::Keys(keys)) => {
+                    self.has_missing_keys |= !Hash::ALL.into_iter().all(|hash| keys.has(hash));
+                    outdated.extend((note.effect == Effect::Changed).then_some(owner));
                 }
-                ImportData::Archived { .. } | ImportData::Room(_) => {}
-                _ if existing.contains(&owner) => outdated.extend([owner]),
+                ImportAction::Put(ImportData::Archived { .. }) => {}
+                ImportAction::Put(ImportData::Room(_)) | ImportAction::RoomRows(_) => {
+                    self.changed_rooms.extend(existing.contains(&owner).then_some((owner, note.origin)));
+                }
+                ImportAction::Put(_) | ImportAction::Remove(_) if existing.contains(&owner) => {
+                    outdated.extend([owner])
+                }
                 _ => {}
             }
         }
         outdated.iter().try_for_each(|user| self.store.end_sessions(user))
     }
 
-    /// Adds the imported accounts among `members` to a shared roster group.
-    fn add_group(&mut self, origin: &Origin, name: &str, members: &[String]) -> anyhow::Result<()> {
-        if let Err(error) = check_name(name) {
-            self.report.skip(origin, &error.to_string());
-            return Ok(());
-        }
-        for member in members {
-            let user = match address(member, "the member") {
-                Ok(user) => user.into_bare(),
-                Err(unusable) => {
-                    self.report_unusable(origin, unusable);
-                    continue;
-                }
-            };
-            if !self.args.only.is_empty() && !self.args.only.contains(&user) {
-                continue;
-            }
-            let entry = ImportEntry { owner: user.clone(), data: ImportData::GroupMember(name.to_owned()) };
-            let reason = match self.store.ask(CheckImportMarks { entry: Box::new(entry.clone()) })? {
-                Some(Imported::Known) => {
-                    self.report.count(Kind::GroupMembers, false);
-                    continue;
-                }
-                _ if !self.store.has_node() => "groups need a running server: start it and import again",
-                Some(_) if !self.args.dry_run => "this member of a group has no imported account",
-                _ if !self.args.dry_run && !self.store.add_to_group(name, &user)? => {
-                    "a roster is too full for the members of a group: raise limits.roster_items and import again"
-                }
-                _ => {
-                    if !self.args.dry_run {
-                        self.store.import(Import { entries: vec![entry] })?;
-                    }
-                    self.report.count(Kind::GroupMembers, true);
-                    continue;
-                }
-            };
-            self.report.skip_of(Some(&user), origin, reason);
-        }
-        Ok(())
+    /// With `--only`, the data of others is of no interest.
+    fn is_of_interest(&self) -> bool {
+        self.args.only.is_empty() || self.owner.is_some()
     }
 }
 
@@ -441,14 +729,46 @@ impl Sink for Loader<'_> {
         if self.failure.is_some() { Err(Stopped) } else { Ok(()) }
     }
 
-    fn skipped(&mut self, origin: &Origin, reason: &str) {
-        // With `--only`, the data of others is of no interest.
-        if self.args.only.is_empty() || self.owner.is_some() {
-            self.report.skip_of(None, origin, reason);
+    fn skipped(&mut self, origin: &Origin, count: u64, reason: &str) {
+        if self.is_of_interest() {
+            self.report.skip_of(None, origin, count, reason);
+        }
+        // It may be a message, which each import has to count.
+        if let Some(owner) = &mut self.owner {
+            owner.archive = None;
         }
     }
 
+    fn omitted(&mut self, origin: &Origin, count: u64, reason: &str) {
+        if self.is_of_interest() {
+            self.report.omit_of(None, origin, count, reason);
+        }
+    }
+
+    fn warn(&mut self, warning: &str) {
+        self.report.warn_of(None, warning);
+    }
+
+    fn archive_start(&mut self) -> Timestamp {
+        let Some(place) = self.owner.as_ref().map(|owner| self.archive_place(&owner.jid)) else {
+            return NEVER;
+        };
+        let is_named = !self.args.only.is_empty();
+        let end = self.owner.as_mut().and_then(|owner| {
+            owner.archive = Some(ArchiveEnd(None));
+            owner.earlier.own(&place).filter(|mark| mark.place == place && !is_named).map(|mark| mark.digest)
+        });
+        Timestamp::from_millis(end.unwrap_or(0).saturating_sub(ARCHIVE_OVERLAP.as_secs() * 1_000))
+    }
+
     fn broken(&mut self, origin: &Origin, problem: &str) {
+        if let Some(owner) = &mut self.owner {
+            (owner.is_damaged, owner.archive) = (true, None);
+        }
+        self.damage = match self.damage {
+            Damage::NotYet | Damage::All => Damage::All,
+            Damage::None | Damage::Next => Damage::Next,
+        };
         // The reader may be at the next owner already.
         let owner = self.report.owner.take();
         self.report.broken(origin, problem);

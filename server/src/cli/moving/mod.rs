@@ -4,6 +4,8 @@
 //! | file | content |
 //! |---|---|
 //! | `loader.rs` | decides which accounts and rooms are imported, and sends their data in batches |
+//! | `loader/` | the same for shared groups and uploaded files |
+//! | `earlier.rs` | PURE: finds what the source has changed since an earlier import |
 //! | `account.rs` | PURE: checks the records of an account, and converts them for the store |
 //! | `room.rs` | PURE: the same for a room |
 //! | `messages.rs` | PURE: the same for messages |
@@ -12,6 +14,7 @@
 //! | `export.rs` | writes XEP-0227 |
 
 mod account;
+mod earlier;
 mod export;
 mod loader;
 mod messages;
@@ -25,7 +28,8 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use clap::Args;
 
-use althing_moving::readers;
+use althing_moving::model::Source;
+use althing_moving::readers::{self, Options};
 use althing_proto::jid::BareJid;
 
 use super::account_access::AccountOptions;
@@ -37,6 +41,8 @@ use store::Store;
 
 /// The exit code of an import that has read all it could, but found broken data.
 const EXIT_BROKEN: u8 = 3;
+/// The exit code of an import that leaves data behind which users may miss.
+const EXIT_LEFT_BEHIND: u8 = 4;
 
 /// Arguments of `althing import`.
 #[derive(Debug, Args)]
@@ -55,26 +61,60 @@ pub(super) struct ImportArgs {
     /// Leave out messages that are older than archive.retention_days, instead of stopping at the first one
     #[arg(long)]
     skip_expired: bool,
+    /// The domain of the accounts, if the database does not name it and this server has several
+    #[arg(long)]
+    domain: Option<String>,
+    /// The folder with ejabberd's uploaded files: the docroot of mod_http_upload
+    #[arg(long, value_name = "FOLDER")]
+    uploads: Option<PathBuf>,
     /// Name each piece of data that is skipped
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     format: Format,
-    /// Prosody's data directory or SQLite file, or a file or directory in the format of XEP-0227
+    /// Prosody's data directory, ejabberd's dump, an SQLite file, postgresql://USER@HOST/DATABASE (password: PGPASSWORD), or a
+    /// file or directory in the format of XEP-0227
     #[arg(value_name = "PATH")]
     source: PathBuf,
 }
 
 /// Imports a source. What was imported before an error stays, and the report is printed in any case.
 pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let mut source = readers::open(&args.source)?;
     let store = Store::open(&args.options)?;
-    note(format!("reading {}: {}", args.source.display(), source.description()));
-    let mut loader = Loader::new(store, args);
+    let only_domain = store.settings.domains.first().filter(|_| store.settings.domains.len() == 1);
+    let options = Options {
+        domain: args.domain.as_ref().or(only_domain).map(|domain| domain.to_lowercase()),
+        uploads: args.uploads.clone(),
+    };
+    let mut source = match open_source(args, &options) {
+        Ok(source) => source,
+        Err(error) => return store.close().and(Err(error)),
+    };
+    // A URL may have a password.
+    let name = if readers::is_url(&args.source) {
+        "PostgreSQL".to_owned()
+    } else {
+        args.source.display().to_string()
+    };
+    note(format!("reading {name}: {}", source.description()));
+    let mut loader = Loader::new(store, args, source.coverage());
     let is_complete = source.read(&mut loader).is_ok();
     let (report, outcome) = loader.finish(is_complete);
     args.format.print(&report, || report.text())?;
     outcome.context("the import is not complete: the same command continues it")?;
-    ensure!(report.has_owners(), "nothing in {} can be imported into this server", args.source.display());
-    Ok(if report.is_broken() { ExitCode::from(EXIT_BROKEN) } else { ExitCode::SUCCESS })
+    ensure!(report.has_owners(), "nothing in {name} can be imported into this server");
+    Ok(match (report.is_broken(), report.leaves_data_behind()) {
+        (true, _) => ExitCode::from(EXIT_BROKEN),
+        (false, true) => ExitCode::from(EXIT_LEFT_BEHIND),
+        (false, false) => ExitCode::SUCCESS,
+    })
+}
+
+fn open_source(args: &ImportArgs, options: &Options) -> anyhow::Result<Box<dyn Source>> {
+    let source = readers::open(&args.source, options)?;
+    ensure!(
+        args.uploads.is_none() || source.coverage().has_upload_folder,
+        "--uploads is only for ejabberd's dump or database. Prosody's files are found in its data directory"
+    );
+    Ok(source)
 }

@@ -1,4 +1,4 @@
-//! The report of an import: what was imported, what was skipped and why, and what the operator has to know.
+//! The report of an import: what stays behind and why, what was imported, and what the operator has to know.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use althing_moving::model::Origin;
 use althing_proto::jid::BareJid;
-use althing_storage::{ImportData, RoomData};
+use althing_storage::{ImportData, ImportPlace, RoomData};
 
 use crate::cli::backup::note;
 
@@ -39,32 +39,42 @@ pub(super) enum Kind {
     Rooms,
     RoomMessages,
     GroupMembers,
+    Files,
 }
 
 impl Kind {
     /// The kind of data for the store; `None` for settings that belong to other data.
     pub(super) fn of(data: &ImportData) -> Option<Kind> {
-        Some(match data {
-            ImportData::Account { .. } => Kind::Accounts,
-            ImportData::Keys(_) => Kind::Passwords,
-            ImportData::Contact(item) if item.listed => Kind::Contacts,
-            ImportData::Contact(_) => Kind::SubscriptionRequests,
-            ImportData::Document { .. } => Kind::Vcards,
-            ImportData::Blocked(_) => Kind::BlockedAddresses,
-            ImportData::PrivacyList { .. } => Kind::PrivacyLists,
-            ImportData::Private { .. } => Kind::PrivateXml,
-            ImportData::Node { .. } => Kind::PepNodes,
-            ImportData::Item { .. } => Kind::PepItems,
-            ImportData::Waiting { .. } => Kind::WaitingMessages,
-            ImportData::Archived { .. } => Kind::ArchivedMessages,
-            ImportData::Room(RoomData::Room { .. }) => Kind::Rooms,
-            ImportData::Room(RoomData::Message { .. }) => Kind::RoomMessages,
-            ImportData::GroupMember(_) => Kind::GroupMembers,
-            ImportData::Standing { .. }
-            | ImportData::DefaultList(_)
-            | ImportData::Subscription { .. }
-            | ImportData::ArchivePreferences(_)
-            | ImportData::Room(RoomData::Rows { .. }) => return None,
+        match data {
+            ImportData::Account { .. } => Some(Kind::Accounts),
+            ImportData::Contact(item) if !item.listed => Some(Kind::SubscriptionRequests),
+            ImportData::Archived { .. } => Some(Kind::ArchivedMessages),
+            ImportData::Room(RoomData::Room { .. }) => Some(Kind::Rooms),
+            ImportData::Room(RoomData::Message { .. }) => Some(Kind::RoomMessages),
+            other => Kind::at(&other.place()?),
+        }
+    }
+
+    /// The same for the data at a place.
+    pub(super) fn at(place: &ImportPlace) -> Option<Kind> {
+        Some(match place {
+            ImportPlace::Keys => Kind::Passwords,
+            ImportPlace::Contact(_) => Kind::Contacts,
+            ImportPlace::Document(_) => Kind::Vcards,
+            ImportPlace::Blocked(_) => Kind::BlockedAddresses,
+            ImportPlace::PrivacyList(_) => Kind::PrivacyLists,
+            ImportPlace::Private { .. } => Kind::PrivateXml,
+            ImportPlace::Node(_) => Kind::PepNodes,
+            ImportPlace::Item { .. } => Kind::PepItems,
+            ImportPlace::Waiting(_) => Kind::WaitingMessages,
+            ImportPlace::GroupMember(_) => Kind::GroupMembers,
+            ImportPlace::Standing
+            | ImportPlace::DefaultList
+            | ImportPlace::Subscription { .. }
+            | ImportPlace::ArchivePreferences
+            | ImportPlace::Archive { .. }
+            | ImportPlace::RoomSettings
+            | ImportPlace::RoomMembers => return None,
         })
     }
 
@@ -85,14 +95,29 @@ impl Kind {
             Kind::Rooms => "rooms",
             Kind::RoomMessages => "messages in rooms",
             Kind::GroupMembers => "members of groups",
+            Kind::Files => "uploaded files",
         }
     }
+}
+
+/// The effect of an import on a piece of data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    New,
+    /// It is here already.
+    Known,
+    /// The source has changed it since an earlier import.
+    Changed,
+    /// The source no longer has it.
+    Removed,
 }
 
 #[derive(Debug, Default, Serialize)]
 struct Count {
     new: u64,
     known: u64,
+    changed: u64,
+    removed: u64,
 }
 
 /// How often something has happened, and where it did first.
@@ -100,12 +125,20 @@ struct Count {
 struct Occurrences {
     count: u64,
     places: Vec<String>,
+    /// Whether there are further places.
+    #[serde(skip)]
+    has_more: bool,
+    /// Whether it is data that users may miss.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_left_behind: bool,
 }
 
 /// The report. It is also the output with `--json`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     dry_run: bool,
+    /// The number of skipped pieces that users may miss.
+    left_behind: u64,
     imported: BTreeMap<Kind, Count>,
     skipped: BTreeMap<String, Occurrences>,
     warnings: BTreeMap<String, Occurrences>,
@@ -130,15 +163,49 @@ fn place(origin: &Origin, owner: Option<&BareJid>) -> String {
     owner.map_or_else(|| origin.clone(), |owner| format!("{origin} ({owner})"))
 }
 
-fn add(list: &mut BTreeMap<String, Occurrences>, reason: &str, place: Option<String>) {
+fn add(
+    list: &mut BTreeMap<String, Occurrences>,
+    reason: &str,
+    count: u64,
+    place: Option<String>,
+    is_left_behind: bool,
+) {
     let mut reason = printable(reason);
     if list.len() >= MAX_REASONS && !list.contains_key(&reason) {
-        "other reasons, which --verbose names".clone_into(&mut reason);
+        let other = if is_left_behind {
+            "other data, which --verbose names"
+        } else {
+            "other reasons, which --verbose names"
+        };
+        other.clone_into(&mut reason);
     }
-    let places = list.entry(reason).or_default();
-    places.count += 1;
-    if places.places.len() < EXAMPLES {
-        places.places.extend(place);
+    let found = list.entry(reason).or_default();
+    found.count += count;
+    found.is_left_behind |= is_left_behind;
+    if let Some(place) = place.filter(|place| !found.places.contains(place)) {
+        if found.places.len() < EXAMPLES {
+            found.places.push(place);
+        } else {
+            found.has_more = true;
+        }
+    }
+}
+
+/// Writes a list of reasons, unless it is empty.
+fn write_list<'a>(text: &mut String, title: &str, list: impl Iterator<Item = (&'a String, &'a Occurrences)>) {
+    // Writing to a `String` cannot fail.
+    for (index, (reason, Occurrences { count, places, has_more, .. })) in list.enumerate() {
+        if index == 0 {
+            let _ = writeln!(text, "{title}:");
+        }
+        let shown = if places.is_empty() { String::new() } else { count.to_string() };
+        let _ = writeln!(text, "{shown:>9} {reason}");
+        for place in places {
+            let _ = writeln!(text, "{:11} {place}", "");
+        }
+        if *has_more {
+            let _ = writeln!(text, "{:11} and more, which --verbose names", "");
+        }
     }
 }
 
@@ -147,24 +214,43 @@ impl Report {
         Report { dry_run, is_verbose, ..Report::default() }
     }
 
-    /// Counts data that is stored now, or was before.
-    pub(super) fn count(&mut self, kind: Kind, is_new: bool) {
+    pub(super) fn count(&mut self, kind: Kind, effect: Effect) {
         let count = self.imported.entry(kind).or_default();
-        *(if is_new { &mut count.new } else { &mut count.known }) += 1;
+        *match effect {
+            Effect::New => &mut count.new,
+            Effect::Known => &mut count.known,
+            Effect::Changed => &mut count.changed,
+            Effect::Removed => &mut count.removed,
+        } += 1;
     }
 
-    /// Records valid data of the current owner that is not imported.
+    /// Records valid data of the current owner that stays behind, and that users may miss.
     pub(super) fn skip(&mut self, origin: &Origin, reason: &str) {
-        self.skip_of(self.owner.clone().as_ref(), origin, reason);
+        self.skip_of(self.owner.clone().as_ref(), origin, 1, reason);
     }
 
-    /// The same for another owner.
-    pub(super) fn skip_of(&mut self, owner: Option<&BareJid>, origin: &Origin, reason: &str) {
-        let place = place(origin, owner);
+    /// The same for `count` pieces of another owner.
+    pub(super) fn skip_of(&mut self, owner: Option<&BareJid>, origin: &Origin, count: u64, reason: &str) {
+        self.left_behind += count;
+        self.add_skipped(place(origin, owner), count, reason, true);
+    }
+
+    /// Records data of the current owner that is not needed, or that the operator does not want.
+    pub(super) fn omit(&mut self, origin: &Origin, reason: &str) {
+        self.omit_of(self.owner.clone().as_ref(), origin, 1, reason);
+    }
+
+    /// The same for `count` pieces of another owner.
+    pub(super) fn omit_of(&mut self, owner: Option<&BareJid>, origin: &Origin, count: u64, reason: &str) {
+        self.add_skipped(place(origin, owner), count, reason, false);
+    }
+
+    fn add_skipped(&mut self, place: String, count: u64, reason: &str, is_left_behind: bool) {
         if self.is_verbose {
-            note(format!("skipped: {place}: {}", printable(reason)));
+            let title = if is_left_behind { "left behind" } else { "skipped" };
+            note(format!("{title}: {place}: {}", printable(reason)));
         }
-        add(&mut self.skipped, reason, Some(place));
+        add(&mut self.skipped, reason, count, Some(place), is_left_behind);
     }
 
     /// Records something that the operator has to know of the current owner, whose data is imported.
@@ -178,7 +264,7 @@ impl Report {
         if let Some(owner) = owner.as_ref().filter(|_| self.is_verbose) {
             note(format!("warning: {owner}: {warning}"));
         }
-        add(&mut self.warnings, warning, owner);
+        add(&mut self.warnings, warning, 1, owner, false);
     }
 
     /// Reports data that cannot be read or used, at once.
@@ -195,9 +281,14 @@ impl Report {
         self.broken.count > 0
     }
 
-    /// The number of new and known pieces of a kind.
+    /// Whether users may miss data that is not imported.
+    pub(super) fn leaves_data_behind(&self) -> bool {
+        self.left_behind > 0
+    }
+
+    /// The number of pieces of a kind that the source has.
     pub(super) fn total(&self, kind: Kind) -> u64 {
-        self.imported.get(&kind).map_or(0, |count| count.new + count.known)
+        self.imported.get(&kind).map_or(0, |count| count.new + count.known + count.changed)
     }
 
     /// Whether the source has anything for this server.
@@ -205,41 +296,35 @@ impl Report {
         !self.imported.is_empty()
     }
 
+    /// The text begins with all that is missing.
     pub(super) fn text(&self) -> String {
-        let mut text = String::from(match (self.has_owners(), self.dry_run) {
-            (false, _) => "Nothing was imported.\n",
-            (true, true) => "Nothing was changed. To be imported:\n",
-            (true, false) => "Imported:\n",
-        });
+        let mut text = String::new();
         // Writing to a `String` cannot fail.
-        for (kind, Count { new, known }) in &self.imported {
-            let known = if *known == 0 { String::new() } else { format!(" (already here: {known})") };
-            let _ = writeln!(text, "  {:<22}{new:>9}{known}", kind.name());
-        }
-        for (title, list) in [("Skipped", &self.skipped), ("Warnings", &self.warnings)] {
-            if !list.is_empty() {
-                let _ = writeln!(text, "{title}:");
-            }
-            for (reason, Occurrences { count, places }) in list {
-                let shown = if places.is_empty() { String::new() } else { count.to_string() };
-                let _ = writeln!(text, "{shown:>9} {reason}");
-                for place in places {
-                    let _ = writeln!(text, "{:11} {place}", "");
-                }
-                if !places.is_empty() && *count > places.len() as u64 {
-                    let _ = writeln!(
-                        text,
-                        "{:11} and {} more, which --verbose names",
-                        "",
-                        count - places.len() as u64
-                    );
-                }
-            }
-        }
         if self.is_broken() {
             let _ =
                 writeln!(text, "Broken: {}, named above. Repair them and import again.", self.broken.count);
         }
+        let skipped = |is_left_behind| {
+            self.skipped.iter().filter(move |(_, found)| found.is_left_behind == is_left_behind)
+        };
+        write_list(&mut text, &format!("Left behind ({})", self.left_behind), skipped(true));
+        text.push_str(match (self.has_owners(), self.dry_run) {
+            (false, _) => "Nothing was imported.\n",
+            (true, true) => "Nothing was changed. To be imported:\n",
+            (true, false) => "Imported:\n",
+        });
+        for (kind, Count { new, known, changed, removed }) in &self.imported {
+            let others = [("changed", changed), ("removed", removed), ("already here", known)];
+            let others = others
+                .iter()
+                .filter(|(_, count)| **count > 0)
+                .map(|(name, count)| format!("{name}: {count}"));
+            let others = others.collect::<Vec<_>>().join(", ");
+            let others = if others.is_empty() { others } else { format!(" ({others})") };
+            let _ = writeln!(text, "  {:<22}{new:>9}{others}", kind.name());
+        }
+        write_list(&mut text, "Skipped", skipped(false));
+        write_list(&mut text, "Warnings", self.warnings.iter());
         text
     }
 }

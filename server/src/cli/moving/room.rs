@@ -16,7 +16,7 @@ const MAX_AFFILIATIONS: usize = 100_000;
 /// A room that is being read.
 pub(super) struct Room {
     jid: BareJid,
-    rows: ImportedRoom,
+    pub(super) rows: ImportedRoom,
     /// Whether it is created although it was destroyed after an earlier import.
     recreates: bool,
     /// Whether all but the messages was returned.

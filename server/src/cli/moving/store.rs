@@ -3,13 +3,12 @@
 use actix_rt::SystemRunner;
 use anyhow::{Context, bail};
 
-use althing_base::config::Config;
 use althing_node::admin::groups::{GroupAnswer, GroupRequest};
 use althing_node::admin::moving::ImportSettings;
 use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_storage as storage;
-use althing_storage::{Asked, Command, Import, Imported, Paged, Query};
+use althing_storage::{Asked, Command, DiskFile, Imported, Paged, Query, UpdateImport};
 
 use crate::cli::OTHER_ANSWER;
 use crate::cli::account_access::{AccountAccess, AccountOptions, AccountSource};
@@ -26,7 +25,7 @@ impl Store {
         let runner = actix_rt::System::new();
         let mut source = runner.block_on(AccountAccess::open(options))?.into_source();
         let settings = match &mut source {
-            AccountSource::Store(_) => ImportSettings::of(&Config::load(options.file())?),
+            AccountSource::Store(accounts) => ImportSettings::of(&accounts.config),
             AccountSource::Node(node) => match runner.block_on(node.ask(&Request::ImportSettings))? {
                 Answer::ImportSettings(settings) => *settings,
                 _ => bail!(OTHER_ANSWER),
@@ -65,7 +64,7 @@ impl Store {
     }
 
     /// Stores a batch.
-    pub(super) fn import(&mut self, import: Import) -> anyhow::Result<Vec<Imported>> {
+    pub(super) fn import(&mut self, import: UpdateImport) -> anyhow::Result<Vec<Imported>> {
         let node = match &mut self.source {
             AccountSource::Store(accounts) => {
                 return Ok(self.runner.block_on(accounts.storage().run(import))?);
@@ -91,17 +90,43 @@ impl Store {
         matches!(self.source, AccountSource::Node(_))
     }
 
-    /// Adds a user to a shared roster group, which is created if necessary. Returns whether all members are contacts of the user
-    /// now. Only a running node can do this.
-    pub(super) fn add_to_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<bool> {
+    /// Sends a request that only a running node can answer.
+    fn ask_node(&mut self, request: &Request) -> anyhow::Result<Answer> {
         let AccountSource::Node(node) = &mut self.source else { bail!("the server does not run") };
-        let create = GroupRequest::Create { group: group.to_owned() };
-        self.runner.block_on(node.ask(&Request::Group { action: create }))?;
+        self.runner.block_on(node.ask(request))
+    }
+
+    /// Adds a user to a shared roster group, which is created if necessary. Returns the reason if not all members are contacts of
+    /// the user now.
+    pub(super) fn add_to_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<Option<String>> {
+        self.ask_node(&Request::Group { action: GroupRequest::Create { group: group.to_owned() } })?;
         let add = GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: true };
-        match self.runner.block_on(node.ask(&Request::Group { action: add }))? {
-            Answer::Group { result: GroupAnswer::Member { skipped, .. } } => Ok(skipped == 0),
-            _ => bail!(OTHER_ANSWER),
+        Ok(match self.ask_node(&Request::Group { action: add }) {
+            Ok(Answer::Group { result: GroupAnswer::Member { skipped: 0, .. } }) => None,
+            Ok(_) => Some(
+                "a roster is too full for the members of a group: raise limits.roster_items and import again"
+                    .to_owned(),
+            ),
+            // The group may be full. If the node has failed, so does the next request.
+            Err(error) => Some(format!("the member is not added to a group: {error}")),
+        })
+    }
+
+    pub(super) fn remove_from_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<()> {
+        let action =
+            GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: false };
+        self.ask_node(&Request::Group { action }).map(drop)
+    }
+
+    /// Writes a piece of an uploaded file. After the last one, it returns when a majority of the replicas has the file.
+    pub(super) fn write_file(&mut self, file: DiskFile, from: u64, piece: Vec<u8>) -> anyhow::Result<()> {
+        let is_last = from + piece.len() as u64 == file.size;
+        self.ask_node(&Request::RestoreFile { file, from, bytes: piece.into() })?;
+        while is_last
+            && matches!(self.ask_node(&Request::RestoreCopies { file })?, Answer::Done { changed: false })
+        {
         }
+        Ok(())
     }
 
     /// Writes all changes to the disk and closes the store, if it is open.

@@ -1,12 +1,13 @@
 //! Data from another server, and the marks by which a repeated import changes nothing that it has brought before.
 //!
-//! An import only adds. A mark stays when its data is changed or deleted, so a contact that the user has removed does not come back,
-//! and a message is not delivered twice.
+//! An [`Import`] only adds, and [`UpdateImport`] also follows the changes of the source. A mark stays when its data is changed or deleted
+//! here, so a contact that the user has removed does not come back, and a message is not delivered twice.
 
 mod keys;
 mod rooms;
 #[cfg(test)]
 mod tests;
+mod updates;
 
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::{Connected, Item, PrivacyChange, SessionKey};
@@ -39,8 +40,11 @@ pub(crate) use keys::index_keys;
 pub use keys::{CompleteKeys, GetMissingKeys};
 pub use rooms::RoomData;
 pub(crate) use rooms::{end_imported_room, find_imported_message, forget_imported_messages};
+pub use updates::{
+    ImportAction, ImportMark, ImportPlace, ImportUpdate, ListImportMarks, UpdateImport, import_digest,
+};
 
-/// `+` user: empty. The account takes imported data. `+` user hash: empty. The data with this hash was imported.
+/// `+` user: empty. The account takes imported data. `+` user hash: the [`ImportMark`] of the data with this hash.
 const MARKS: Keyspace = Keyspace::of_users(b'+');
 /// `,` hash: an account or a room was imported. The row outlasts it, so it does not contain the address. See also `rooms.rs`.
 const OWNERS: Keyspace = Keyspace::of_ids(b',');
@@ -138,34 +142,7 @@ impl ImportEntry {
     /// # Errors
     /// [`StorageError::TooLarge`].
     pub fn check(&self) -> Result<(), StorageError> {
-        match &self.data {
-            ImportData::PrivacyList { name, rules } => {
-                let list = PrivacyChange::SetList { name: name.clone(), rules: rules.clone() };
-                within("value", list.size(), MAX_DOCUMENT_BYTES)
-            }
-            ImportData::Private { namespace, key, value } => {
-                within("key", namespace.len().max(key.len()), MAX_KEY_BYTES)?;
-                within("value", value.len(), MAX_VALUE_BYTES)
-            }
-            ImportData::Document { content, .. } => within("document", content.len(), MAX_DOCUMENT_BYTES),
-            ImportData::Node { node, config, affiliations, .. } => {
-                new_node(&self.owner, node.clone(), config.clone(), affiliations.clone()).check()
-            }
-            ImportData::Item { node, item, .. } => {
-                within("name", node.len().max(item.id.len()), MAX_NODE_NAME_BYTES)?;
-                within("document", item.payload.len(), MAX_DOCUMENT_BYTES)
-            }
-            ImportData::Subscription { node, .. } => within("name", node.len(), MAX_NODE_NAME_BYTES),
-            ImportData::ArchivePreferences(preferences) => {
-                SetArchivePreferences { user: self.owner.clone(), preferences: preferences.clone() }.check()
-            }
-            ImportData::Waiting { xml, .. }
-            | ImportData::Archived { xml, .. }
-            | ImportData::Room(RoomData::Message { xml, .. }) => {
-                within("message", xml.len(), MAX_IMPORTED_MESSAGE_BYTES)
-            }
-            _ => Ok(()),
-        }
+        self.data.check(&self.owner)
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Imported, Refusal> {
@@ -182,7 +159,7 @@ impl ImportEntry {
     }
 
     fn mark_key(&self) -> Option<Vec<u8>> {
-        self.data.mark().map(|mark| [MARKS.of(&self.owner).as_slice(), mark.as_bytes()].concat())
+        self.data.place().map(|place| updates::mark_key(&self.owner, false, &place))
     }
 
     /// The result, if the account takes no imported data, or has the `mark` of this entry.
@@ -205,29 +182,38 @@ fn added(is_added: bool) -> Imported {
 }
 
 impl ImportData {
-    /// The hash of what identifies the data within its account. `None` for data that is recognized in another way.
-    fn mark(&self) -> Option<StanzaId> {
-        let hash = |kind: &str, first: &str, second: &str| {
-            Some(StanzaId::derived(kind.as_bytes(), &[first.as_bytes(), second.as_bytes()]))
-        };
+    /// See [`ImportEntry::check`].
+    ///
+    /// # Errors
+    /// [`StorageError::TooLarge`].
+    pub fn check(&self, owner: &BareJid) -> Result<(), StorageError> {
         match self {
-            ImportData::Account { .. } | ImportData::Archived { .. } | ImportData::Room(_) => None,
-            ImportData::Standing { .. } => hash("standing", "", ""),
-            ImportData::Keys(_) => hash("keys", "", ""),
-            ImportData::Contact(item) => hash("contact", &item.jid.stored(), ""),
-            ImportData::PrivacyList { name, .. } => hash("list", name, ""),
-            ImportData::DefaultList(_) => hash("default list", "", ""),
-            ImportData::Blocked(jid) => hash("blocked", &jid.stored(), ""),
-            ImportData::Private { namespace, key, .. } => hash("private", namespace, key),
-            ImportData::Document { name, .. } => hash("document", name, ""),
-            ImportData::Node { node, .. } => hash("node", node, ""),
-            ImportData::Item { node, item, .. } => hash("item", node, &item.id),
-            ImportData::Subscription { node, subscriber, .. } => {
-                hash("subscription", node, &subscriber.stored())
+            ImportData::PrivacyList { name, rules } => {
+                let list = PrivacyChange::SetList { name: name.clone(), rules: rules.clone() };
+                within("value", list.size(), MAX_DOCUMENT_BYTES)
             }
-            ImportData::ArchivePreferences(_) => hash("preferences", "", ""),
-            ImportData::Waiting { id, .. } => Some(*id),
-            ImportData::GroupMember(group) => hash("group", group, ""),
+            ImportData::Private { namespace, key, value } => {
+                within("key", namespace.len().max(key.len()), MAX_KEY_BYTES)?;
+                within("value", value.len(), MAX_VALUE_BYTES)
+            }
+            ImportData::Document { content, .. } => within("document", content.len(), MAX_DOCUMENT_BYTES),
+            ImportData::Node { node, config, affiliations, .. } => {
+                new_node(owner, node.clone(), config.clone(), affiliations.clone()).check()
+            }
+            ImportData::Item { node, item, .. } => {
+                within("name", node.len().max(item.id.len()), MAX_NODE_NAME_BYTES)?;
+                within("document", item.payload.len(), MAX_DOCUMENT_BYTES)
+            }
+            ImportData::Subscription { node, .. } => within("name", node.len(), MAX_NODE_NAME_BYTES),
+            ImportData::ArchivePreferences(preferences) => {
+                SetArchivePreferences { user: owner.clone(), preferences: preferences.clone() }.check()
+            }
+            ImportData::Waiting { xml, .. }
+            | ImportData::Archived { xml, .. }
+            | ImportData::Room(RoomData::Message { xml, .. }) => {
+                within("message", xml.len(), MAX_IMPORTED_MESSAGE_BYTES)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -264,9 +250,7 @@ impl ImportData {
                 added(is_free && change_lists(rows, owner, PrivacyChange::SetList { name, rules })?)
             }
             ImportData::DefaultList(name) => {
-                // No session is asking, and none loses its active list.
-                let own = SessionKey { start: 0, bind: 0 };
-                let sessions = Connected { own, others: privacy::active_sessions(rows, &owner)?, latest: 0 };
+                let sessions = no_session(rows, &owner)?;
                 let is_free = privacy::overview(rows, &owner)?.default.is_none();
                 added(
                     is_free
@@ -290,7 +274,7 @@ impl ImportData {
                 if documents::has_document(rows, &owner, &name)? {
                     return Ok(Imported::Conflict);
                 }
-                let parts = put_parts(rows, (&owner, &name), &mut content)?;
+                let parts = put_parts(rows, (&owner, &name), UPLOAD, &mut content)?;
                 let (user, document, last) = (owner, name, content);
                 let seal = SealDocument { user, document, upload: UPLOAD, parts, last, note, words, shown };
                 added(documents::seal(rows, seal)?.is_some())
@@ -363,16 +347,27 @@ fn without_keys(rows: &Tx<'_, '_>, user: &BareJid) -> Result<Option<Account>, Fa
     Ok(rows.read::<Account>(&ACCOUNTS.of(user))?.filter(|account| account.credentials.is_empty()))
 }
 
+/// The sessions for a change of privacy lists: none is asking, and none loses its active list.
+fn no_session(rows: &Tx<'_, '_>, owner: &BareJid) -> Result<Connected, Fault> {
+    let own = SessionKey { start: 0, bind: 0 };
+    Ok(Connected { own, others: privacy::active_sessions(rows, owner)?, latest: 0 })
+}
+
 fn change_lists(rows: &mut Tx<'_, '_>, owner: BareJid, change: PrivacyChange) -> Result<bool, Refusal> {
     let limits = PrivacyLimits { entries: u32::MAX, entry_bytes: u32::MAX, lists: u32::MAX, items: u32::MAX };
     Ok(ChangePrivacy { owner, change, limits }.apply(rows)?.is_ok())
 }
 
 /// Writes all parts of a document but the last one, which stays in `content`. Returns their number.
-fn put_parts(rows: &mut Tx<'_, '_>, document: (&BareJid, &str), content: &mut Bytes) -> Result<u32, Fault> {
+fn put_parts(
+    rows: &mut Tx<'_, '_>,
+    document: (&BareJid, &str),
+    upload: u64,
+    content: &mut Bytes,
+) -> Result<u32, Fault> {
     let mut parts = 0;
     while content.len() > PART_BYTES {
-        documents::put_part(rows, document, UPLOAD, parts, content.split_to(PART_BYTES))?;
+        documents::put_part(rows, document, upload, parts, content.split_to(PART_BYTES))?;
         parts += 1;
     }
     Ok(parts)
@@ -414,7 +409,8 @@ fn add_item(
     let mut upload = None;
     if item.payload.len() > MAX_ITEM_BYTES {
         item.document_bytes = u32::try_from(item.payload.len()).unwrap_or(u32::MAX);
-        let parts = put_parts(rows, (&owner, &PubsubItem::document(&node, &item.id)), &mut item.payload)?;
+        let parts =
+            put_parts(rows, (&owner, &PubsubItem::document(&node, &item.id)), UPLOAD, &mut item.payload)?;
         upload = Some(ItemUpload { number: UPLOAD, parts });
     }
     let (seen, limit, most_items) = (state.revision, u64::MAX, u32::MAX);

@@ -193,7 +193,8 @@ impl Connector {
     }
 }
 
-fn wait<T>(
+/// Runs the connection's runtime until `answer` is there, for `limit` at most.
+pub(super) fn wait<T>(
     runtime: &Runtime,
     limit: Duration,
     answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
@@ -311,6 +312,11 @@ impl Connection {
 
     fn run_script(&self, sql: &str) -> Result<(), Failure> {
         wait(&self.runtime, self.timeout, self.client.batch_execute(sql))
+    }
+
+    /// The client and its runtime, for statements that are no [`Call`].
+    pub(super) fn into_parts(self) -> (Client, Runtime) {
+        (self.client, self.runtime)
     }
 
     /// Whether the connection goes through a pooler.

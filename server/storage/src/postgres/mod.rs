@@ -29,12 +29,14 @@
 //! | `take_over`   | gives the database to another cluster                                |
 //! | `status`      | the state of the connection, durability and counters                 |
 //! | `inspect`     | the facts for `althing check`                                        |
+//! | `foreign`     | reads the database of another server, for `althing import`           |
 
 mod backup;
 mod batch;
 mod connection;
 mod error;
 mod events;
+mod foreign;
 mod inspect;
 mod layout;
 mod options;
@@ -58,6 +60,7 @@ mod writer;
 mod writers;
 
 pub use error::DatabaseError;
+pub use foreign::{ForeignCursor, ForeignDatabase, ForeignError, ForeignRows};
 pub use inspect::{HostReport, Report, inspect};
 pub use options::{CommitObserver, PostgresOptions};
 pub use schema::FORMAT;

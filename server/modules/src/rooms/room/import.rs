@@ -13,7 +13,7 @@ use althing_proto::time::Timestamp;
 use althing_proto::vcard::Photo;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{MAX_DOCUMENT_BYTES, RoomChange, RoomData};
+use althing_storage::{MAX_DOCUMENT_BYTES, RoomChange, RoomData, import_digest};
 
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
@@ -50,6 +50,11 @@ pub struct ImportedRoom {
     vcard: Option<Vec<u8>>,
 }
 
+fn row(member: &Member) -> anyhow::Result<RoomChange> {
+    let (user, value) = (member.user.clone(), Some(wire::encode(member)?.into()));
+    Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
+}
+
 impl ImportedRoom {
     /// A room with these options, and those of them that have no effect. `secret` is random.
     pub fn new(jid: BareJid, mut fields: Vec<Field>, secret: [u8; 32]) -> (Self, Vec<UnusedOption>) {
@@ -76,6 +81,16 @@ impl ImportedRoom {
         }
         (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
         (ImportedRoom { jid, settings, members: BTreeMap::new(), vcard: None }, unused)
+    }
+
+    /// Takes the secret from the `stored` settings of an earlier import, so that authors keep their ids. It has to precede all data.
+    /// Returns `false` if the room is being destroyed.
+    pub fn continue_room(&mut self, stored: &[u8]) -> anyhow::Result<bool> {
+        let mut settings: Settings = serde_json::from_slice(stored)?;
+        std::mem::swap(&mut settings.options, &mut self.settings.options);
+        (settings.subject, settings.avatar) = (None, None);
+        self.settings = settings;
+        Ok(self.settings.is_in_use())
     }
 
     /// Whether the room keeps more messages than its history.
@@ -137,25 +152,68 @@ impl ImportedRoom {
         !self.members.values().all(Member::is_banned)
     }
 
+    fn settings_row(&self) -> anyhow::Result<RoomChange> {
+        Ok(RoomChange::Settings(Some(serde_json::to_vec(&self.settings)?.into())))
+    }
+
+    /// The name in the list of public rooms.
+    fn listing(&self) -> Option<String> {
+        let (options, local) = (&self.settings.options, self.jid.node().map_or("", |node| node.as_str()));
+        options.is_public.then(|| if options.name.is_empty() { local } else { &options.name }.to_owned())
+    }
+
+    /// The digest of the options, the subject and the vCard.
+    pub fn settings_digest(&self) -> anyhow::Result<u64> {
+        let subject = self.settings.subject.as_ref().map_or("", |subject| &subject.text);
+        let options = serde_json::to_vec(&self.settings.options)?;
+        Ok(import_digest(&[&options, subject.as_bytes(), self.vcard.as_deref().unwrap_or_default()]))
+    }
+
+    /// The changes that replace them in a room of an earlier import.
+    pub fn settings_changes(&self) -> anyhow::Result<Vec<RoomChange>> {
+        let vcard = RoomChange::Vcard(self.vcard.clone().map(Into::into));
+        Ok(vec![self.settings_row()?, RoomChange::Listing(self.listing()), vcard])
+    }
+
+    /// The digest of the affiliations.
+    pub fn members_digest(&self) -> u64 {
+        let parts = self.members.values().flat_map(|member| {
+            [member.user.as_str(), member.affiliation.name(), member.nick.as_deref().unwrap_or_default()]
+        });
+        import_digest(&parts.map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    /// The changes that replace the `stored` affiliations. Removals are last, so the room always has an owner.
+    pub fn member_changes<'a>(
+        &self,
+        stored: impl Iterator<Item = &'a [u8]>,
+    ) -> anyhow::Result<Vec<RoomChange>> {
+        let stored =
+            stored.map(|row| wire::decode::<Member>(row).map(|member| (member.user.clone(), member)));
+        let mut stored = stored.collect::<Result<BTreeMap<_, _>, _>>()?;
+        let mut changes = Vec::new();
+        for (user, member) in &self.members {
+            let is_same = |here: Member| {
+                here.affiliation == member.affiliation && (member.nick.is_none() || here.nick == member.nick)
+            };
+            if !stored.remove(user).is_some_and(is_same) {
+                changes.push(row(member)?);
+            }
+        }
+        let removal = |user| RoomChange::Affiliation { user, value: None, outlasts_account: false };
+        changes.extend(stored.into_keys().map(removal));
+        Ok(changes)
+    }
+
     /// All data but the messages.
     pub fn rows(&self, now: Timestamp, recreates: bool) -> anyhow::Result<Vec<RoomData>> {
         // Bans come first, and one owner with the settings: the room can be entered from then on.
         let mut members: Vec<&Member> = self.members.values().collect();
         members.sort_by_key(|member| member.affiliation);
         members.rotate_right(usize::from(!self.members.is_empty()));
-        let row = |member: &Member| {
-            let (user, value) = (member.user.clone(), Some(wire::encode(member)?.into()));
-            Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
-        };
         let mut members = members.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
-        let mut changes = vec![RoomChange::Settings(Some(serde_json::to_vec(&self.settings)?.into()))];
-        let options = &self.settings.options;
-        if options.is_public {
-            let local = self.jid.node().map_or("", |node| node.as_str());
-            changes.push(RoomChange::Listing(Some(
-                if options.name.is_empty() { local } else { &options.name }.to_owned(),
-            )));
-        }
+        let mut changes = vec![self.settings_row()?];
+        changes.extend(self.listing().map(|name| RoomChange::Listing(Some(name))));
         changes.extend(members.by_ref().take(MEMBERS_PER_ENTRY));
         let mut data = vec![RoomData::Room { head: super::first_head(now), changes, recreates }];
         while members.len() > 0 {

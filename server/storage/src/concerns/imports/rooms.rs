@@ -11,7 +11,7 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ImportState, added, owner_key};
+use super::{ImportPlace, ImportState, added, owner_key, updates};
 use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
 use crate::concerns::rooms::{head_key, message_key};
 use crate::outcomes::Imported;
@@ -49,6 +49,11 @@ struct RoomMark {
 
 fn mark_key(room: &BareJid) -> Vec<u8> {
     owner_key("room", room)
+}
+
+/// The beginning of the keys of the room's marks.
+pub(super) fn marks_key(room: &BareJid) -> Vec<u8> {
+    owner_key("marks of a room", room)
 }
 
 fn index_key(room: &BareJid, id: StanzaId) -> Vec<u8> {
@@ -110,6 +115,20 @@ impl RoomData {
     }
 }
 
+/// Changes the rows of an imported room.
+pub(super) fn change_rows(
+    rows: &mut Tx<'_, '_>,
+    room: &BareJid,
+    changes: Vec<RoomChange>,
+) -> Result<Imported, Refusal> {
+    let is_imported = room_state(&*rows, room)? == ImportState::Imported;
+    let Some(head) = rows.read::<RoomHead>(&head_key(room))?.filter(|_| is_imported) else {
+        return Ok(Imported::Conflict);
+    };
+    let (based_on, head) = (Some(head.revision), Some(RoomHead { revision: head.revision + 1, ..head }));
+    Ok(added(CommitRoom { room: room.clone(), based_on, head, changes }.apply(rows)?))
+}
+
 /// The number of the imported message whose earlier id is [`StanzaId::named`] `id`.
 pub(crate) fn find_imported_message(
     rows: &impl ReadRows,
@@ -137,5 +156,8 @@ pub(crate) fn forget_imported_messages(
 /// Records that a room is destroyed, so that a later room with its address does not get its messages.
 pub(crate) fn end_imported_room(rows: &mut Tx<'_, '_>, room: &BareJid) -> Result<(), Fault> {
     let Some(mark) = rows.read::<RoomMark>(&mark_key(room))? else { return Ok(()) };
+    for place in [ImportPlace::Archive { limits: 0 }, ImportPlace::RoomSettings, ImportPlace::RoomMembers] {
+        rows.take(updates::mark_key(room, true, &place))?;
+    }
     rows.put(mark_key(room), &RoomMark { is_destroyed: true, ..mark })
 }

@@ -9,13 +9,14 @@ use crate::conformance::messages::{JULIET, archived, id, ids, keep};
 use crate::conformance::{jid, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
-    ArchiveQuery, Command, DeleteAccount, GetArchiveEnds, GetLastNumber, Query, ReadArchive, Storage,
-    SweepMessages, SweepRules,
+    ArchiveQuery, Command, DeleteAccount, GetArchiveEnds, GetLastNumber, GetRosterItem, Query, ReadArchive,
+    Storage, SweepMessages, SweepRules,
 };
 
 on_every_backend!(
     imported_messages_come_before_the_others_in_every_page,
     a_deleted_account_stays_deleted_and_leaves_no_missing_keys,
+    a_later_import_follows_only_the_changes_of_its_own_source,
 );
 
 fn at(millis: u64) -> Timestamp {
@@ -85,6 +86,43 @@ async fn a_deleted_account_stays_deleted_and_leaves_no_missing_keys(storage: Sto
     assert_eq!(missing().await, [[false; 3]; 2]);
     assert_eq!(import(&storage, "a@b", [account(true, false), keys.clone()]).await, [Imported::Conflict; 2]);
     assert_eq!(import(&storage, "a@b", [account(false, true), keys]).await, [Imported::Added; 2]);
+}
+
+async fn a_later_import_follows_only_the_changes_of_its_own_source(storage: Storage) {
+    use Imported::{Added, Known};
+    let update = async |source, action| {
+        let updates = vec![ImportUpdate { owner: jid("a@b"), action }];
+        storage.run(UpdateImport { source, updates }).await.unwrap()[0]
+    };
+    let named = |name: &str| RosterItem { name: Some(name.to_owned()), ..RosterItem::new(jid("c@d")) };
+    let put = |name| ImportAction::Put(ImportData::Contact(named(name)));
+    let remove = || ImportAction::Remove(ImportPlace::Contact(jid("c@d")));
+    let stored =
+        async || storage.ask(GetRosterItem { owner: jid("a@b"), contact: jid("c@d") }).await.unwrap();
+    let marks = async || {
+        storage.list(ListImportMarks { owner: jid("a@b"), is_room: false, after: None }).await.unwrap()
+    };
+    assert_eq!(update(1, ImportAction::Put(account(false, false))).await, Added);
+    assert_eq!([update(1, put("first")).await, update(1, put("first")).await], [Added, Known]);
+    assert_eq!([update(2, put("other")).await, update(2, remove()).await], [Known, Known]);
+    assert_eq!(update(1, put("second")).await, Added);
+    assert_eq!((stored().await, marks().await.len()), (Some(named("second")), 1));
+    assert_eq!([update(1, remove()).await, update(1, remove()).await], [Added, Known]);
+    assert_eq!((stored().await, marks().await.len()), (None, 0));
+}
+
+#[test]
+fn golden_bytes_of_updates() {
+    let actions = [
+        ImportAction::Put(ImportData::Blocked(jid("c").into())),
+        ImportAction::Remove(ImportPlace::DefaultList),
+        ImportAction::Mark { place: ImportPlace::Archive { limits: 2 }, digest: 3, is_room: true },
+    ];
+    let updates = actions.map(|action| ImportUpdate { owner: jid("a@b"), action }).into();
+    let command = Command::UpdateImport(UpdateImport { source: 7, updates });
+    assert_golden!(Command, [("024e0703036140620006016303614062010403614062020e020301", command)]);
+    let marks = Query::ListImportMarks(ListImportMarks { owner: jid("a@b"), is_room: true, after: None });
+    assert_golden!(Query, [("024e036140620100", marks)]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ during a first erasure. In any case, a backup must have none of the texts afterw
 
 import argparse
 import contextlib
+import os
 import pathlib
 import subprocess
 import sys
@@ -64,6 +65,11 @@ def peak_mib(node):
     return int(pathlib.Path(f"/proc/{node.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10
 
 
+def processor_s(node):
+    times = pathlib.Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]
+    return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
+
+
 def interrupt(node):
     first = start(node, "user", "erase", ROMEO)
     until(lambda: node.samples('althing_operations_total{operation="erase_user",outcome="ok"'), "the first call")
@@ -93,7 +99,9 @@ def main():
             figures = [measure(node, "export", "--user", ROMEO, "--personal", f"{directory}/romeo")]
             if options.interrupt:
                 interrupt(node)
-            figures += [measure(node, "user", "erase", ROMEO), f"node {peak_mib(node)} MiB"]
+            before_s = processor_s(node)
+            figures.append(measure(node, "user", "erase", ROMEO))
+            figures.append(f"node {processor_s(node) - before_s:.1f} s of CPU for the erasure, {peak_mib(node)} MiB")
             assert count_texts(node) == 0
             print(f"{messages} messages: {'; '.join(figures)}", flush=True)
 

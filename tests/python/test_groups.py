@@ -17,10 +17,9 @@ from harness.xmpp import PING, name, outcome
 
 MEMBERS = int(os.environ.get("ALTHING_GROUP_MEMBERS", "70"))
 # A client gets up to 64 pushes at once.
-CONFIG = (
-    API
-    + "limits = { outbox_bytes = 65536, stanza_bytes = 65536, block_entries = 10, block_bytes = 4096, roster_items = 5 }\n"
-)
+CONFIG = f"""{API}
+limits = {{ outbox_bytes = 65536, stanza_bytes = 65536, block_entries = 10, block_bytes = 4096, roster_items = 5 }}
+"""
 ROSTER = "jabber:iq:roster"
 
 
@@ -116,13 +115,10 @@ def round_trips(proxy, work, undo=lambda: None):
 
 def test_the_size_of_a_group_does_not_change_its_cost(node):
     group, others = create_group(node), [f"member-{number}@{DOMAIN}" for number in range(MEMBERS)]
-
-    def add(jid):
-        node.api.put(f"/v1/users/{jid}", {})
-        node.api.put(f"/v1/groups/{group}/members/{jid}")
-
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        list(pool.map(add, others))
+        list(pool.map(lambda jid: node.api.put(f"/v1/users/{jid}", {}), others))
+    for jid in others:
+        node.api.put(f"/v1/groups/{group}/members/{jid}")
     everybody = dict.fromkeys(others, ("both", group))
     ann, ben = Member(node), Member(node)
     for member in (ann, ben):
@@ -144,7 +140,7 @@ def test_the_size_of_a_group_does_not_change_its_cost(node):
         leave()
         costs["join"] = round_trips(node.proxy, join, leave)
         print(costs)
-        assert costs["presence"] == 0 and max(costs.values()) <= 25, costs
+        assert costs["presence"] == 0 and max(costs.values()) <= 12, costs
     set_member(node, "DELETE", group, ben)
     ann.expect(everybody, [])
     assert node.run("group", "delete", group) == f"{group}: deleted\n"

@@ -23,6 +23,7 @@ from harness.directory_story import (
 from harness.endpoint import DOMAIN
 from harness.ldap import MockDirectory
 from harness.node import Node
+from harness.postgres import store_config
 from harness.sources import attempt, available
 from harness.wait import until
 
@@ -39,10 +40,11 @@ def directory():
 
 @pytest.fixture
 def node(directory, tmp_path):
-    node = Node(tmp_path, API)
-    node.configure(with_room(configuration(directory), directory))
-    with node:
-        yield node
+    with store_config() as store:
+        node = Node(tmp_path, store + API)
+        node.configure(with_room(configuration(directory), directory))
+        with node:
+            yield node
     assert PASSWORD not in node.log
 
 

@@ -85,6 +85,25 @@ def test_a_failing_directory_disables_nobody(directory, node):
     until(lambda: node.metric(failing) == 0)
 
 
+def test_what_was_there_before_the_directory_is_neither_lost_nor_taken_over(directory, tmp_path):
+    base = API + f'xmpp.domains = ["{DOMAIN}", "other.test"]\n'
+    node = Node(tmp_path, base)
+    with node:
+        api = Api(node)
+        for user in (jid("dan"), "kim@other.test"):
+            api.put(f"/v1/users/{user}", {})
+        node.run("group", "create", "Sales")
+        node.run("group", "add", "Sales", "kim@other.test")
+    directory.lock("dan", True)
+    node.configure(configuration(directory))
+    with node:
+        assert any("users of another domain" in problem for problem in sync(node)["problems"])
+        assert api.items("/v1/users/kim@other.test/contacts") == []
+        assert api.get(f"/v1/users/{jid('dan')}")["disabled"]
+        directory.lock("dan", False)
+        assert attempt(node, jid("dan"), PASSWORD) == "success"
+
+
 def test_the_next_round_asks_another_server(directory, node):
     broken = MockDirectory()
     broken.is_down = True

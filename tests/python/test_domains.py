@@ -225,6 +225,12 @@ def test_an_administrator_of_a_domain_has_no_power_elsewhere(cluster, api, domai
     assert outcome(command(kim, ADMIN + "get-online-users-num")) == "forbidden"
 
 
+def test_an_invitation_does_not_outlast_its_domain(cluster, domain):
+    cluster.nodes[0].run("domain", "add", domain)
+    cluster.nodes[0].run("invite", "--domain", domain)
+    assert "invitations" in cluster.nodes[0].run("domain", "remove", domain, fails=True)
+
+
 def test_wrong_requests_change_nothing(cluster, api, domain):
     path = f"/v1/domains/{domain}"
     for target, body, error in [

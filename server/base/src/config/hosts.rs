@@ -88,6 +88,17 @@ impl From<&StoredDomain> for Host {
 }
 
 impl Host {
+    /// Takes the addresses and the retention that are not set from `other`.
+    fn completed_by(self, other: Host) -> Host {
+        Host {
+            rooms: self.rooms.or(other.rooms),
+            pubsub: self.pubsub.or(other.pubsub),
+            upload: self.upload.or(other.upload),
+            retention_days: self.retention_days.or(other.retention_days),
+            ..self
+        }
+    }
+
     fn chosen_address(&self, service: DomainService) -> Option<&str> {
         match service {
             DomainService::Rooms => self.rooms.as_deref(),
@@ -169,7 +180,7 @@ impl Config {
     /// The settings of `domain`, if it has any of its own.
     #[must_use]
     pub fn host(&self, domain: &str) -> Option<&Host> {
-        self.xmpp.hosts.iter().find(|host| host.domain == domain).or_else(|| self.added.hosts.get(domain))
+        self.added.hosts.get(domain).or_else(|| self.xmpp.hosts.iter().find(|host| host.domain == domain))
     }
 
     /// The address of a service of `domain`, even if that service is off.
@@ -239,17 +250,25 @@ impl Config {
     }
 
     /// This configuration with the `stored` domains in place of those that it has, and the ones that do not fit. A stored domain that
-    /// is in the file too keeps its settings, unless `xmpp.hosts` has others.
+    /// is in the file too keeps its addresses and retention, as far as its entry of `xmpp.hosts` leaves them out.
     #[must_use]
     pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
         let (mut config, mut refused) = (self.without_added(), Vec::new());
-        let applies = |stored: &&StoredDomain| {
-            let is_served = !stored.is_removed || self.configured_domains().contains(&stored.name);
-            is_served && !self.xmpp.hosts.iter().any(|host| host.domain == stored.name)
-        };
-        for host in stored.iter().filter(applies).map(Host::from) {
+        let is_served =
+            |stored: &&StoredDomain| !stored.is_removed || self.configured_domains().contains(&stored.name);
+        for mut host in stored.iter().filter(is_served).map(Host::from) {
+            let entry = self.xmpp.hosts.iter().find(|entry| entry.domain == host.domain);
+            // The addresses of an entry were checked with the file.
+            if let Some(entry) = entry {
+                host.rooms.take_if(|_| entry.rooms.is_some());
+                host.pubsub.take_if(|_| entry.pubsub.is_some());
+                host.upload.take_if(|_| entry.upload.is_some());
+            }
             match config.check_host(&host) {
-                Ok(()) => config.add_host(host),
+                Ok(()) => config.add_host(match entry.cloned() {
+                    Some(entry) => entry.completed_by(host),
+                    None => host,
+                }),
                 Err(error) => refused.push(RefusedDomain { domain: host.domain, error }),
             }
         }
@@ -413,9 +432,9 @@ mod tests {
 
     #[test]
     fn added_domains_come_and_go_and_take_no_address_of_another() {
-        let file = config("{ domain = 'a.example' }");
+        let file = config("{ domain = 'a.example', rooms = 'conference.a.example' }");
         let (config, refused) = file.with_added(&[
-            stored("a.example", "x.test"),
+            StoredDomain { retention_days: Some(0), ..stored("a.example", "x.test") },
             stored("b.example", "groups.b.example"),
             stored("c.example", "groups.c.example"),
             stored("conference.a.example", "y.test"),
@@ -428,6 +447,7 @@ mod tests {
         let addresses = ["conference.a.example", "groups.b.example", "groups.c.example"];
         assert_eq!(addresses.map(|address| config.rooms_host(address).unwrap()), *config.xmpp.domains);
         assert!(config.is_domain_admin("ann@c.example") && !config.is_domain_admin("ann@a.example"));
+        assert_eq!((file.retention_days("a.example"), config.retention_days("a.example")), (365, 0));
         assert_eq!(config.fingerprint(), file.fingerprint());
         assert_eq!(config.with_added(&[]).0, file);
     }

@@ -117,7 +117,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
             .command("althing user disable {user}"),
     };
     let delete = form(user, "delete", "Delete")
-        .confirm(format!("Delete {user} with all contacts and messages? This cannot be undone."))
+        .confirm(format!("Delete {user} with its contacts and archive? This cannot be undone. Others keep its messages, unless you run althing user erase."))
         .command("althing user delete {user}");
     html! {
         (ui::facts(vec![

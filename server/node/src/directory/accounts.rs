@@ -63,7 +63,8 @@ impl Round<'_> {
     pub(super) async fn update_accounts(&mut self, source: &Source) -> Result<Users, SyncError> {
         // Before the directory, so that a user who joins and logs in meanwhile is not taken for a leaver.
         let stored = self.read_accounts().await?;
-        let mut active = Box::pin(self.read_people(source)).await?;
+        let mut locked = BTreeMap::new();
+        let mut active = Box::pin(self.read_people(source, &mut locked)).await?;
         if active.is_empty() {
             return Err(SyncError::NoUsers);
         }
@@ -94,6 +95,11 @@ impl Round<'_> {
         }
         let mut gone = BTreeSet::new();
         for user in absent {
+            // Without its id, the entry would count as a new one when it is unlocked.
+            if let Some(entry) = locked.remove(user).filter(|_| !stored.links.contains_key(user)) {
+                let link = LinkAccount { user: user.clone(), entry, replaces: false, now: self.node.now() };
+                self.node.storage.run(link).await?;
+            }
             if Box::pin(self.disable_leaver(source, &stored, user)).await? {
                 gone.insert(user.clone());
             }
@@ -116,8 +122,12 @@ impl Round<'_> {
         })
     }
 
-    /// The users who could log in with the right password.
-    async fn read_people(&mut self, source: &Source) -> Result<BTreeMap<BareJid, Person>, SyncError> {
+    /// The users who could log in with the right password. `locked` gets the ids of the other entries.
+    async fn read_people(
+        &mut self,
+        source: &Source,
+        locked: &mut BTreeMap<BareJid, Vec<u8>>,
+    ) -> Result<BTreeMap<BareJid, Person>, SyncError> {
         let (config, now) = (self.config, self.node.now());
         let filter =
             format!("(&({}=*){})", config.name_attribute, config.filter.as_deref().unwrap_or_default());
@@ -141,6 +151,7 @@ impl Round<'_> {
                 if !seen.insert(user.clone()) {
                     self.note(format_args!("{user} has several entries, and cannot log in"));
                     people.remove(&user);
+                    locked.remove(&user);
                 } else if is_active {
                     let person = Person {
                         dn: entry.dn.clone(),
@@ -150,6 +161,8 @@ impl Round<'_> {
                         copied: CopiedProfile::default(),
                     };
                     people.insert(user, person);
+                } else {
+                    locked.insert(user, entry.id(config));
                 }
             }
         };

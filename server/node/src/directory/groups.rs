@@ -94,6 +94,12 @@ impl<'a> Groups<'a> {
                 users.entry(key.clone()).or_default().push(user);
             }
         }
+        // A login name that several entries have names none of them.
+        let dn = |user: &BareJid| people.get(user).map(|person| &person.dn);
+        users.retain(|key, found| {
+            !matches!(key, MemberKey::Uid(_))
+                || found.windows(2).all(|pair| pair.first().map(|it| dn(it)) == pair.last().map(|it| dn(it)))
+        });
         Ok(Groups { reader, base, names, users, members: HashMap::new() })
     }
 

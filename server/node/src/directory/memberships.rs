@@ -58,6 +58,9 @@ impl Round<'_> {
         }
         let Some(filter) = &settings.roster_groups else { return Ok(wanted) };
         let found = Box::pin(groups.find(filter)).await?;
+        if found.is_empty() {
+            self.note(format_args!("roster_groups matches no group below {base}"));
+        }
         if found.len() > MAX_ROSTER_GROUPS {
             return Err(SyncError::TooManyGroups(MAX_ROSTER_GROUPS));
         }
@@ -112,6 +115,13 @@ impl Round<'_> {
                 self.check_removals(wanted, own.difference(&users.gone).count())?;
             }
             if !filled.contains(name) {
+                // All domains share the names of groups.
+                if members.iter().any(|user| user.domain().as_str() != self.config.domain) {
+                    self.note(format_args!(
+                        "\"{name}\" is skipped: a group with this name has users of another domain"
+                    ));
+                    continue;
+                }
                 self.record(record(true)).await?;
             }
             members.extend(named.into_iter().flatten().cloned());

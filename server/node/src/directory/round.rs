@@ -33,7 +33,7 @@ pub(super) enum SyncError {
     )]
     TooManyLeavers { leavers: usize, enabled: usize, example: BareJid },
     #[error(
-        "the directory shows no member in any group, so nobody was removed. Check the rights of bind_dn, or run `althing directory sync --force`."
+        "the directory shows no member in any group, so rooms and roster groups keep their members. Check the rights of bind_dn, or run `althing directory sync --force`."
     )]
     NoMembers,
     #[error("more than {0} groups match roster_groups in sources.ldap. Narrow this filter.")]

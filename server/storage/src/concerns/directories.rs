@@ -99,6 +99,15 @@ impl Apply for LinkAccount {
         if link.excludes(&entry) && !replaces {
             return Ok(false);
         }
+        // A new holder of the name does not have the rights of the earlier one until the next round.
+        let state_key = state_key(user.domain().as_str());
+        if !rows.has_account(&user)?
+            && let Some(mut state) = rows.read::<DirectoryState>(&state_key)?
+            && state.admins.contains(&user)
+        {
+            state.admins.retain(|admin| *admin != user);
+            rows.put(state_key, &state)?;
+        }
         let account = Account { credentials: Credentials::default(), created: now };
         CreateAccount { user: user.clone(), account }.apply(rows)?;
         let left = link.left.take();

@@ -100,6 +100,16 @@ impl Operation for PutDomain {
                 return Err(Error::conflict(format!("there are nodes at {}: delete them first", old.pubsub)));
             }
         }
+        // Data that another domain has left at an address must not get new owners.
+        let before = old.clone().unwrap_or_else(|| with_defaults(&name));
+        let is_foreign =
+            |before: &str, address: &str| before != address && !address.ends_with(&format!(".{name}"));
+        if is_foreign(&before.rooms, &new.rooms) && has_rooms(node, &new.rooms).await? {
+            return Err(Error::conflict(format!("{} has rooms of another domain", new.rooms)));
+        }
+        if is_foreign(&before.pubsub, &new.pubsub) && has_nodes(node, &new.pubsub).await? {
+            return Err(Error::conflict(format!("{} has nodes of another domain", new.pubsub)));
+        }
         let unanswered = swap(call, SwapDomain { name: name.clone(), old, new: Some(new) }).await?;
         if is_new {
             tracing::info!(domain = name, "domain added by {}", call.caller.role);

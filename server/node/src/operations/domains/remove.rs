@@ -4,15 +4,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_engine::core::context::NodeContext;
-use althing_storage::{ListAccounts, ListApiKeys, StoredDomain, SwapDomain};
+use althing_storage::{ListAccounts, ListApiKeys, ListInvitations, StoredDomain, SwapDomain};
 
 use super::{Known, configured, has_nodes, has_rooms, parse_name, swap};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Remove an added domain
 ///
-/// Its sessions end on all nodes. No data is deleted: a domain that has accounts, rooms, pubsub nodes or keys is removed only with
-/// `keep_data`.
+/// Its sessions end on all nodes. No data is deleted: a domain that has accounts, rooms, pubsub nodes, keys or open invitations is
+/// removed only with `keep_data`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveDomain {
@@ -27,7 +27,7 @@ pub struct RemoveDomain {
 /// The result of the removal of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DomainRemoval {
-    /// The kinds of data that are kept: `accounts`, `rooms`, `pubsub nodes` and `API keys`. Empty if the domain is gone.
+    /// The kinds of data that are kept: `accounts`, `rooms`, `pubsub nodes`, `API keys` and `invitations`. Empty if the domain is gone.
     pub kept: Vec<String>,
     /// The number of nodes that have not answered, and learn of it later.
     pub unanswered: usize,
@@ -69,7 +69,7 @@ impl Operation for RemoveDomain {
     }
 }
 
-/// The kinds of data that a domain has. Keys count, because they would have power over the next owner of the name.
+/// The kinds of data that a domain has. Keys and invitations count, because they would have power over the next owner of the name.
 async fn kinds_of_data(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<String>, Error> {
     let accounts = node.storage.ask(ListAccounts::of(&domain.name, None, 1)).await?;
     let keys = node.storage.ask(ListApiKeys).await?;
@@ -78,6 +78,20 @@ async fn kinds_of_data(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<
         ("rooms", has_rooms(node, &domain.rooms).await?),
         ("pubsub nodes", has_nodes(node, &domain.pubsub).await?),
         ("API keys", keys.iter().any(|key| key.domains.contains(&domain.name))),
+        ("invitations", has_open_invitation(node, &domain.name).await?),
     ];
     Ok(kinds.into_iter().filter(|(_, is_there)| *is_there).map(|(kind, _)| kind.to_owned()).collect())
+}
+
+async fn has_open_invitation(node: &NodeContext, domain: &str) -> Result<bool, Error> {
+    let mut after = None;
+    loop {
+        let page = node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
+        let is_open =
+            page.rows.iter().any(|it| it.domain.as_str() == domain && it.check_open(node.now()).is_ok());
+        if is_open || !page.more {
+            return Ok(is_open);
+        }
+        after = page.rows.last().map(|last| last.hash);
+    }
 }

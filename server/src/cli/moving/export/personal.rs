@@ -13,7 +13,9 @@ use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{DiskFile, IN_BUCKET, ListUploadsOf, Upload, UploadId};
+use althing_storage::{
+    DiskFile, GetAccount, GetImportState, IN_BUCKET, ImportState, ListUploadsOf, Upload, UploadId,
+};
 
 use super::super::store::Store;
 use super::{ARCHIVE, EXTENSION, Export, ExportArgs, write_all};
@@ -41,8 +43,13 @@ impl UploadedFile {
 }
 
 impl Export<'_, '_> {
-    /// Writes the messages of a user in all rooms.
+    /// Writes the messages of a user in all rooms. Those from before the account are of an earlier holder of its name, unless it
+    /// was imported.
     pub(super) fn room_messages_of(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let state = self.store.ask(GetImportState { owner: user.clone(), is_room: false })?;
+        let account = self.store.ask(GetAccount { user: user.clone() })?;
+        let created = account.filter(|_| state != ImportState::Imported).map(|account| account.created);
+        self.period.start = self.period.start.max(created);
         self.each_room(|export, room| {
             let mut is_begun = false;
             export.room_archive(room, Some(user), |export, message| {

@@ -132,6 +132,34 @@ def test_a_later_import_keeps_passwords_and_locks_and_removes_nothing_after_dama
     assert report["imported"]["archived_messages"]["known"] <= 12
 
 
+def test_a_later_import_gives_nothing_to_the_wrong_person(tmp_path):
+    room, bob = f"team@conference.{DOMAIN}", f"bob@{DOMAIN}"
+    groups = "".join(
+        f"INSERT INTO sr_group (name, opts) VALUES ('{name}', "
+        f'\'[{{label,<<"Team">>}},{{displayed_groups,[<<"{name}">>]}}]\');'
+        f"INSERT INTO sr_user (jid, grp) VALUES ('{name}@{DOMAIN}', '{name}');"
+        for name in ("alice", "bob")
+    )
+    source = write_sqlite(tmp_path / "old.db", script(FIRST) + groups)
+    with Node(tmp_path / "node", KEEP_ALL, DOMAIN) as node:
+        report_of(node, source)
+        assert bob not in node.run("group", "show", "Team") and bob in node.run("group", "show", "Team (2)")
+        node.run("user", "delete", bob)
+        node.run("user", "add", bob, "--password-stdin", stdin="another person")
+        # The ban of Carol is lifted, and a message has arrived late.
+        write_sqlite(
+            source,
+            "UPDATE muc_room SET opts = replace(opts, 'outcast', 'member');"
+            "INSERT INTO archive SELECT username, timestamp - 5000, peer, bare_peer, xml, txt, 99, kind, nick, '' "
+            "FROM archive WHERE txt = 'room 1';",
+        )
+        report = report_of(node, source, "--merge", code=4)
+        assert effects(report) == {}
+        assert left_behind(report) == {"messages in rooms: what this server has in their place stays": 1}
+        shown = node.run("room", "show", room, "--json")
+        assert bob not in shown and "outcast" in shown
+
+
 def test_prosodys_files_keep_their_urls(tmp_path):
     host = tmp_path / "old/share%2eejabberd%2etest"
     slot = (

@@ -27,7 +27,7 @@ use althing_storage::{
 use super::ImportArgs;
 use super::account::{Account, Context, DAY};
 use super::earlier::Earlier;
-use super::messages::Unusable;
+use super::messages::{Unusable, address};
 use super::report::{Effect, Kind, Report};
 use super::room::Room;
 use super::store::Store;
@@ -46,6 +46,8 @@ const NEVER: Timestamp = Timestamp::from_millis(253_402_300_799_999);
 
 const OTHER_SOURCE: &str = "it was imported from another kind of source, or by an earlier release: its password and other \
                             data are not replaced by newer ones";
+const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
+                            here. Bans stay";
 const DAMAGED: &str = "data that the source no longer has stays, because a part of the source cannot be used";
 
 /// The account or room whose records arrive.
@@ -136,6 +138,8 @@ pub(super) struct Loader<'a> {
     accounts: HashSet<u64>,
     /// The domains for which this source has brought accounts before, each with the place of one.
     continued: Vec<(String, Origin)>,
+    /// The names of the groups that the source has brought so far.
+    groups: BTreeSet<String>,
     /// The groups and members of earlier imports that the source has not named again.
     memberships: BTreeSet<(String, BareJid)>,
     /// The rooms of earlier imports that have changed, each with the place of a change. A node may have them in its memory.
@@ -180,6 +184,7 @@ impl<'a> Loader<'a> {
             found: BTreeSet::new(),
             accounts: HashSet::new(),
             continued: Vec::new(),
+            groups: BTreeSet::new(),
             memberships: BTreeSet::new(),
             changed_rooms: BTreeMap::new(),
             first_expiry: None,
@@ -409,6 +414,12 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         }
+        if let (Record::RoomAffiliation { jid, .. }, Draft::Room(room)) = (&record, &mut owner.draft)
+            && let Ok(user) = address(jid, "the affiliated").map(|jid| jid.into_bare())
+            && self.is_deleted(&user)?
+        {
+            room.rows.leave_out(user);
+        }
         let context = &mut Context { settings: &self.store.settings, now, origin, report: &mut self.report };
         let added = match &mut owner.draft {
             Draft::Account(account) => account.add(record, context),
@@ -426,6 +437,15 @@ impl<'a> Loader<'a> {
         }
         self.owner = Some(owner);
         Ok(())
+    }
+
+    /// Whether an imported account was deleted here, and is not being imported again.
+    fn is_deleted(&mut self, user: &BareJid) -> anyhow::Result<bool> {
+        let is_local = self.store.settings.domains.iter().any(|domain| domain == user.domain().as_str());
+        Ok(is_local
+            && !self.args.only.contains(user)
+            && self.store.ask(GetImportState { owner: user.clone(), is_room: false })?
+                == ImportState::Deleted)
     }
 
     /// Whether an archived message is imported. One that the server would delete at once needs a decision of the operator.
@@ -486,6 +506,9 @@ impl<'a> Loader<'a> {
             if earlier.1 != members {
                 let stored = self.store.list(ReadRoomRows::new(&owner.jid, RoomPart::Affiliations))?;
                 changes.extend(room.rows.member_changes(stored.iter().map(|row| &row.value[..]))?);
+            }
+            if earlier != (settings, members) {
+                self.report.warn(CHANGED_ROOM);
             }
             if !self.change_room(owner, changes)? || earlier == (settings, members) {
                 return Ok(true);

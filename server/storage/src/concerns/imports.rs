@@ -456,7 +456,7 @@ pub enum ImportState {
     Imported,
     /// One that was created in another way.
     Other,
-    /// Nothing, because an imported one was deleted.
+    /// An imported one was deleted. A new account may have its name.
     Deleted,
 }
 
@@ -485,7 +485,13 @@ impl Lookup for GetImportState {
     fn read(&self, rows: &Rows) -> Result<ImportState, Fault> {
         rows.between_batches(|tree| match self.is_room {
             true => rooms::room_state(tree, &self.owner),
-            false => account_state(tree, &self.owner),
+            false => match account_state(tree, &self.owner)? {
+                // The name belongs to another person now.
+                ImportState::Other if tree.get(owner_key("account", &self.owner))?.is_some() => {
+                    Ok(ImportState::Deleted)
+                }
+                state => Ok(state),
+            },
         })
     }
 }

@@ -1,6 +1,6 @@
 //! PURE: makes the rows of a room from the data of another server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use althing_cluster::wire;
 use althing_proto::form::{Field, Form};
@@ -47,6 +47,8 @@ pub struct ImportedRoom {
     jid: BareJid,
     settings: Settings,
     members: BTreeMap<BareJid, Member>,
+    /// The members whose accounts were deleted here. Their names may belong to others by now.
+    deleted: BTreeSet<BareJid>,
     vcard: Option<Vec<u8>>,
 }
 
@@ -80,7 +82,10 @@ impl ImportedRoom {
             }
         }
         (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
-        (ImportedRoom { jid, settings, members: BTreeMap::new(), vcard: None }, unused)
+        (
+            ImportedRoom { jid, settings, members: BTreeMap::new(), deleted: BTreeSet::new(), vcard: None },
+            unused,
+        )
     }
 
     /// Takes the secret from the `stored` settings of an earlier import, so that authors keep their ids. It has to precede all data.
@@ -113,6 +118,15 @@ impl ImportedRoom {
             self.members.insert(user.clone(), Member { nick, ..Member::new(user, affiliation) });
         }
         address.map(|_| self.members.len()).map_err(|_| RoomImportError::ReservedNick)
+    }
+
+    /// Leaves out the affiliation of a user whose account was deleted here, unless it is a ban. The digest still has it.
+    pub fn leave_out(&mut self, user: BareJid) {
+        self.deleted.insert(user);
+    }
+
+    fn stored_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.is_banned() || !self.deleted.contains(&member.user))
     }
 
     /// Sets the subject. Without a valid nickname, its author has the name of the room.
@@ -149,7 +163,7 @@ impl ImportedRoom {
 
     /// Whether somebody other than a banned user has an affiliation. Otherwise the room would be deleted as abandoned.
     pub fn has_members(&self) -> bool {
-        !self.members.values().all(Member::is_banned)
+        !self.stored_members().all(Member::is_banned)
     }
 
     fn settings_row(&self) -> anyhow::Result<RoomChange> {
@@ -183,7 +197,7 @@ impl ImportedRoom {
         import_digest(&parts.map(str::as_bytes).collect::<Vec<_>>())
     }
 
-    /// The changes that replace the `stored` affiliations. Removals are last, so the room always has an owner.
+    /// The changes that replace the `stored` affiliations, but lift no ban. Removals are last, so the room always has an owner.
     pub fn member_changes<'a>(
         &self,
         stored: impl Iterator<Item = &'a [u8]>,
@@ -192,15 +206,18 @@ impl ImportedRoom {
             stored.map(|row| wire::decode::<Member>(row).map(|member| (member.user.clone(), member)));
         let mut stored = stored.collect::<Result<BTreeMap<_, _>, _>>()?;
         let mut changes = Vec::new();
-        for (user, member) in &self.members {
+        for member in self.stored_members() {
             let is_same = |here: Member| {
-                here.affiliation == member.affiliation && (member.nick.is_none() || here.nick == member.nick)
+                here.is_banned()
+                    || here.affiliation == member.affiliation
+                        && (member.nick.is_none() || here.nick == member.nick)
             };
-            if !stored.remove(user).is_some_and(is_same) {
+            if !stored.remove(&member.user).is_some_and(is_same) {
                 changes.push(row(member)?);
             }
         }
         let removal = |user| RoomChange::Affiliation { user, value: None, outlasts_account: false };
+        stored.retain(|user, here| !here.is_banned() && !self.deleted.contains(user));
         changes.extend(stored.into_keys().map(removal));
         Ok(changes)
     }
@@ -208,9 +225,10 @@ impl ImportedRoom {
     /// All data but the messages.
     pub fn rows(&self, now: Timestamp, recreates: bool) -> anyhow::Result<Vec<RoomData>> {
         // Bans come first, and one owner with the settings: the room can be entered from then on.
-        let mut members: Vec<&Member> = self.members.values().collect();
+        let mut members: Vec<&Member> = self.stored_members().collect();
         members.sort_by_key(|member| member.affiliation);
-        members.rotate_right(usize::from(!self.members.is_empty()));
+        let first = usize::from(!members.is_empty());
+        members.rotate_right(first);
         let mut members = members.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
         let mut changes = vec![self.settings_row()?];
         changes.extend(self.listing().map(|name| RoomChange::Listing(Some(name))));

@@ -149,8 +149,13 @@ impl Reader<'_> {
                 self.read_room(row, out)
             },
         )?;
-        self.database
-            .each_row(out, "sr_group", "SELECT * FROM sr_group", &[], |out, row| self.read_group(row, out))?;
+        self.database.each_row(
+            out,
+            "sr_group",
+            "SELECT * FROM sr_group ORDER BY 1, 2",
+            &[],
+            |out, row| self.read_group(row, out),
+        )?;
         self.report_rest(nodes, out)?;
         uploads.read(out)
     }

@@ -1,10 +1,13 @@
 //! Imports the members of shared roster groups. A running node makes them contacts of each other.
 
+use std::collections::BTreeSet;
+
 use althing_modules::groups::check_name;
 use althing_moving::model::Origin;
+use althing_proto::jid::BareJid;
 use althing_storage::{
-    CheckImportMarks, ImportAction, ImportData, ImportEntry, ImportPlace, ImportUpdate, Imported,
-    UpdateImport,
+    CheckImportMarks, GetGroupMembers, ImportAction, ImportData, ImportEntry, ImportPlace, ImportUpdate,
+    Imported, UpdateImport,
 };
 
 use super::{DAMAGED, Loader};
@@ -21,18 +24,29 @@ impl Loader<'_> {
         name: &str,
         members: &[String],
     ) -> anyhow::Result<()> {
-        if let Err(error) = check_name(name) {
-            self.report.skip(origin, &error.to_string());
-            return Ok(());
-        }
+        let mut users = BTreeSet::new();
         for member in members {
-            let user = match address(member, "the member") {
-                Ok(user) => user.into_bare(),
-                Err(unusable) => {
-                    self.report_unusable(origin, unusable);
-                    continue;
-                }
-            };
+            match address(member, "the member") {
+                Ok(user) => drop(users.insert(user.into_bare())),
+                Err(unusable) => self.report_unusable(origin, unusable),
+            }
+        }
+        let (wanted, mut name) = (name, name.to_owned());
+        for number in 2.. {
+            if let Err(error) = check_name(&name) {
+                self.report.skip(origin, &error.to_string());
+                return Ok(());
+            } else if self.is_free_for(&name, &users)? {
+                break;
+            }
+            name = format!("{wanted} ({number})");
+        }
+        if name != wanted {
+            self.report.warn(&format!("another group has the name {wanted:?}, so this one is {name:?}"));
+        }
+        self.groups.insert(name.clone());
+        let name = name.as_str();
+        for user in users {
             if !self.args.only.is_empty() && !self.args.only.contains(&user) {
                 continue;
             }
@@ -41,6 +55,10 @@ impl Loader<'_> {
             let refusal = match self.store.ask(CheckImportMarks { entry: Box::new(entry.clone()) })? {
                 Some(Imported::Known) => {
                     self.report.count(Kind::GroupMembers, Effect::Known);
+                    continue;
+                }
+                Some(_) if self.is_deleted(&user)? => {
+                    self.report.omit_of(Some(&user), origin, 1, "the member of a group was deleted here");
                     continue;
                 }
                 _ if !self.store.has_node() => Some(NO_NODE.to_owned()),
@@ -60,6 +78,22 @@ impl Loader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a group with these members can have this name. In another group, strangers would get each other's presence.
+    fn is_free_for(&mut self, name: &str, users: &BTreeSet<BareJid>) -> anyhow::Result<bool> {
+        if self.groups.contains(name) {
+            return Ok(false);
+        }
+        let present = self.store.ask(GetGroupMembers { name: name.to_owned() })?.unwrap_or_default();
+        for member in present.iter().filter(|member| users.contains(&member.user)) {
+            let entry =
+                ImportEntry { owner: member.user.clone(), data: ImportData::GroupMember(name.to_owned()) };
+            if self.store.ask(CheckImportMarks { entry: Box::new(entry) })? == Some(Imported::Known) {
+                return Ok(true);
+            }
+        }
+        Ok(present.is_empty())
     }
 
     /// Removes the members that an earlier import has added, and that the source no longer has.

@@ -115,6 +115,22 @@ impl RoomData {
     }
 }
 
+/// Whether a message belongs between those that the archive has, but is not among them. It cannot be added.
+pub(super) fn is_missed(
+    rows: &impl ReadRows,
+    room: &BareJid,
+    id: StanzaId,
+    stamp: Timestamp,
+) -> Result<bool, Fault> {
+    let last = rows.read::<RoomMark>(&mark_key(room))?.and_then(|mark| mark.times).map(|(_, last)| last);
+    if last.is_none_or(|last| last <= stamp) || find_imported_message(rows, room, id)?.is_some() {
+        return Ok(false);
+    }
+    let Some(head) = rows.read::<RoomHead>(&head_key(room))? else { return Ok(false) };
+    let first: Option<RoomMessage> = rows.read(&message_key(room, head.messages.start))?;
+    Ok(first.is_some_and(|first| first.archived.stamp < stamp))
+}
+
 /// Changes the rows of an imported room.
 pub(super) fn change_rows(
     rows: &mut Tx<'_, '_>,

@@ -10,8 +10,8 @@ use althing_proto::stanza_id::StanzaId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ImportData, ImportEntry, MARKS, MAX_IMPORT_ENTRIES, added, change_lists, new_node, no_session, put_parts,
-    rooms,
+    ImportData, ImportEntry, MARKS, MAX_IMPORT_ENTRIES, RoomData, added, change_lists, new_node, no_session,
+    put_parts, rooms,
 };
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::concerns::accounts::{ACCOUNTS, Account};
@@ -383,6 +383,11 @@ fn record_file(owner: BareJid, id: UploadId, upload: Upload) -> RecordUpload {
 }
 
 fn put(rows: &mut Tx<'_, '_>, owner: BareJid, data: ImportData, source: u64) -> Result<Imported, Refusal> {
+    if let ImportData::Room(RoomData::Message { id, stamp, .. }) = &data
+        && rooms::is_missed(&*rows, &owner, *id, *stamp)?
+    {
+        return Ok(Imported::Conflict);
+    }
     let Some(place) = data.place() else { return ImportEntry { owner, data }.apply(rows) };
     if rows.get(&MARKS.of(&owner))?.is_none() {
         return Ok(Imported::Conflict);

@@ -192,7 +192,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
             let Some(next) = purged.next else { return Ok(Reply::done(here, "The messages are removed.")) };
             let rest = form(&room, "purge", "Continue")
                 .hidden("user", &user)
-                .hidden("reason", &reason.unwrap_or_default())
+                .hidden("reason", reason.unwrap_or_default())
                 .hidden("after", &next);
             let content = html! {
                 p { "Messages removed: " (purged.removed) ". The older part of the archive is not searched yet." }

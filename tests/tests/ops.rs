@@ -27,7 +27,7 @@ fn configurations(folder: &Path) -> Vec<PathBuf> {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.extension().is_some_and(|end| end == "toml") {
+            } else if path.extension().is_some_and(|end| end == "toml") && !path.ends_with("book.toml") {
                 found.push(path);
             }
         }

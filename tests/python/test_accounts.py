@@ -150,6 +150,7 @@ def test_mistakes_with_groups_and_bans_are_named(own_node):
     ]:
         assert reason in own_node.run(*words, fails=True), words
     assert own_node.rows("group", "list") == [{"name": "Team", "members": 2}]
+    assert [row["contacts"] for row in own_node.rows("user", "list", "--long")] == [1, 1, 0]
     line = json.loads(logged(own_node, "group created")[0])
     assert line["roster_group"] == "Team" and line["span"]["by"]
 
@@ -162,6 +163,7 @@ def test_mistakes_with_groups_and_bans_are_named(own_node):
     assert is_refused(own_node, "127.200.4.1")
     own_node.run("group", "add", "Team", c)
     assert [member["jid"] for member in own_node.rows("group", "show", "Team")[0]["members"]] == [b, c]
+    assert [row["contacts"] for row in own_node.rows("user", "list", "--long")] == [1, 1]
 
 
 def stream_from(node, source, proxied=None):

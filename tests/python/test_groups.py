@@ -88,6 +88,7 @@ class Member:
         assert self.roster() == roster
         listed = self.node.api.items(f"/v1/users/{self.jid}/contacts", limit=max(1, len(roster) // 3 % 500))
         assert {item["contact"]: (item["subscription"], *item["groups"]) for item in listed} == roster
+        assert self.node.api.get(f"/v1/users/{self.jid}")["contacts"] == len(roster)
 
 
 def create_group(node, *members):
@@ -129,6 +130,8 @@ def test_the_size_of_a_group_does_not_change_its_cost(node):
     ben.expect(everybody | {ann: ("both", group)}, [ann])
     ben.client.close()
     ann.expect(everybody | {ben: ("both", group)}, [])
+    counts = [row["contacts"] for row in node.rows("user", "list", "--long") if group in row["groups"]]
+    assert counts == [MEMBERS + 1] * (MEMBERS + 2)
 
     if node.proxy:
         join, leave = (lambda method=method: set_member(node, method, group, ben) for method in ("PUT", "DELETE"))

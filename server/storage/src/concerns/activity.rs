@@ -6,9 +6,8 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::GetAccountStatus;
-use super::groups::groups_of;
+use super::groups::{ContactCounter, groups_of};
 use super::logouts::GetLogout;
-use super::rosters::count_contacts;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
@@ -58,7 +57,7 @@ pub struct AccountSummary {
     pub is_disabled: bool,
     /// The time of the last login. If none is stored, the last logout shows that the account was used.
     pub last_login: Option<Timestamp>,
-    /// Number of contacts in the roster.
+    /// Number of contacts in the roster, including those that groups give.
     pub contacts: u32,
     /// The names of its shared roster groups.
     pub groups: Vec<String>,
@@ -79,11 +78,16 @@ impl Lookup for SummarizeAccounts {
     }
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        self.users.iter().map(|user| summarize(rows, user)).collect()
+        let contacts = ContactCounter::read(rows, &self.users)?;
+        self.users.iter().map(|user| summarize(rows, &contacts, user)).collect()
     }
 }
 
-fn summarize(rows: &Rows, user: &BareJid) -> Result<Option<AccountSummary>, Fault> {
+fn summarize(
+    rows: &Rows,
+    contacts: &ContactCounter,
+    user: &BareJid,
+) -> Result<Option<AccountSummary>, Fault> {
     let Some(standing) = (GetAccountStatus { user: user.clone() }).read(rows)? else { return Ok(None) };
     let last_login = match rows.read::<Timestamp>(&LAST_LOGINS.of(user))? {
         Some(at) => Some(at),
@@ -93,7 +97,7 @@ fn summarize(rows: &Rows, user: &BareJid) -> Result<Option<AccountSummary>, Faul
         created: standing.account.created,
         is_disabled: standing.disabled.is_some(),
         last_login,
-        contacts: count_contacts(rows, user)?,
+        contacts: contacts.count(rows, user)?,
         groups: groups_of(rows, user)?,
     }))
 }

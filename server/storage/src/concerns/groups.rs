@@ -477,7 +477,7 @@ mod tests {
     use crate::tagged::assert_golden;
     use crate::{
         Answer, ChangeRoster, Command, CreateAccount, DeleteAccount, LoadRoster, MeasureAccount, Query,
-        Reply, Storage,
+        Reply, Storage, SummarizeAccounts,
     };
 
     on_every_backend!(
@@ -486,6 +486,7 @@ mod tests {
         a_deleted_account_leaves,
         a_full_roster_is_left_out,
         a_stored_group_is_converted,
+        each_contact_is_counted_once,
         a_deleted_account_leaves_a_derived_group,
     );
 
@@ -520,8 +521,15 @@ mod tests {
         storage.run(ChangeRoster { owner, contact, change, limits }).await.unwrap().unwrap();
     }
 
+    async fn contacts(storage: &Storage, numbers: &[usize]) -> Vec<usize> {
+        let users = numbers.iter().copied().map(user).collect();
+        let summaries = storage.ask(SummarizeAccounts { users }).await.unwrap();
+        summaries.into_iter().map(|summary| summary.unwrap().contacts as usize).collect()
+    }
+
     async fn roster(storage: &Storage, number: usize) -> Vec<String> {
         let items = storage.ask(LoadRoster { owner: user(number) }).await.unwrap().items;
+        assert_eq!(contacts(storage, &[number]).await, [items.iter().filter(|item| item.listed).count()]);
         let text = |item: &RosterItem| {
             format!("{} {} {}", &item.jid.as_str()[..3], item.subscription.as_str(), item.groups.join(","))
         };
@@ -622,6 +630,24 @@ mod tests {
         // A node that has not seen the new protocol version yet.
         set(&storage, "A", 1, false).await;
         assert_eq!(roster(&storage, 3).await, ["u02 both A"]);
+    }
+
+    async fn each_contact_is_counted_once(storage: Storage) {
+        prepare(&storage, 5).await;
+        let counts = || contacts(&storage, &[0, 1, 2, 3, 4]);
+        for (owner, contact) in [(0, 1), (0, 4), (2, 3), (4, 0)] {
+            edit(&storage, owner, contact, RosterChange::Set { name: None, groups: Vec::new() }).await;
+        }
+        set_derived(&storage, "A", &[0, 1, 2], true).await;
+        set_derived(&storage, "AB", &[0, 1, 3], true).await;
+        assert_eq!(counts().await, [4, 3, 3, 2, 1]);
+        edit(&storage, 0, 2, RosterChange::Remove).await;
+        assert_eq!(counts().await, [3, 3, 3, 2, 1]);
+        // Another group gives the removed contact again.
+        set_derived(&storage, "AB", &[2], true).await;
+        assert_eq!(counts().await, [4, 3, 3, 3, 1]);
+        set_derived(&storage, "AB", &[3], false).await;
+        assert_eq!(counts().await, [3, 2, 3, 0, 1]);
     }
 
     async fn a_deleted_account_leaves_a_derived_group(storage: Storage) {

@@ -6,7 +6,7 @@
 //!
 //! A group of an earlier release has all its items settled, and is converted by its first [`ChangeGroupMembers`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
@@ -400,4 +400,59 @@ pub(crate) fn derived_roster(rows: &Rows, owner: &BareJid) -> Result<Option<rost
         lists.push(Arc::new(GetMemberList { name: name.clone() }.read(rows)?));
     }
     Ok(Some(rosters::Roster { version: own.version, items: own.items(&lists) }))
+}
+
+/// Counts the contacts of several users without building their rosters. Each group is read once for all of them.
+pub(crate) struct ContactCounter {
+    /// A number for each member of any group, counted from 0, so that joining groups compares no addresses.
+    numbers: HashMap<BareJid, usize>,
+    /// The numbers of the members of each group, sorted.
+    groups: HashMap<String, Vec<usize>>,
+}
+
+impl ContactCounter {
+    /// Reads the derived groups of `users`.
+    pub(crate) fn read(rows: &Rows, users: &[BareJid]) -> Result<Self, Fault> {
+        let mut names = BTreeSet::new();
+        for user in users {
+            names.extend(rows.read::<Vec<String>>(&derived_groups_key(user))?.unwrap_or_default());
+        }
+        // All are tried before the first error is returned, so that PostgreSQL fetches them in the same round trips.
+        let lists: Vec<_> = names.into_iter().map(|name| GetMemberList { name }.read(rows)).collect();
+        let (mut numbers, mut groups) = (HashMap::new(), HashMap::new());
+        for list in lists {
+            let (list, mut members) = (list?, Vec::new());
+            for member in list.members {
+                let next = numbers.len();
+                members.push(*numbers.entry(member).or_insert(next));
+            }
+            members.sort_unstable();
+            groups.insert(list.name, members);
+        }
+        Ok(ContactCounter { numbers, groups })
+    }
+
+    /// The number of listed items among the [`OwnRoster::items`] of one of the users.
+    pub(crate) fn count(&self, rows: &Rows, owner: &BareJid) -> Result<u32, Fault> {
+        let Some(&own_number) = self.numbers.get(owner) else { return rosters::count_contacts(rows, owner) };
+        let Some(roster) = (LoadOwnRoster { owner: owner.clone() }).read(rows)? else { return Ok(0) };
+        let groups: Vec<_> =
+            roster.groups.iter().filter_map(|(name, _)| self.groups.get_key_value(name)).collect();
+        let mut is_derived = vec![false; self.numbers.len()];
+        for &number in groups.iter().flat_map(|(_, members)| *members) {
+            is_derived[number] = true;
+        }
+        for (contact, settled) in &roster.settled {
+            if let Some(number) = self.numbers.get(contact) {
+                let mut unsettled = groups.iter().filter(|(name, _)| !settled.contains(name));
+                is_derived[*number] = unsettled.any(|(_, members)| members.binary_search(number).is_ok());
+            }
+        }
+        is_derived[own_number] = false;
+        let only_stored = roster.items.values().filter(|item| {
+            item.listed && self.numbers.get(&item.jid).is_none_or(|number| !is_derived[*number])
+        });
+        let count = only_stored.count() + is_derived.iter().filter(|is_derived| **is_derived).count();
+        Ok(u32::try_from(count).unwrap_or(u32::MAX))
+    }
 }

@@ -81,15 +81,7 @@ async fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> 
 }
 
 async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
-    let (mut node, mut keys, mut after) = (node_options.connect().await?, Vec::new(), None);
-    loop {
-        let page = node.run::<ListKeys>(json!({ "after": after })).await?;
-        keys.extend(page.items);
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
+    let keys = node_options.connect().await?.list::<ListKeys, _>(json!({})).await?;
     if format.json {
         return keys.iter().try_for_each(|key| print_next(serde_json::to_string(key)?));
     }

@@ -116,15 +116,10 @@ fn describe(Directory { domain, admins, last_round, last_success }: &Directory) 
 }
 
 async fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
-    let (mut node, mut after) = (node_options.connect().await?, None);
-    while let Some(domain) = &all {
-        let page =
-            node.run::<ListUsers>(json!({ "domain": domain, "disabled": false, "after": after })).await?;
-        users.extend(page.items.into_iter().map(|item| item.user));
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
+    let mut node = node_options.connect().await?;
+    if let Some(domain) = &all {
+        let listed = node.list::<ListUsers, _>(json!({ "domain": domain, "disabled": false })).await?;
+        users.extend(listed.into_iter().map(|item| item.user));
     }
     let mut failures = 0;
     for user in &users {

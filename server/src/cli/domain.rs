@@ -143,15 +143,7 @@ fn note_unanswered(nodes: usize) {
 }
 
 async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
-    let (mut node, mut domains, mut after) = (node_options.connect().await?, Vec::new(), None);
-    loop {
-        let page = node.run::<ListDomains>(json!({ "after": after })).await?;
-        domains.extend(page.items);
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
+    let domains = node_options.connect().await?.list::<ListDomains, _>(json!({})).await?;
     if format.json {
         return domains.iter().try_for_each(|domain| print_next(serde_json::to_string(domain)?));
     }

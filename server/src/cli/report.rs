@@ -52,15 +52,11 @@ pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
 }
 
 async fn list(domain: Option<String>, node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {
-    let (mut node, mut reports, mut after) = (node_options.connect().await?, Vec::new(), None);
-    loop {
-        let page = node.run::<ListReports>(json!({ "domain": domain, "after": after, "limit": 25 })).await?;
-        reports.extend(page.items);
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
+    let reports = node_options
+        .connect()
+        .await?
+        .list::<ListReports, _>(json!({ "domain": domain, "limit": 25 }))
+        .await?;
     if format.json {
         return reports.iter().try_for_each(print_json);
     }

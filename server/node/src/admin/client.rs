@@ -15,6 +15,7 @@ use super::protocol::{
     ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST,
 };
 use crate::operations::Operation;
+use crate::operations::values::Page;
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -75,6 +76,24 @@ impl AdminClient {
             bail!("the node answers something else than was asked")
         };
         serde_json::from_value(output).context("the node's answer is of another release")
+    }
+
+    /// Returns the items of all pages of the operation `O`. `input` is an object with its fields other than `after`.
+    ///
+    /// # Errors
+    /// See [`ask`](Self::ask).
+    pub async fn list<O, T>(&mut self, mut input: serde_json::Value) -> anyhow::Result<Vec<T>>
+    where
+        O: Operation<Output = Page<T>>,
+        T: DeserializeOwned,
+    {
+        let mut items = Vec::new();
+        loop {
+            let page = self.run::<O>(input.clone()).await?;
+            items.extend(page.items);
+            let Some(next) = page.next else { return Ok(items) };
+            input["after"] = next.into();
+        }
     }
 
     /// Sends a request and waits for the answer.

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, 
 
 /// Add or change a domain
 ///
-/// All nodes serve it without a restart, and order its certificates if ACME is on. What the request leaves out stays as it is. A
+/// All nodes serve it without a restart, and order its certificates if ACME is on. Omitted fields keep their values. A
 /// removed domain is served again, with its data and settings. The domains of the configuration are changed there.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -18,7 +18,7 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, 
 
 /// Create or change a user
 ///
-/// What the request leaves out stays as it is. Repeating a request changes nothing. A user from a source of accounts has no
+/// Omitted fields keep their values. Repeating a request changes nothing. A user from a source of accounts has no
 /// password here, and must be known to the directory or web service.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -114,6 +114,12 @@ def test_the_cookie_is_for_the_console_only(node):
     assert {"Path=/console", "HttpOnly", "SameSite=Strict", "Secure"} <= set(cookie.split("; "))
 
 
+def test_a_cookie_of_another_application_need_not_be_in_utf8(node):
+    console = Console(node)
+    # Headers are sent in Latin-1.
+    assert console.request("GET", "/console", headers={"Cookie": f"name=Jos\xe9; {console.cookie}"}).status == 200
+
+
 def test_only_an_administrator_logs_in_and_a_new_password_ends_the_session(node):
     user = node.add_user()
     for jid, password in (user, (ADMIN.jid, "wrong"), ("", "")):

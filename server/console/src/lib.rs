@@ -10,6 +10,7 @@ mod login;
 mod pages;
 mod router;
 mod session;
+mod syntax;
 mod ui;
 mod visit;
 
@@ -25,8 +26,9 @@ mod prelude {
 
     pub(crate) use crate::form::Form;
     pub(crate) use crate::router::{Section, get, post};
+    pub(crate) use crate::syntax::url;
     pub(crate) use crate::ui::{self, Tone};
-    pub(crate) use crate::visit::{Answer, Reply, Visit, url};
+    pub(crate) use crate::visit::{Answer, Reply, Visit};
 }
 
 /// The state of the console on one node.

@@ -19,7 +19,8 @@ use althing_proto::stream::PasswordVerdict;
 use althing_storage::{ConsoleLogin, GetConsoleLogin, PutConsoleLogin, RemoveConsoleLogins};
 
 use crate::session::{LIFETIME, STORE_TIMEOUT};
-use crate::visit::{Fields, Visit};
+use crate::syntax::Fields;
+use crate::visit::Visit;
 use crate::{layout, ui};
 
 pub(crate) const PATH: &str = "/console/login";

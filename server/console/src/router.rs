@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
-use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use maud::{Markup, html};
 use tracing::{Instrument as _, info_span};
 
@@ -16,7 +16,8 @@ use althing_node::api::read_body;
 use althing_node::operations::{Error, ErrorKind};
 
 use crate::pages::SECTIONS;
-use crate::visit::{Answer, Fields, Reply, Visit, url};
+use crate::syntax::{Fields, is_same_origin, text, url};
+use crate::visit::{Answer, Reply, Visit};
 use crate::{Console, assets, layout, login, session, ui};
 
 pub(crate) const HOME: &str = "/console";
@@ -169,22 +170,6 @@ fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {
                 layout::full(visit, section, "That did not work", &Markup::default(), &body),
             )
         }
-    }
-}
-
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
-}
-
-/// Whether a form comes from a page of the console. This also protects the login, which has no token yet. A request without
-/// either field is not a browser's.
-fn is_same_origin(headers: &HeaderMap, authority: Option<&str>) -> bool {
-    match (text(headers, "sec-fetch-site"), text(headers, "origin")) {
-        (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => origin
-            .split_once("://")
-            .is_some_and(|(_, host)| Some(host) == authority.or(text(headers, "host"))),
-        (None, None) => true,
     }
 }
 

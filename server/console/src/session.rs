@@ -9,7 +9,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::HeaderMap;
-use hyper::header::COOKIE;
 use parking_lot::Mutex;
 use ring::hmac;
 use subtle::ConstantTimeEq as _;
@@ -23,11 +22,9 @@ use althing_storage::{
     ConsoleLogin, GetAccountStatus, GetApiKey, GetConsoleLogin, MAX_CONSOLE_LOGINS, StorageError,
 };
 
-pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+use crate::syntax::{COOKIE_NAME, SECURE_COOKIE_NAME, secret};
 
-const COOKIE_NAME: &str = "althing-console";
-/// Browsers accept this cookie only by HTTPS.
-const SECURE_COOKIE_NAME: &str = "__Secure-althing-console";
+pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 
 /// How long a request waits for the store if the node knows its session, and otherwise.
 const KNOWN_TIMEOUT: Duration = Duration::from_millis(700);
@@ -83,20 +80,6 @@ pub(crate) fn cookie(secret: &str, is_https: bool) -> String {
     let (name, secure) = if is_https { (SECURE_COOKIE_NAME, "; Secure") } else { (COOKIE_NAME, "") };
     let age = if secret.is_empty() { 0 } else { LIFETIME.as_secs() };
     format!("{name}={secret}; Path=/console; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
-}
-
-/// The secret of a request. A second cookie with the same name comes from another port or domain, so neither counts.
-fn secret(headers: &HeaderMap) -> Option<&str> {
-    let named = |name: &str| -> Vec<&str> {
-        let lines =
-            headers.get_all(COOKIE).iter().filter_map(|line| std::str::from_utf8(line.as_bytes()).ok());
-        let pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        pairs.filter(|(own, _)| *own == name).map(|(_, value)| value).collect()
-    };
-    match (named(SECURE_COOKIE_NAME).as_slice(), named(COOKIE_NAME).as_slice()) {
-        ([secret], _) | ([], [secret]) => Some(*secret),
-        _ => None,
-    }
 }
 
 /// The sessions that were valid when this node read them last. They can still read pages while the store does not answer.

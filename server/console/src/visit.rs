@@ -12,26 +12,12 @@ use althing_node::operations::{Caller, Error, ErrorKind, Operation, Operations};
 
 use crate::Console;
 use crate::session::Session;
+use crate::syntax::Fields;
 
 /// How long a page waits for data.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a form waits for its change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The fields of a query or a form.
-#[derive(Clone)]
-pub(crate) struct Fields(Vec<(String, String)>);
-
-impl Fields {
-    pub(crate) fn parse(text: &[u8]) -> Self {
-        Fields(form_urlencoded::parse(text).into_owned().collect())
-    }
-
-    /// The first value; empty if there is none.
-    pub(crate) fn get(&self, name: &str) -> &str {
-        self.0.iter().find(|(own, _)| own == name).map_or("", |(_, value)| value)
-    }
-}
 
 /// A request of someone who is logged in.
 #[derive(Clone)]
@@ -71,7 +57,7 @@ impl Visit {
 
     /// The values of all checkboxes with this name.
     pub(crate) fn all(&self, name: &str) -> Vec<&str> {
-        self.fields.0.iter().filter(|(own, _)| own == name).map(|(_, value)| value.as_str()).collect()
+        self.fields.all(name)
     }
 
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
@@ -124,15 +110,5 @@ impl Reply {
     /// Leads to a page, which says what was done.
     pub(crate) fn done(location: impl AsRef<str>, notice: impl AsRef<str>) -> Self {
         Reply::Done { location: location.as_ref().to_owned(), notice: notice.as_ref().to_owned() }
-    }
-}
-
-/// Appends fields to the query of `path`.
-pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-    match (query.is_empty(), path.contains('?')) {
-        (true, _) => path.to_owned(),
-        (false, true) => format!("{path}&{query}"),
-        (false, false) => format!("{path}?{query}"),
     }
 }

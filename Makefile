@@ -8,7 +8,6 @@ PYTHON ?= python3
 SECONDS ?= 60
 SEED ?= 1
 STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
-FUZZ_TARGETS := xml_reader own_xml socks5 stream_machine bosh jid server_outgoing server_incoming foreign_lua foreign_erlang foreign_xml stun oauth_bearer token_message log_record
 VENV := .venv
 ALTHING := target/debug/althing
 MDBOOK ?= target/mdbook-0.5.2/bin/mdbook
@@ -132,13 +131,14 @@ tidy: ## check layers, file sizes and paths in the docs
 rows: ## list the required behaviours and the tests of each
 	$(CARGO) test -q --workspace --test rows -- --nocapture
 
-fuzz: ## fuzz each parser for SECONDS (default 60); needs nightly Rust
-	@command -v cargo-fuzz >/dev/null || $(CARGO) install --locked cargo-fuzz
-	@for target in $(FUZZ_TARGETS); do \
+# Sanitizers need a nightly compiler, and the parsers have no unsafe code for them to check.
+fuzz: ## fuzz each parser for SECONDS (default 60); ONLY names targets
+	@command -v cargo-fuzz >/dev/null || $(CARGO) install --locked --debug cargo-fuzz
+	@cd proto && targets="$(or $(ONLY),$$($(CARGO) fuzz list))" && for target in $$targets; do \
 		echo "== $$target for $(SECONDS) s"; \
-		mkdir -p proto/fuzz/corpus/$$target; \
-		(cd proto && $(CARGO) +nightly fuzz run $$target fuzz/corpus/$$target fuzz/seeds/$$target -- \
-			-max_total_time=$(SECONDS) -max_len=65536) || exit 1; \
+		mkdir -p fuzz/corpus/$$target; \
+		$(CARGO) fuzz run --sanitizer none $$target fuzz/corpus/$$target fuzz/seeds/$$target -- \
+			-max_total_time=$(SECONDS) -max_len=65536 -timeout=30 -print_final_stats=1 || exit 1; \
 	done
 
 nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1), SECONDS (default 60), STORE=postgres

@@ -4,20 +4,18 @@
 //! marker, so it is only an upper bound for the time of the last message. The conversations are read in the order of these bounds,
 //! until no other one can belong to the page.
 
-use std::fmt;
-use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::future::{try_join, try_join_all};
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
 use althing_storage::{
     ConversationHead, ConversationKind, ConversationMessage, CountUnread, ListConversations, MAX_PAGE,
     StorageError,
 };
 
+use super::position::Position;
 use super::unread::Tally;
 use crate::archive::results::WRAPPER_MAX_BYTES;
 use crate::{displayed, rooms};
@@ -38,34 +36,6 @@ const MAX_COST_OF_CONVERSATION: usize = 10_000;
 const MAX_COST_OF_COUNTING: usize = 50_000;
 /// The cost at which a request ends.
 const MAX_COST: usize = 100_000;
-
-/// The place of a conversation in the list. The greatest is the first. Its text is the cursor of pages.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    time: Timestamp,
-    with: String,
-}
-
-/// The error for a text that is not a [`Position`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no page of conversations has this cursor")]
-pub struct NoPosition;
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.time.as_millis(), self.with)
-    }
-}
-
-impl FromStr for Position {
-    type Err = NoPosition;
-
-    fn from_str(text: &str) -> Result<Self, NoPosition> {
-        let (millis, with) = text.split_once('-').ok_or(NoPosition)?;
-        let time = Timestamp::from_millis(millis.parse().map_err(|_| NoPosition)?);
-        Ok(Position { time, with: with.to_owned() })
-    }
-}
 
 /// Which conversations a page has.
 #[derive(Debug, Clone)]

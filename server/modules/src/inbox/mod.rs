@@ -1,6 +1,7 @@
 //! XEP-0430: Inbox. Lists the conversations of a user, each with its last message and the number of unread ones.
 
 pub mod conversations;
+pub mod position;
 mod unread;
 
 use std::sync::Arc;

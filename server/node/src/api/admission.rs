@@ -20,6 +20,7 @@ use althing_base::runtime::rate_limit::RateLimit;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 
+use super::syntax::credentials;
 use crate::operations::keys::scopes_of;
 use crate::operations::keys::secret::Fingerprint;
 use crate::operations::messages::SendMessage;
@@ -162,13 +163,12 @@ fn delay_for_rate(due: &mut Instant, now: Instant, per_second: u32) -> Option<Du
 /// The key in the header `Authorization` (RFC 6750 §2.1).
 pub(super) fn bearer(headers: &HeaderMap) -> Result<&str, Error> {
     let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    match value.and_then(|value| value.split_once(' ')) {
-        Some((scheme, key)) if scheme.eq_ignore_ascii_case("Bearer") => Ok(key.trim()),
-        _ => Err(Error::new(
+    value.and_then(|value| credentials(value, "Bearer")).ok_or_else(|| {
+        Error::new(
             ErrorKind::Unauthorized,
             "send the header \"Authorization: Bearer KEY\", with a key of `althing api-key create`",
-        )),
-    }
+        )
+    })
 }
 
 /// Checks the key of a request from `client`, and waits for its turn.

@@ -5,6 +5,7 @@ mod ejabberd;
 pub mod openapi;
 mod responses;
 mod routes;
+mod syntax;
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use hyper::HeaderMap;
-use percent_encoding::percent_decode_str;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
 
+use super::syntax::{SyntaxError, body_fields, decode, make_integers, matches_path, parameter, query_pairs};
 use crate::operations::{Entry, Error, ErrorKind, Method, entries};
 
 /// The field of an input that is a header, and the name of this header.
@@ -39,11 +39,6 @@ impl Place {
     }
 }
 
-/// The field that a segment of a route stands for.
-fn parameter(segment: &str) -> Option<&str> {
-    segment.strip_prefix('{')?.strip_suffix('}')
-}
-
 pub(super) struct Route {
     pub(super) entry: &'static Entry,
     segments: Vec<&'static str>,
@@ -62,8 +57,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
 
 impl Route {
     fn matches(&self, segments: &[&str]) -> bool {
-        let fits = |(own, sent): (&&str, &&str)| own == sent || parameter(own).is_some() && !sent.is_empty();
-        self.segments.len() == segments.len() && self.segments.iter().zip(segments).all(fits)
+        matches_path(&self.segments, segments)
     }
 
     /// The value of a field that the request has as text.
@@ -113,45 +107,9 @@ pub(super) fn malformed(detail: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Malformed, detail)
 }
 
-fn decode(text: &str) -> Result<String, Error> {
-    let decoded = percent_decode_str(text).decode_utf8();
-    decoded.map(Into::into).map_err(|_| malformed("the URL is not in UTF-8"))
-}
-
-/// The names and values of a query.
-pub(super) fn query_pairs(query: Option<&str>) -> Result<Vec<(String, String)>, Error> {
-    let pairs = query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    let split = |pair: &str| {
-        let pair = pair.replace('+', " ");
-        let (name, value) = pair.split_once('=').unwrap_or((&pair, ""));
-        Ok((decode(name)?, decode(value)?))
-    };
-    pairs.map(split).collect()
-}
-
-/// The fields of a body. The media type does not matter: `curl -d` names another one.
-pub(super) fn body_fields(body: &[u8]) -> Result<Map<String, Value>, Error> {
-    // RFC 8259 §8.1: a parser may ignore a byte order mark.
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    if body.is_empty() {
-        return Ok(Map::new());
-    }
-    serde_json::from_slice(body).map_err(|error| malformed(format!("the body is no JSON object: {error}")))
-}
-
-/// JSON Schema counts `5.0` as an integer, and some languages write it so.
-fn make_integers(value: &mut Value) {
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            // A whole number is shown without a fraction.
-            if let Some(whole) =
-                number.as_f64().and_then(|float| (float + 0.0).to_string().parse::<u64>().ok())
-            {
-                *number = whole.into();
-            }
-        }
-        Value::Object(fields) => fields.values_mut().for_each(make_integers),
-        _ => {}
+impl From<SyntaxError> for Error {
+    fn from(error: SyntaxError) -> Self {
+        malformed(error)
     }
 }
 

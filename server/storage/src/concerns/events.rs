@@ -5,6 +5,7 @@
 //! of each account and room (`postgres/events.rs`).
 
 mod cause;
+mod cursor;
 mod facts;
 mod log;
 mod waiting;
@@ -19,10 +20,11 @@ use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::keyspace::{Keyspace, LockScope, left_out};
 
 pub use cause::{CausedChange, current_cause, with_cause, with_cause_now};
+pub use cursor::{EventCursor, InvalidCursor};
 pub use facts::{AuditedAction, EventKind, EventKinds, Fact};
 pub use log::{
-    EventCursor, EventLane, EventLog, EventPage, EventText, ExpireEvents, FindNewEvents, GetEventLog,
-    InvalidCursor, LoggedEvent, NewEvents, NumberEvents, ReadEventTexts, ReadEvents,
+    EventLane, EventLog, EventPage, EventText, ExpireEvents, FindNewEvents, GetEventLog, LoggedEvent,
+    NewEvents, NumberEvents, ReadEventTexts, ReadEvents,
 };
 pub(crate) use log::{HEAD_KEY as EVENT_LOG_KEY, with_epoch as event_log_with_epoch};
 pub use waiting::{FindWaitingMessages, RecordUndelivered, WaitingMessage, WaitingMessages};

@@ -3,7 +3,8 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::api::routes::{body_fields, malformed, query_pairs};
+use crate::api::routes::malformed;
+use crate::api::syntax::{body_fields, query_pairs};
 use crate::operations::{Error, parse_address};
 
 /// The arguments that a command has not taken yet.

@@ -11,8 +11,6 @@ mod users;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
@@ -25,6 +23,7 @@ use althing_engine::core::context::NodeContext;
 
 use super::admission::{self, Cost};
 use super::routes::malformed;
+use super::syntax::{CommandPath, basic_key};
 use super::{perform, read_body, responses};
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Caller, Error, ErrorKind, Operation, Operations, parse_address};
@@ -184,17 +183,11 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// `None` if the path is not below `/api`. A segment `vN` can be at any place, so it can be a part of a base URL.
+    /// `None` if the path is not below `/api`.
     pub(super) fn of(path: &str) -> Option<Target> {
-        let version_of = |segment: &str| segment.strip_prefix('v')?.parse::<u32>().ok();
-        let mut words =
-            path.split('/').filter(|segment| !segment.is_empty() && version_of(segment).is_none());
-        if words.next() != Some("api") {
-            return None;
-        }
-        let name = words.next().filter(|_| words.next().is_none());
+        let CommandPath { name, version } = CommandPath::parse(path)?;
         let command = COMMANDS.iter().find(|command| Some(command.name) == name);
-        Some(Target { command, version: path.rsplit('/').find_map(version_of).unwrap_or(NEWEST_VERSION) })
+        Some(Target { command, version: version.unwrap_or(NEWEST_VERSION) })
     }
 }
 
@@ -242,12 +235,8 @@ pub(super) async fn answer(
 
 /// The key of a request: its bearer token, or its password (RFC 7617).
 fn key(headers: &HeaderMap) -> Result<String, Error> {
-    let password = || {
-        let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        let login = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("Basic"))?;
-        Some(String::from_utf8_lossy(&login).rsplit_once(':')?.1.to_owned())
-    };
-    password().map_or_else(|| admission::bearer(headers).map(str::to_owned), Ok)
+    let password = headers.get(AUTHORIZATION).and_then(|value| basic_key(value.to_str().ok()?));
+    password.map_or_else(|| admission::bearer(headers).map(str::to_owned), Ok)
 }
 
 /// The body of an error that has a code.

@@ -1,10 +1,8 @@
 //! The numbered events. They are stored in chunks, and in two lanes that share their numbers: the audit log has a lane of its own,
 //! because it is kept longer.
 
-use std::fmt;
 use std::ops::Bound::Excluded;
 use std::ops::Range;
-use std::str::FromStr;
 
 use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
@@ -15,7 +13,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::waiting::WATCH;
-use super::{EVENT_QUEUE, EVENT_QUEUE_KEY, EVENT_SWITCH_KEY, Entry, EventKind, EventKinds, Fact, LOG};
+use super::{
+    EVENT_QUEUE, EVENT_QUEUE_KEY, EVENT_SWITCH_KEY, Entry, EventCursor, EventKind, EventKinds, Fact, LOG,
+};
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::concerns::messages::{PageFill, text_of};
 use crate::concerns::rooms;
@@ -56,36 +56,6 @@ pub(super) struct Chunk {
     pub(super) time: Timestamp,
     epoch: u64,
     pub(super) entries: Vec<(u64, Entry)>,
-}
-
-/// The place after the event with a number.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventCursor {
-    /// See [`EventLog::epoch`].
-    pub epoch: u64,
-    /// The number; 0 before the first event.
-    pub number: u64,
-}
-
-impl fmt::Display for EventCursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{}", self.epoch, self.number)
-    }
-}
-
-/// A text is not an [`EventCursor`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a cursor of the event log")]
-pub struct InvalidCursor;
-
-impl FromStr for EventCursor {
-    type Err = InvalidCursor;
-
-    fn from_str(text: &str) -> Result<Self, InvalidCursor> {
-        let (epoch, number) = text.split_once('-').ok_or(InvalidCursor)?;
-        let epoch = u64::from_str_radix(epoch, 16).map_err(|_| InvalidCursor)?;
-        Ok(EventCursor { epoch, number: number.parse().map_err(|_| InvalidCursor)? })
-    }
 }
 
 /// The totals of a lane.

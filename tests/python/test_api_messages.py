@@ -325,7 +325,10 @@ def test_users_of_another_server_get_messages_and_posts_once(tmp_path):
         for text in ("one", "one", "two"):
             send(api, ann, ben, text, body=text)
         send(api, "one.test", ben, "notice", body="notice")
-        assert [client.body() for _ in range(3)] == ["one", "two", "notice"]
+        # Between servers, only the messages of one sender keep their order.
+        messages = sorted((client.message() for _ in range(3)), key=lambda message: message.get("from"))
+        received = [(message.get("from"), message.findtext(BODY)) for message in messages]
+        assert received == [(ann.jid, "one"), (ann.jid, "two"), ("one.test", "notice")]
         assert [own.body() for _ in range(2)] == texts(own) == ["one", "two"]
         room = create_room(one, ann)
         enter(client, room, "ben")

@@ -377,6 +377,14 @@ impl TestNode {
         Ok(Duration::from_millis(ticks * 10))
     }
 
+    /// The id of the process.
+    ///
+    /// # Errors
+    /// The process is not running.
+    pub fn process_id(&self) -> Result<u32> {
+        Ok(self.process.as_ref().context("the node does not run")?.id())
+    }
+
     /// Whether the process is running.
     pub fn is_alive(&mut self) -> bool {
         self.process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))

@@ -4,6 +4,7 @@
 //! |-----------|--------------------------------------------------------------------------|
 //! | `rng`     | pseudo-random numbers that are the same for the same seed                |
 //! | `plan`    | kind, place and time of the faults                                       |
+//! | `slowness` | starves a node, or delays the flushes of its disk                       |
 //! | `log`     | the log of one client                                                    |
 //! | `user`    | a client with XEP-0198 that reconnects to any node and writes such a log |
 //! | `crowd`   | the state that the clients of a run share                                |
@@ -20,4 +21,5 @@ pub mod plan;
 pub mod rng;
 pub mod room_checker;
 pub mod room_log;
+pub mod slowness;
 pub mod user;

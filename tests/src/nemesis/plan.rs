@@ -19,6 +19,10 @@ pub enum Kind {
     Mute,
     /// The network drops everything that the other nodes send to this one.
     Deaf,
+    /// The node runs for about a tenth of the time.
+    Starve,
+    /// Each flush of the node takes long.
+    SlowDisk,
     /// `althing drain` and SIGTERM, then a restart with the same data.
     Drain,
     /// SIGKILL, then a start with an empty data directory.
@@ -81,7 +85,8 @@ pub struct Fault {
     pub kind: Kind,
     /// The node that has the fault.
     pub node: usize,
-    /// Duration of the fault, after the time at which the other nodes take over the node's addresses.
+    /// Duration of the fault, after the time at which the other nodes take over the node's addresses. For a slow node, it
+    /// determines how slow.
     pub hold: Duration,
 }
 
@@ -132,6 +137,21 @@ impl Plan {
         self
     }
 
+    /// Adds the faults that make a node slow. `disk` says whether its flushes can be delayed.
+    #[must_use]
+    pub fn with_slowness(mut self, disk: bool) -> Plan {
+        self.of_nodes.kinds.push(Kind::Starve);
+        self.of_nodes.kinds.extend(disk.then_some(Kind::SlowDisk));
+        self
+    }
+
+    /// Replaces all faults of nodes by those of [`Plan::with_slowness`].
+    #[must_use]
+    pub fn with_slowness_only(mut self, disk: bool) -> Plan {
+        self.of_nodes.kinds.clear();
+        self.with_slowness(disk)
+    }
+
     /// Adds the faults of the database. They have rounds of their own, so that a short run has some.
     #[must_use]
     pub fn with_database(mut self) -> Plan {
@@ -175,6 +195,8 @@ mod tests {
                 kinds(&Plan::new(seed, 3, true).with_database().take(10).collect::<Vec<_>>()).len(),
                 10
             );
+            let slow: Vec<_> = Plan::new(seed, 3, false).with_slowness(true).take(5).collect();
+            assert!(kinds(&slow).is_superset(&[Kind::Starve, Kind::SlowDisk].into()));
             assert_eq!(kinds(&faults(seed, false)), BTreeSet::from(ANYWHERE));
             assert!(faults(seed, true).iter().all(|fault| fault.node < 3));
         }

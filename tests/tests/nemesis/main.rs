@@ -4,7 +4,8 @@
 //! (`src/nemesis/phones.rs`).
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
-//! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `journey` the cluster grows and shrinks by a script.
+//! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `slow` they are only starved or get a slow disk;
+//! with `journey` the cluster grows and shrinks by a script.
 //! With `ALTHING_TEST_STORE=postgres` the store is a PostgreSQL with a standby, which has faults too.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
@@ -32,6 +33,7 @@ use althing_tests::nemesis::phones::{PHONES, Phones};
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
 use althing_tests::nemesis::room_checker::Report;
 use althing_tests::nemesis::room_log::check_at_rest;
+use althing_tests::nemesis::slowness::{can_delay_flushes, delay_flushes, starve};
 use althing_tests::nemesis::user::User;
 use althing_tests::postgres::{self, ReplicatedDatabase};
 use althing_tests::rooms;
@@ -65,6 +67,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_MS: u64 = 4_000;
 /// Maximum number of violations of each kind that are printed.
 const SHOWN: usize = 6;
+/// How long a node stays slow. The others have time to declare it down, and it has time to return while it is still slow.
+const SLOW_TIME: Duration = DOWN.saturating_mul(2);
 const FAILOVER: Fault = Fault { delay: Duration::ZERO, kind: Kind::Failover, node: 0, hold: Duration::ZERO };
 
 /// What happens to the cluster.
@@ -72,6 +76,8 @@ const FAILOVER: Fault = Fault { delay: Duration::ZERO, kind: Kind::Failover, nod
 enum Script {
     /// Faults of three nodes.
     Fixed,
+    /// Three nodes, of which one at a time is slow.
+    Slow,
     /// Faults of five nodes, and changes of the members.
     Members,
     /// The steps in `journey.rs`.
@@ -82,6 +88,7 @@ impl Script {
     fn chosen() -> Script {
         match std::env::var("ALTHING_NEMESIS_SCENE").as_deref() {
             Ok("fixed") => Script::Fixed,
+            Ok("slow") => Script::Slow,
             Ok("journey") => Script::Journey,
             _ => Script::Members,
         }
@@ -89,7 +96,7 @@ impl Script {
 
     fn nodes(self) -> usize {
         match self {
-            Script::Fixed => FOUNDERS,
+            Script::Fixed | Script::Slow => FOUNDERS,
             Script::Members => members::ALL.len(),
             Script::Journey => journey::NODES,
         }
@@ -212,6 +219,15 @@ fn show(violations: &[Violation], logs: &[Log]) {
     }
 }
 
+/// Whether the run can have a slow disk. Prints the reason if not.
+fn has_slow_disk() -> bool {
+    let is_possible = can_delay_flushes();
+    if !is_possible {
+        println!("no disk is made slow: that needs root and strace");
+    }
+    is_possible
+}
+
 /// The folder to which logs are written, if the variable is set.
 fn folder() -> Option<PathBuf> {
     std::env::var_os("ALTHING_NEMESIS_LOGS").map(PathBuf::from)
@@ -305,7 +321,11 @@ impl Scene {
             }
         });
         let plan = Plan::new(seed, script.nodes(), network.is_some());
-        let plan = if script == Script::Members { plan.with_members() } else { plan };
+        let plan = match script {
+            Script::Members => plan.with_members().with_slowness(has_slow_disk()),
+            Script::Slow => plan.with_slowness_only(has_slow_disk()),
+            Script::Fixed | Script::Journey => plan,
+        };
         let plan = if database.is_some() { plan.with_database() } else { plan };
         let mut scene = Scene {
             network,
@@ -354,7 +374,7 @@ impl Scene {
     async fn run(&mut self, time: Duration) -> Result<Vec<Log>> {
         match Script::chosen() {
             Script::Journey => Box::pin(self.journey()).await?,
-            Script::Fixed | Script::Members => Box::pin(self.disturb(time)).await?,
+            Script::Fixed | Script::Slow | Script::Members => Box::pin(self.disturb(time)).await?,
         }
         self.stage.send_replace(Stage::Settle);
         self.phones.stop_writing();
@@ -418,6 +438,9 @@ impl Scene {
         if kind.changes_members() {
             return self.change_members(fault).await;
         }
+        if matches!(kind, Kind::Starve | Kind::SlowDisk) {
+            return self.slow_down(fault).await;
+        }
         let (others, injected_at) = (self.cluster.others(node), tokio::time::Instant::now());
         match kind {
             Kind::Kill => self.cluster.node_mut(node).kill()?,
@@ -452,6 +475,30 @@ impl Scene {
             _ => self.network.as_ref().context("no network of its own")?.heal()?,
         }
         self.until_healed().await
+    }
+
+    /// Makes a node slow for some time. It may keep its lease or lose it.
+    async fn slow_down(&mut self, Fault { kind, node, hold, .. }: Fault) -> Result<()> {
+        let (before, delay) = (self.lost_leases(), hold / 2);
+        if kind == Kind::Starve {
+            starve(self.cluster.node(node), delay, SLOW_TIME).await?;
+        } else {
+            let flushes = delay_flushes(self.cluster.node(node), delay, SLOW_TIME).await?;
+            println!("{:>4} s  {flushes} flushes were delayed", self.crowd.now() / 1_000);
+        }
+        self.until_healed().await?;
+        let lost: Vec<_> = self.lost_leases().iter().zip(before).map(|(now, before)| now - before).collect();
+        println!(
+            "{:>4} s  with delays of {delay:?}, the nodes lost their clients {lost:?} times",
+            self.crowd.now() / 1_000
+        );
+        Ok(())
+    }
+
+    /// How often each node has lost its lease and its clients so far.
+    fn lost_leases(&self) -> Vec<usize> {
+        let count = |node| self.cluster.node(node).log().matches("its clients are disconnected").count();
+        (0..self.nodes).map(count).collect()
     }
 
     /// Waits until all nodes are members, the lowest names have the seats, and all clients are served.

@@ -85,6 +85,8 @@ def test_probes_ask_for_what_the_server_answers(container):
     startup, readiness = container["startupProbe"], container["readinessProbe"]
     assert startup["periodSeconds"] * startup["failureThreshold"] >= 300, "a snapshot may have to come"
     assert readiness["periodSeconds"] * readiness["failureThreshold"] >= 10, "an election must not make all unready"
+    liveness = container["livenessProbe"]
+    assert liveness["periodSeconds"] * liveness["failureThreshold"] >= 60, "a slow pod must not be restarted"
 
 
 def test_the_node_ends_before_it_is_killed(pod, container):

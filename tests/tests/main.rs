@@ -11,6 +11,7 @@ mod cluster_init;
 mod cluster_kept;
 mod cluster_log;
 mod cluster_metrics;
+mod cluster_overload;
 mod cluster_rebind;
 mod cluster_stop;
 mod cluster_version;

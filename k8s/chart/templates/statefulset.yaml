@@ -125,11 +125,12 @@ spec:
             failureThreshold: 120
             terminationGracePeriodSeconds: 30
           # Checks this process only. A stuck process cannot drain, so it gets a short grace period.
+          # 90 s, because the restart of a pod that is only short of CPU adds to the load of all.
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 3
+            timeoutSeconds: 10
+            failureThreshold: 9
             terminationGracePeriodSeconds: 30
           # Affects new connections only. 15 s are longer than an election.
           readinessProbe:

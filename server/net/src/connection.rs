@@ -6,6 +6,7 @@ mod silence;
 pub mod writer;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -55,6 +56,10 @@ use portions::Portion;
 
 /// Timeout if the state machine has set no timer. It is longer than any login.
 const NEVER: Duration = Duration::from_secs(24 * 3_600);
+
+/// A client whose connection is closed after it has waited this long for its session has given up. Before that, it may be one that
+/// sends its stanzas right behind the bind and waits for nothing.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// Serves one accepted connection of a client to its end. Behind a load balancer, `source` is not the peer of the socket.
 pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) {
@@ -385,15 +390,16 @@ impl Connection {
                 }
                 Action::BindInline { user, resource, features } => {
                     let connection = self.describe();
-                    let bound = Box::pin(sasl2::bind(
-                        &self.node,
-                        &user,
-                        &resource,
-                        &self.outbox,
-                        connection,
-                        features,
-                    ))
-                    .await;
+                    let bound = self
+                        .watch_client(sasl2::bind(
+                            &self.node,
+                            &user,
+                            &resource,
+                            &self.outbox,
+                            connection,
+                            features,
+                        ))
+                        .await;
                     let result = bound.map(|(session, binding)| {
                         self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
                         self.session = Some(session);
@@ -403,7 +409,8 @@ impl Connection {
                 }
                 Action::Bind { user, resource, .. } => {
                     let connection = Some(self.describe());
-                    let bound = bind(&self.node, &user, &resource, &self.outbox, connection).await;
+                    let bound =
+                        self.watch_client(bind(&self.node, &user, &resource, &self.outbox, connection)).await;
                     let result = bound.map(|session| {
                         self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
                         let jid = session.jid.clone();
@@ -425,7 +432,8 @@ impl Connection {
                 }
                 Action::Resume { user, previd, handled } => {
                     let (claim, connection) = ((previd.as_str(), handled), Some(self.describe()));
-                    let resumed = resume::resume(&self.node, &user, claim, &self.outbox, connection).await;
+                    let resuming = resume::resume(&self.node, &user, claim, &self.outbox, connection);
+                    let resumed = self.watch_client(resuming).await;
                     let result = resumed.map(|(session, handled)| {
                         let jid = session.jid.clone();
                         self.session = Some(session);
@@ -454,6 +462,18 @@ impl Connection {
             actions.extend(more);
         }
         Ok(())
+    }
+
+    /// Runs a bind or a resumption, and lets it know if the client gives up. It cannot be cancelled, because it may have changed
+    /// the route. The check needs no timer, since the future is polled when it gets its permit.
+    fn watch_client<F: Future>(&self, starting: F) -> impl Future<Output = F::Output> {
+        let (mut starting, since) = (Box::pin(starting), Instant::now());
+        poll_fn(move |cx| {
+            if since.elapsed() >= ABANDONED_AFTER && self.socket.is_closed_by_peer() {
+                self.outbox.pressure().set_abandoned();
+            }
+            starting.as_mut().poll(cx)
+        })
     }
 
     /// Checks a password, as far as the limits for wrong passwords permit. Returns the answer for the state machine.

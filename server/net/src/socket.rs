@@ -7,8 +7,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -38,6 +39,16 @@ pub enum Socket {
 }
 
 impl Socket {
+    /// Whether the peer is known to have closed the TCP connection. Reads nothing.
+    pub(super) fn is_closed_by_peer(&self) -> bool {
+        let tcp = match self {
+            Socket::Plain(tcp) => tcp,
+            Socket::Tls(tls) => tls.get_ref().0,
+            Socket::Bosh(_) | Socket::Handshaking => return false,
+        };
+        matches!(tcp.ready(Interest::READABLE).now_or_never(), Some(Ok(ready)) if ready.is_read_closed())
+    }
+
     /// Whether TLS has negotiated HTTP/2 (RFC 9113 §3.2).
     pub(super) fn is_http2(&self) -> bool {
         matches!(self, Socket::Tls(tls) if tls.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2))

@@ -50,6 +50,7 @@ use althing_cluster::durable::create_private;
 use althing_cluster::node_id::NodeId;
 use althing_engine::assembly::{NodeParts, workers};
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::priority::WorkPriority;
 use althing_engine::routing::servers::senders;
 use althing_engine::session::stream_management::stream_records;
 use althing_engine::session::{bans, handoff, last_logins, node_loss};
@@ -199,7 +200,7 @@ impl Node {
                 part.metrics.clone(),
             )));
         }
-        let arbiters: Vec<Arbiter> = (0..workers(&context.config())).map(|_| Arbiter::new()).collect();
+        let arbiters = start_workers(&context.config());
         let spread = Workers::new(arbiters.iter().map(Arbiter::handle));
         context.workers.get_or_init(|| spread.clone());
         let config = context.config();
@@ -422,6 +423,16 @@ impl Node {
             stop::wait_for_tasks(&self.context).await;
         }
     }
+}
+
+/// Starts the threads for connections, sessions and rooms.
+fn start_workers(config: &Config) -> Vec<Arbiter> {
+    let arbiters: Vec<Arbiter> = (0..workers(config)).map(|_| Arbiter::new()).collect();
+    let priority = WorkPriority::of(config);
+    for arbiter in &arbiters {
+        arbiter.spawn_fn(move || priority.apply());
+    }
+    arbiters
 }
 
 /// Makes readiness depend on the database, and starts its task. A node of a cluster prepares it when it has found the cluster.

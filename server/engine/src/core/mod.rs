@@ -13,5 +13,6 @@ pub mod module;
 pub mod offer;
 pub mod own_requests;
 pub mod pipeline;
+pub mod priority;
 pub mod screening;
 pub mod statistics;

@@ -88,6 +88,11 @@ pub async fn bind_with(
         info!(%jid, "resource not bound: limits.binds_waiting");
         BindError::ResourceConstraint
     })?;
+    if is_futile(node, outbox) {
+        node.metrics.turns.bind_refused(BindRefused::Unavailable);
+        debug!(%jid, "resource not bound: its client or the lease is gone");
+        return Err(BindError::Unavailable);
+    }
     let bound = node.routes.bind(&jid).await.map_err(|error| {
         node.metrics.turns.bind_refused(BindRefused::Unavailable);
         info!(%jid, %error, "resource not bound");
@@ -123,6 +128,12 @@ pub async fn bind_with(
         // The session could not load the roster. It has ended itself with a stream error.
         _ => Ok((session, enabled)),
     }
+}
+
+/// Whether a bind or a resumption has lost its purpose while it waited for its permit. It would cost an overloaded cluster further
+/// commits, and end the session that the client has got by another attempt.
+pub(super) fn is_futile(node: &NodeContext, outbox: &Outbox) -> bool {
+    outbox.pressure().is_abandoned() || node.lease.state() == LeaseState::Lost
 }
 
 /// The result of ending a replaced session.

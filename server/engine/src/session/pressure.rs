@@ -48,6 +48,7 @@ pub struct Pressure {
     closing: AtomicBool,
     ending: AtomicBool,
     displaced: AtomicBool,
+    abandoned: AtomicBool,
     /// The highest number of a message that did not fit into the mailbox. The session reads it from the store.
     unread_number: AtomicU64,
     /// Whether a message for this session arrived while the session was ending.
@@ -71,6 +72,7 @@ impl Pressure {
             closing: AtomicBool::new(false),
             ending: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
             unread_number: AtomicU64::new(0),
             missed_message: AtomicBool::new(false),
         }
@@ -189,6 +191,17 @@ impl Pressure {
     #[must_use]
     pub fn is_displaced(&self) -> bool {
         self.displaced.load(Ordering::Acquire)
+    }
+
+    /// The client has closed its connection while it waited for the session to start.
+    pub fn set_abandoned(&self) {
+        self.abandoned.store(true, Ordering::Release);
+    }
+
+    /// Whether the client no longer waits for the session to start.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Acquire)
     }
 
     /// Whether the session has started to end.

@@ -21,6 +21,7 @@ use crate::core::context::NodeContext;
 use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
 use crate::session::actor::Session;
+use crate::session::bind::is_futile;
 use crate::session::ending;
 use crate::session::handle::{ClientConnection, SessionHandle, Work};
 use crate::session::outbox::Outbox;
@@ -63,6 +64,9 @@ pub async fn resume(
         return Err(UNKNOWN);
     };
     let _permit = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
+    if is_futile(node, outbox) {
+        return Err(ResumeError::Unavailable);
+    }
     let claim = Claim { hash: hash(previd, &jid), handled };
     let fetched = find(node, &jid, claim).await;
     node.metrics.streams.resumed(match &fetched {

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::senders::Senders;
 use crate::core::context::NodeContext;
+use crate::core::priority::WorkPriority;
 
 /// Maximum number of threads. Half of the cores at most are used.
 const MAX_THREADS: usize = 8;
@@ -21,13 +22,15 @@ pub(super) struct Threads(OnceLock<Option<Runtime>>);
 
 /// Runs `task` on the threads for other servers.
 pub(super) fn spawn(node: &NodeContext, task: impl Future<Output = ()> + Send + 'static) {
-    let runtime = node.state::<Senders>().threads.0.get_or_init(start);
+    let runtime = node.state::<Senders>().threads.0.get_or_init(|| start(WorkPriority::of(&node.config())));
     runtime.as_ref().map_or(&node.runtime, Runtime::handle).spawn(task);
 }
 
-fn start() -> Option<Runtime> {
+fn start(priority: WorkPriority) -> Option<Runtime> {
     let threads = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).clamp(1, MAX_THREADS);
-    match Builder::new_multi_thread().worker_threads(threads).thread_name("servers").enable_all().build() {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).thread_name("servers").on_thread_start(move || priority.apply());
+    match builder.enable_all().build() {
         Ok(runtime) => Some(runtime),
         Err(error) => {
             warn!(%error, "streams to other servers get no threads of their own");

@@ -13,6 +13,7 @@ mod operation;
 mod outbox;
 mod outgoing;
 mod push;
+mod remote_rooms;
 mod rooms;
 mod shares;
 mod sleep;

@@ -34,6 +34,8 @@ const LEAST_FAULTS: usize = 4;
 const LEAST_ACKNOWLEDGED: usize = 1_000;
 /// See [`Rules::settle_ms`].
 const SETTLE_MS: u64 = 4_000;
+/// The clients are strangers to each other. On a busy machine, the limits against spam would refuse the backlog of one that is away.
+const LARGE_INBOXES: &str = "[offline]\nmessages = 10000\nsender_percent = 100\nstrangers_percent = 100\n";
 /// Maximum number of violations that are printed.
 const SHOWN: usize = 20;
 
@@ -157,7 +159,7 @@ async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let time = Duration::from_secs(number("ALTHING_NEMESIS_SECONDS", 60) as u64);
     let network = Network::new(&[(DOMAIN, NODES), (SOUTH, NODES)]).unwrap();
-    let overlay = rooms::UNLIMITED;
+    let overlay = &format!("{}{LARGE_INBOXES}", rooms::UNLIMITED);
     let mut servers =
         [network.start(DOMAIN, overlay).await.unwrap(), network.start(SOUTH, overlay).await.unwrap()];
     let outcome = Box::pin(run(&mut servers, seed, time)).await;

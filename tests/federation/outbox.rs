@@ -239,7 +239,7 @@ async fn send_acknowledged(peer: &Peer, server: &Server, stanzas: &str, count: &
 async fn the_error_for_a_refused_message_survives_a_crash_of_either_server() {
     let (mut north, peer) = server_and_peer(1, "[offline]\nmessages = 2").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
-    alice.send(&chat("bob@peer.test", "sent")).await.unwrap();
+    alice.send(&["sent", "long"].map(|id| chat("bob@peer.test", id)).concat()).await.unwrap();
     alice.ping().await.unwrap();
     alice.close().await.unwrap();
     let error = |id: &str| {
@@ -250,6 +250,9 @@ async fn the_error_for_a_refused_message_survives_a_crash_of_either_server() {
         )
     };
     send_acknowledged(&peer, &north, &["never sent", "sent", "sent"].map(error).concat(), "3").await;
+    let with_original =
+        error("long").replace("<error ", &format!("<body>{}</body><error ", "x".repeat(3_000)));
+    send_acknowledged(&peer, &north, &with_original, "1").await;
 
     // Carol's inbox is full before the last message. The peer does not answer the stream for the errors yet.
     north.register("carol").await.unwrap();
@@ -263,6 +266,7 @@ async fn the_error_for_a_refused_message_survives_a_crash_of_either_server() {
     alice.send("<presence/>").await.unwrap();
     let first = alice.recv_until(|stanza| stanza.name() == "message").await.unwrap();
     assert_eq!((first.attr("id"), first.attr("type")), (Some("sent"), Some("error")));
+    assert_eq!(error_for(&mut alice, "long").await, "resource-constraint: ");
     // The connection of the killed process comes first.
     let mut back = match peer.accept().await {
         Ok(stream) => stream,

@@ -36,7 +36,7 @@ use althing_engine::routing::messages::{inbox, notifications, stored_messages};
 use althing_engine::routing::nodes::{account_events, transit, usage};
 use althing_engine::routing::presence::{broadcast, probes};
 use althing_engine::routing::rooms::listeners;
-use althing_engine::routing::servers::senders;
+use althing_engine::routing::servers::{room_pace, senders};
 use althing_engine::routing::{bounce, deliver, spawn_effects};
 use althing_engine::session::handle::{EndReason, Refused, SessionHandle};
 use althing_engine::session::resume::hand_over;
@@ -499,7 +499,18 @@ async fn deliver(
         return Ok(Begun::Done(reply(to_component::deliver_task(node, &task, &stanza).await)));
     }
     if let Some(session) = node.sessions.get(task.owner) {
-        return Ok(Begun::Done(reply(deliver_to_session(node, Some(&session), &task, stanza, share))));
+        let is_paced = room_pace::is_of_remote_room(node, &stanza);
+        let found = deliver_to_session(node, Some(&session), &task, stanza, share);
+        if is_paced
+            && found == SessionFound::Done
+            && let Some(pause) = room_pace::pause_before_answer(node, session)
+        {
+            return Ok(Begun::Later(Box::pin(async move {
+                pause.await;
+                Ok(reply(found))
+            })));
+        }
+        return Ok(Begun::Done(reply(found)));
     }
     // If the session is about to start here, the stanza waits for it. If it were refused, later stanzas could overtake it.
     let (own, to, owner) = (Arc::clone(node), task.to.clone(), task.owner);

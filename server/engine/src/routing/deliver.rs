@@ -176,7 +176,7 @@ fn has_capacity_for_stranger(node: &NodeContext, session: &SessionHandle, presen
 }
 
 /// Whether more than a small part of the mailbox is in use.
-fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
+pub(super) fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
     let config = node.config();
     let share = (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
     session.pressure().mailbox_bytes() >= share

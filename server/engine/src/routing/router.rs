@@ -221,7 +221,10 @@ impl RoutingAttempt<'_> {
                 return self.refuse(routable, |stanza| Next::Effects(failures::refuse(node, stanza, &error)));
             }
         };
-        if !sending::is_durable(&routable.stanza) {
+        // With a full disk, users can still enter a room and read.
+        if !sending::is_durable(&routable.stanza)
+            || sending::is_join(&routable.stanza) && node.storage.engine.is_full()
+        {
             return match sending::send_unstored(node, &pair, &routable.stanza) {
                 Ok(slow) => self.brake(slow.into_iter().collect()),
                 Err(error) => Next::Effects(failures::refuse(node, &routable.stanza, &error)),

@@ -154,6 +154,16 @@ impl Transit {
         self.wait_until(limit, |queues| !queues.is_blocked(to)).await;
     }
 
+    /// Whether so many stanzas are on their way to an address that further ones may soon be refused.
+    pub(crate) fn is_crowded(&self, to: &FullJid) -> bool {
+        self.has_stanzas.load(Ordering::Acquire) && self.queues.lock().count(to) > MAX_UNANSWERED / 2
+    }
+
+    /// Waits until an address is not [crowded](Self::is_crowded), for `limit` at most.
+    pub(crate) async fn wait_for_space(&self, to: &FullJid, limit: Duration) {
+        self.wait_until(limit, |queues| queues.count(to) <= MAX_UNANSWERED / 2).await;
+    }
+
     async fn wait_until(&self, limit: Duration, condition: impl Fn(&Queues) -> bool) {
         let _in_time = timeout(limit, wait::until(&self.progress, || condition(&self.queues.lock()))).await;
     }

@@ -10,8 +10,11 @@ use tracing::debug;
 use althing_base::metrics::{Delivery, Dropped};
 use althing_base::rules::delivery_rules::is_chat_state;
 use althing_base::rules::own_xml;
+use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
 use althing_storage::{
     DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, SettleOutbox, StoreMessage,
 };
@@ -102,6 +105,15 @@ pub(super) fn refuse_items(node: &Arc<NodeContext>, items: &[Item], error: &Stan
     refuse_all(node, stanzas, error);
 }
 
+/// An error without the content of the refused message, which some servers return with it (RFC 6120 §8.3.1).
+fn without_original(answer: &Stanza) -> Stanza {
+    let element = Element::builder("message", ns::CLIENT)
+        .set(name!("type"), "error")
+        .set(name!("id"), answer.id().unwrap_or_default())
+        .append_all(answer.element().get_child("error", ns::CLIENT).cloned());
+    Stanza::from_parts(answer.kind(), answer.from().cloned(), answer.to().cloned(), element.build())
+}
+
 /// The error for a copy of a row.
 pub(super) struct FailedRow {
     number: u64,
@@ -122,7 +134,8 @@ impl FailedRow {
 
     /// An error that the other server has sent. It belongs to no row.
     pub(super) fn received(id: StanzaId, answer: Stanza) -> Self {
-        FailedRow { number: 0, id, answer }
+        let is_large = answer.to_standalone().len() > MAX_ERROR_BYTES;
+        FailedRow { number: 0, id, answer: if is_large { without_original(&answer) } else { answer } }
     }
 
     /// The error as a pending message; `None` if its receiver has no inbox.

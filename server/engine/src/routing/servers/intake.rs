@@ -22,8 +22,8 @@ use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::management::Count;
 
-use super::refusals;
 use super::strangers::StrangerFilter;
+use super::{refusals, room_pace};
 use crate::core::background::Job;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
@@ -74,6 +74,8 @@ struct Routing {
     is_started: bool,
     /// Whether the stanza has passed the limits for strangers.
     is_admitted: bool,
+    /// Whether the stanza has had its chance to wait for space in the session of an occupant.
+    is_paced: bool,
     /// The verdict of the operator's filters, until it is performed.
     screening: Screening,
     effects: VecDeque<Effect>,
@@ -138,6 +140,7 @@ impl Intake {
             since,
             is_started: false,
             is_admitted: false,
+            is_paced: false,
             effects: VecDeque::new(),
             performed: 0,
         };
@@ -253,6 +256,11 @@ impl Shared {
                 routing.is_admitted = true;
                 if let Some(verdict) = routing.screening.pending() {
                     return Next::Wait(verdict.map(|()| vec![Effect::Route(stanza)]).boxed());
+                }
+                if !std::mem::replace(&mut routing.is_paced, true)
+                    && let Some(pause) = room_pace::pause_before(&self.node, &stanza, routing.since)
+                {
+                    return Next::Wait(pause.map(|()| vec![Effect::Route(stanza)]).boxed());
                 }
                 let screening = std::mem::replace(&mut routing.screening, Screening::PASS);
                 let stanza = match filters::enforce(&self.node, stanza, screening) {

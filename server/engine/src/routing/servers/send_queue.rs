@@ -14,7 +14,7 @@ use althing_proto::stanza::Stanza;
 use althing_proto::time::Timestamp;
 use althing_storage::{OutboundRow, Page};
 
-use super::sending::ITEM_OVERHEAD_BYTES;
+use super::sending::{ITEM_OVERHEAD_BYTES, is_join};
 
 /// More rows are read when those in memory have fewer bytes.
 const WINDOW_BYTES: usize = 512 << 10;
@@ -67,8 +67,18 @@ pub(super) struct Entry {
     pub(super) number: u64,
     pub(super) is_stored: bool,
     pub(super) expires: Timestamp,
+    /// Whether it is a row with the lifetime of a request to enter a room.
+    is_join: bool,
     size: usize,
     breaks: u8,
+}
+
+/// How long after it was accepted a row expires.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Lifetimes {
+    /// For a request to enter a room, whose user waits for the answer.
+    pub(super) join_ms: u64,
+    pub(super) other_ms: u64,
 }
 
 /// See the module documentation.
@@ -107,7 +117,15 @@ impl SendQueue {
         self.unstored_bytes += size;
         self.unstored += 1;
         let (content, number) = (Content::Xml(xml), self.announced);
-        self.behind.push_back(Entry { content, number, is_stored: false, expires, size, breaks: 0 });
+        self.behind.push_back(Entry {
+            content,
+            number,
+            is_stored: false,
+            expires,
+            is_join: false,
+            size,
+            breaks: 0,
+        });
         self.advance(self.loaded);
     }
 
@@ -124,10 +142,14 @@ impl SendQueue {
             .then_some((self.loaded, self.announced))
     }
 
-    /// Adds the rows that were read for a range that ends with `through`. Each expires `lifetime_ms` after it was accepted.
-    pub(super) fn load(&mut self, page: Page<(u64, OutboundRow)>, through: u64, lifetime_ms: u64) {
+    /// Adds the rows that were read for a range that ends with `through`.
+    pub(super) fn load(&mut self, page: Page<(u64, OutboundRow)>, through: u64, lifetimes: Lifetimes) {
         for (number, row) in page.rows {
             self.advance(number - 1);
+            let is_join = row.to.is_empty()
+                && row.xml.starts_with(b"<presence")
+                && own_xml::read_stanza(&row.xml).is_some_and(|stanza| is_join(&stanza));
+            let lifetime_ms = if is_join { lifetimes.join_ms } else { lifetimes.other_ms };
             let expires = Timestamp::from_millis(row.stamp.as_millis().saturating_add(lifetime_ms));
             let xml_bytes = row.xml.len();
             let contents = if row.to.is_empty() {
@@ -144,7 +166,15 @@ impl SendQueue {
             let size = xml_bytes / contents.len().max(1) + ITEM_OVERHEAD_BYTES;
             for content in contents {
                 self.stored_bytes += size;
-                self.ready.push_back(Entry { content, number, is_stored: true, expires, size, breaks: 0 });
+                self.ready.push_back(Entry {
+                    content,
+                    number,
+                    is_stored: true,
+                    expires,
+                    is_join,
+                    size,
+                    breaks: 0,
+                });
             }
             self.advance(number);
         }
@@ -220,9 +250,9 @@ impl SendQueue {
         expired
     }
 
-    /// Whether a row in memory that is not written expires before `time`.
+    /// Whether a row in memory that is not written expires before `time`. Requests to enter a room do not count.
     pub(super) fn has_row_that_expires_before(&self, time: Timestamp) -> bool {
-        self.ready.iter().any(|entry| entry.is_stored && entry.expires < time)
+        self.ready.iter().any(|entry| entry.is_stored && !entry.is_join && entry.expires < time)
     }
 
     /// The stanzas that are not stored, in order.
@@ -287,7 +317,7 @@ mod tests {
         queue.announce(9);
         queue.push(xml("c"), NEVER, 0);
         assert_eq!((write(&mut queue), queue.wanted()), (vec!["a".to_owned()], Some((0, 9))));
-        queue.load(page(&[2, 3, 4, 9], &[]), 9, 1);
+        queue.load(page(&[2, 3, 4, 9], &[]), 9, Lifetimes { join_ms: 1, other_ms: 1 });
         assert_eq!(write(&mut queue), ["2", "3", "b", "4", "9", "c"]);
         queue.confirm(7);
         assert!(queue.is_empty());
@@ -298,7 +328,7 @@ mod tests {
     fn a_row_is_finished_with_its_last_copy() {
         let mut queue = SendQueue::default();
         queue.announce(1);
-        queue.load(page(&[1], &["x@there", "y@there"]), 1, 1);
+        queue.load(page(&[1], &["x@there", "y@there"]), 1, Lifetimes { join_ms: 1, other_ms: 1 });
         assert_eq!(write(&mut queue), ["1", "1"]);
         queue.confirm(1);
         assert!(queue.rewind().is_none() && queue.finished.is_empty());

@@ -24,7 +24,7 @@ use althing_storage::{ClaimOutbox, GetOutbox, MAX_PAGE, OutboundRow, OutboxHolde
 use super::failures::{self, FailedRow};
 use super::link::{ConnectFailure, Connecting, Connector, FailureKind, OutgoingStream};
 use super::reachability::{self, Reachability};
-use super::send_queue::{Content, Entry, SendQueue};
+use super::send_queue::{Content, Entry, Lifetimes, SendQueue};
 use super::senders::{
     Batch, Envelope, HANDOVER, Item, MAILBOX_BATCHES, SenderHandle, SenderStatus, Senders, host_of,
 };
@@ -263,7 +263,7 @@ impl Sender {
                     true
                 }
                 (page, through) = finish(&mut self.loading) => {
-                    self.queue.load(page, through, self.node.config().federation.message_timeout_s * 1000);
+                    self.queue.load(page, through, self.lifetimes());
                     self.stream.is_none()
                 }
                 () = finish(&mut self.settling) => false,
@@ -284,6 +284,11 @@ impl Sender {
                 }
             }
         }
+    }
+
+    fn lifetimes(&self) -> Lifetimes {
+        let config = &self.node.config().federation;
+        Lifetimes { join_ms: config.request_timeout_s * 1000, other_ms: config.message_timeout_s * 1000 }
     }
 
     /// Whether a leaving sender has work that may succeed soon.

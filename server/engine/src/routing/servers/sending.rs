@@ -152,10 +152,19 @@ pub fn is_durable(stanza: &Stanza) -> bool {
         }
         Kind::Message(_) => policy_of(stanza).is_pending,
         Kind::Presence(presence) => {
-            presence.is_subscription() && !stanza.element().has_child("no-store", ns::HINTS)
+            (presence.is_subscription() || is_join(stanza))
+                && !stanza.element().has_child("no-store", ns::HINTS)
         }
         Kind::Iq(_) => false,
     }
+}
+
+/// Whether a stanza is a request to enter a room (XEP-0045 §7.2.1). If it were lost with the node of its pair, the client would get
+/// nothing from the room, which would refuse the stored messages that follow.
+pub(crate) fn is_join(stanza: &Stanza) -> bool {
+    stanza.kind() == Kind::Presence(PresenceType::Available)
+        && stanza.to().is_some_and(|to| to.resource().is_some())
+        && stanza.element().has_child("x", ns::MUC)
 }
 
 /// Checks whether an [outbound](is_outbound) stanza may be sent. Returns its pair.

@@ -148,6 +148,15 @@ nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1),
 nemesis-federation: $(ALTHING) ## run that fault test between two clusters that federate
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
 
+SIMULATE = $(CARGO) test --profile simulation -p althing-simulation --test simulation -- --nocapture
+
+.PHONY: simulation simulation-proof
+simulation: ## run clusters with faults in simulated time; SEED (default 1), RUNS (default 100), SCENE
+	@ALTHING_SIMULATION_SEED=$(SEED) ALTHING_SIMULATION_RUNS=$(RUNS) ALTHING_SIMULATION_SCENE=$(SCENE) $(SIMULATE) slow_seeds
+
+simulation-proof: ## check that the simulation finds deliberate bugs
+	@$(SIMULATE) slow_proof
+
 # Optimized, because seven debug builds are too many for a small machine.
 journey: ## test message delivery while a server grows to seven nodes and shrinks to one
 	$(CARGO) build --release -p althing-server --bin althing

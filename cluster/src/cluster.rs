@@ -1,7 +1,7 @@
 //! A node's part in the cluster: links, both groups, lease and members. It has its own runtime, so that many
 //! simultaneous logins do not delay heartbeats.
 
-mod assemble;
+pub(crate) mod assemble;
 mod external;
 mod founding;
 mod last_command;
@@ -11,7 +11,6 @@ mod removed;
 mod store;
 mod view;
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -30,6 +29,7 @@ use crate::lease::{Lease, LeaseTimes};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello};
 use crate::link::{LinkTls, Links};
+use crate::machine::BoundListener;
 use crate::members::{Discovery, IdentityFile, Seed};
 use crate::node_id::NodeId;
 use crate::raft::state_machine::RouteEvents;
@@ -159,9 +159,10 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`]: an error of the disk, the certificates or the address.
+    #[cfg(not(feature = "simulated"))]
     pub fn start(
         config: ClusterConfig,
-        listener: TcpListener,
+        listener: BoundListener,
         executor: Arc<dyn TaskExecutor>,
         replica: Arc<dyn Replica>,
         hooks: Hooks,
@@ -169,14 +170,19 @@ impl Cluster {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let builder = builder.worker_threads(WORKERS).thread_name("cluster").enable_all();
         let runtime = builder.build().map_err(ClusterError::of)?;
-        let assemble::Assembled { parts, controller, routes, events, waiting, failure } =
-            runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
+        let assembled = runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
+        Ok(Cluster::new(runtime, assembled))
+    }
+
+    /// Takes over the parts that run on `runtime`.
+    pub(crate) fn new(runtime: Runtime, assembled: assemble::Assembled) -> Self {
+        let assemble::Assembled { parts, controller, routes, events, waiting, failure } = assembled;
         let events_waiting = events.waiting();
         let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
         let cluster =
             Cluster { runtime, parts, controller, routes, events, events_waiting, waiting, failure };
         cluster.follow_store_leader();
-        Ok(cluster)
+        cluster
     }
 
     /// This node's ID.
@@ -306,10 +312,10 @@ impl std::fmt::Debug for Cluster {
 impl Parts {
     async fn leave(&self) {
         self.end_incarnation().await;
-        let (routes, store) = (&self.route_group.raft, &self.store_group.raft);
-        // An error means that the group has stopped already.
-        bounded("ending the routes", Box::pin(async { drop(routes.shutdown().await) })).await;
-        bounded("ending the store", Box::pin(async { drop(store.shutdown().await) })).await;
+        let (routes, store) = (self.route_group.raft.clone(), self.store_group.raft.clone());
+        // An error means that the group has stopped already. If a shutdown were dropped, the next request to openraft would panic.
+        bounded("ending the routes", tokio::spawn(async move { routes.shutdown().await })).await;
+        bounded("ending the store", tokio::spawn(async move { store.shutdown().await })).await;
     }
 
     /// As [`Cluster::end_incarnation`].
@@ -352,7 +358,7 @@ impl Parts {
 }
 
 /// Runs a step of an orderly stop with a time limit.
-async fn bounded(what: &str, step: impl Future<Output = ()>) {
+async fn bounded(what: &str, step: impl Future) {
     if tokio::time::timeout(STOP_STEP_TIMEOUT, step).await.is_err() {
         tracing::warn!(reason = what, "a step of the end took too long: the others will find out");
     }

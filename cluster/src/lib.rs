@@ -20,7 +20,18 @@
 //! | [`task`]        | the table of all tasks that a node can send to another one                  |
 //! | [`wire`]        | encodes and decodes values                                                  |
 
+// The unit tests need the real machine.
+#![cfg(not(all(test, feature = "simulated")))]
+#![cfg_attr(
+    feature = "simulated",
+    allow(dead_code, unused_imports, reason = "substitutes replace some code")
+)]
+
 mod blocking;
+#[cfg(not(feature = "simulated"))]
+mod bugs;
+#[cfg(feature = "simulated")]
+pub mod bugs;
 pub mod cluster;
 pub mod controller;
 mod deprecated;
@@ -30,6 +41,8 @@ pub mod durable;
 pub mod executor;
 pub mod lease;
 pub mod link;
+#[cfg_attr(feature = "simulated", path = "../simulation/substitutes/machine.rs")]
+mod machine;
 pub mod members;
 pub mod node_id;
 pub mod origin;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bugs::Bug;
 use crate::node_id::{Incarnation, NodeId};
 
 /// The source of a batch.
@@ -47,6 +48,7 @@ impl<R: Clone> Answered<R> {
     #[must_use]
     pub fn seen(&self, origin: Origin) -> Seen<R> {
         match self.0.get(&origin.node) {
+            _ if Bug::BatchAppliedTwice.is_active() => Seen::New,
             Some((start, number, answer)) if (*start, *number) == (origin.start, origin.number) => {
                 Seen::Done(answer.clone())
             }

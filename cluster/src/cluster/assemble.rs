@@ -1,6 +1,5 @@
 //! Creates the parts of the cluster and connects them, when a node starts.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,10 +19,11 @@ use crate::executor::{LaneService, TaskExecutor};
 use crate::lease::Lease;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
+use crate::machine::BoundListener;
 use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
 use crate::members::{Bootstrap, BootstrapError, ClusterIdentity, Discovery, IdentityFile, NodeAddress};
-use crate::node_id::{Incarnation, NodeId};
+use crate::node_id::Incarnation;
 use crate::raft::group::GroupParts;
 use crate::raft::service::{Deferred, Groups};
 use crate::raft::state_machine::{RouteEvents, RouteSpool};
@@ -39,7 +39,7 @@ use crate::upkeep::low_space::DiskReports;
 use crate::upkeep::versions;
 
 /// A cluster whose groups and background tasks are running.
-pub(super) struct Assembled {
+pub(crate) struct Assembled {
     pub(super) parts: Parts,
     pub(super) controller: Arc<Controller>,
     pub(super) routes: Arc<RaftRoutes>,
@@ -108,9 +108,9 @@ async fn open_storage(
 }
 
 /// Opens the logs and the store, and starts the groups and the background tasks.
-pub(super) async fn assemble(
+pub(crate) async fn assemble(
     config: ClusterConfig,
-    listener: TcpListener,
+    listener: BoundListener,
     executor: Arc<dyn TaskExecutor>,
     replica: Arc<dyn Replica>,
     hooks: Hooks,
@@ -202,7 +202,12 @@ pub(super) async fn assemble(
         low: disks.low.clone(),
         external: hooks.external.clone(),
     };
+    let grants =
+        Granting::new(parts.route_group.clone(), table.clone(), links.clone(), config.lease, hooks.on_down);
+    let grants = Arc::new(grants);
+    granting.set(grants.clone());
     let node = NodeParts {
+        granting: grants.clone(),
         links: links.clone(),
         table: table.clone(),
         routes: parts.route_group.clone(),
@@ -216,8 +221,7 @@ pub(super) async fn assemble(
         (&parts, controller.clone()),
         (disks, identity, founder),
         incarnation,
-        hooks.on_down,
-        &granting,
+        grants,
         |discovery| {
             late.set(Groups { routes: route_service, store: store_service, members: discovery });
         },
@@ -233,8 +237,7 @@ fn background(
     (parts, controller): (&Parts, Arc<Controller>),
     (disk, identity, founder): (DiskReports, Arc<IdentityFile>, Founder),
     incarnation: Incarnation,
-    on_down: Box<dyn Fn(NodeId) + Send + Sync>,
-    granting: &Deferred<Arc<Granting>>,
+    grants: Arc<Granting>,
     serve_discovery: impl FnOnce(Arc<dyn LaneService>),
 ) -> (watch::Receiver<String>, watch::Receiver<Option<String>>) {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
@@ -256,10 +259,6 @@ fn background(
         silence: config.lease.down,
         most: config.limits.most,
     })));
-    let grants =
-        Arc::new(Granting::new(route_group.clone(), table.clone(), links.clone(), config.lease, on_down));
-    granting.set(grants.clone());
-
     let status = watch::Sender::new("the cluster".to_owned());
     let (waiting, failed) = (status.subscribe(), watch::Sender::new(None));
     let failure = failed.subscribe();
@@ -314,6 +313,8 @@ fn background(
         let bootstrapped = match founder.bootstrap(&bootstrap).await {
             Ok(bootstrapped) => bootstrapped,
             Err(BootstrapError::Removed) => return controller.advance_to(MembershipState::Returning),
+            // The node stops, and has ended its groups itself.
+            Err(BootstrapError::Group(_)) if *leaving.borrow() => return,
             Err(error) => {
                 tracing::error!(%error, "this node cannot take part");
                 failed.send_replace(Some(error.to_string()));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Cluster;
+use crate::bugs::Bug;
 use crate::controller::{Controller, MemberReply, MemberRequest, MembershipState, ReplicaData};
 use crate::lease::{Lease, LeaseState};
 use crate::link::hello::ClusterId;
@@ -37,7 +38,7 @@ impl Cluster {
     /// members have stopped or want to. A member that is merely silent may return, and then needs this node for a majority.
     #[must_use]
     pub fn may_stop_alone(&self) -> bool {
-        self.controller.may_stop_alone()
+        self.controller.may_stop_alone() || Bug::StallReleasesDrain.is_active()
     }
 
     /// Reports the state of this node's membership.

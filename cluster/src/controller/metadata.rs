@@ -8,9 +8,9 @@ use crate::lease::boot_time;
 use crate::link::hello::VERSION_MAX;
 use crate::members::absence::Absences;
 use crate::members::seats;
-use crate::members::state::{ClusterState, LAST_INCARNATION};
+use crate::members::state::ClusterState;
 use crate::node_id::NodeId;
-use crate::routes::command::{NodeDown, RouteBatch};
+use crate::routes::command::RouteBatch;
 use crate::routes::metadata::METADATA_SINCE;
 use crate::routes::{Amend, RouteCommand};
 
@@ -116,7 +116,12 @@ impl Controller {
     }
 
     pub(super) async fn mark_removed(&self, node: NodeId) -> Result<(), ControllerError> {
-        self.write(NodeDown { node, incarnation: LAST_INCARNATION }.into()).await
+        // The entry may still be committed when this caller has stopped waiting.
+        let removal = tokio::spawn(self.parts.granting.clone().remove(node));
+        match tokio::time::timeout(WRITE_TIMEOUT, removal).await {
+            Ok(Ok(written)) => written.map_err(ControllerError::Routes),
+            _ => Err(ControllerError::NotConfirmed),
+        }
     }
 
     /// Writes an entry once, in this term. Repeated under another leader, the decision could be outdated.

@@ -24,6 +24,7 @@ use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
 };
 use crate::routes::command::{BatchError, NodeDown};
+use crate::upkeep::granting::Granting;
 use crate::wire::WireError;
 pub use request::{MemberReply, MemberRequest};
 
@@ -94,6 +95,7 @@ pub(crate) struct NodeParts {
     pub(crate) routes: GroupHandle<RouteGroup, RouteStateMachine>,
     pub(crate) store: GroupHandle<StoreGroup, StoreMachine>,
     pub(crate) lease: Lease,
+    pub(crate) granting: Arc<Granting>,
 }
 
 /// Keeps the members in order.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::LeaseTimes;
+use super::times::drift;
+use crate::bugs::Bug;
 use crate::node_id::{Incarnation, NodeId};
 
 /// The leases that a leader has granted in its term. Times are those of [`boot_time`](super::boot_time).
@@ -14,6 +16,8 @@ use crate::node_id::{Incarnation, NodeId};
 pub struct Granter {
     times: LeaseTimes,
     became_leader_at: Duration,
+    /// No majority has confirmed an earlier leader after this time.
+    predecessor_until: Duration,
     /// Whether the nodes that are up have been checked before.
     looked: bool,
     nodes: BTreeMap<NodeId, Known>,
@@ -37,7 +41,19 @@ impl Granter {
     /// predecessor granted, so it waits a full T3 from then on.
     #[must_use]
     pub fn new(times: LeaseTimes, became_leader_at: Duration) -> Self {
-        Granter { times, became_leader_at, looked: false, nodes: BTreeMap::new() }
+        Granter {
+            times,
+            became_leader_at,
+            predecessor_until: became_leader_at,
+            looked: false,
+            nodes: BTreeMap::new(),
+        }
+    }
+
+    /// Records that no earlier leader was confirmed for this time before the term began. So their leases end that much sooner.
+    #[must_use]
+    pub fn after_silence(self, silence: Duration) -> Self {
+        Granter { predecessor_until: self.became_leader_at.saturating_sub(silence), ..self }
     }
 
     /// The length of a lease for this incarnation of `node`, counted from when the node sent its request: T1 minus
@@ -63,7 +79,7 @@ impl Granter {
 
     /// Returns the incarnations that may be declared down, of those that are `up` in the route table: those without a
     /// grant for T3, and those in `known_dead`, whose process has ended. The latter are returned only after the last
-    /// grant of this leader has expired: a firewall may refuse connections too, and must not end a lease.
+    /// grant of any leader has expired: a firewall may refuse connections too, and must not end a lease.
     ///
     /// The returned incarnations get no lease from this leader any more. A later incarnation of the node does.
     pub fn down_candidates(
@@ -74,6 +90,7 @@ impl Granter {
     ) -> Vec<(NodeId, Incarnation)> {
         let (LeaseTimes { suspend, down, .. }, looked) = (self.times, self.looked);
         self.looked = true;
+        let since_predecessor = now.saturating_sub(self.predecessor_until);
         let mut candidates = Vec::new();
         for (node, incarnation) in up {
             let known = self.known(node);
@@ -86,8 +103,10 @@ impl Granter {
                 known.up = Some(incarnation);
             }
             let age = now.saturating_sub(known.since);
-            let dead = known_dead.contains(&(node, incarnation)) && (!known.granted || age >= suspend);
-            if dead || age >= down {
+            let since_grant = if known.granted { age } else { since_predecessor };
+            let dead = known_dead.contains(&(node, incarnation)) && since_grant >= suspend + drift(suspend);
+            let is_hasty = Bug::NewLeaderDoesNotWait.is_active() && !known.granted;
+            if dead || age >= down || is_hasty {
                 known.condemned = known.condemned.max(Some(incarnation));
                 candidates.push((node, incarnation));
             }
@@ -169,12 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn a_process_known_to_be_dead_goes_at_once_and_a_later_start_of_it_does_not() {
-        let mut granter = leader();
+    fn a_process_known_to_be_dead_goes_after_the_leases_of_the_predecessor_and_a_later_start_does_not() {
+        let mut granter = leader().after_silence(seconds(1));
         let dead = BTreeSet::from([A]);
-        assert_eq!(granter.down_candidates(seconds(LEADS_AT), [A, B], &dead), [A]);
+        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 2), [A, B], &dead), []);
+        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 3), [A, B], &dead), [A]);
         let restarted = (A.0, Incarnation(2));
-        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 1), [restarted, B], &dead), []);
+        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 4), [restarted, B], &dead), []);
     }
 
     #[test]
@@ -183,13 +203,16 @@ mod tests {
         let dead = BTreeSet::from([A]);
         assert_eq!(granter.down_candidates(seconds(LEADS_AT), [A], &BTreeSet::new()), []);
         assert!(grant(&mut granter, A, LEADS_AT + 1).is_some());
-        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 3), [A], &dead), []);
-        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 4), [A], &dead), [A]);
+        assert_eq!(granter.down_candidates(seconds(LEADS_AT + 4), [A], &dead), [], "its clock may be slower");
+        assert_eq!(
+            granter.down_candidates(seconds(LEADS_AT + 4) + Duration::from_millis(100), [A], &dead),
+            [A]
+        );
     }
 
     #[test]
     fn what_was_given_out_as_down_gets_no_lease_until_it_is_another() {
-        let mut granter = leader();
+        let mut granter = leader().after_silence(seconds(4));
         assert_eq!(granter.down_candidates(seconds(LEADS_AT), [A], &BTreeSet::from([A])), [A]);
         assert_eq!(grant(&mut granter, A, LEADS_AT + 1), None);
         assert!(grant(&mut granter, (A.0, Incarnation(2)), LEADS_AT + 1).is_some());

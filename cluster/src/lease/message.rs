@@ -22,7 +22,7 @@ pub struct LeaseRequest {
 pub struct LeaseReply {
     /// The length of the lease in milliseconds, counted from when the request was sent.
     pub granted_ms: u64,
-    /// The leader's commit index. The node uses the lease only after it has applied the log up to this index.
+    /// The index that the leader has applied. The node uses the lease only after it has applied the log up to this index.
     pub commit: u64,
     /// The nodes that have reported low disk space.
     pub low: Vec<NodeId>,

@@ -20,9 +20,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
+pub use crate::machine::boot_time;
 pub use granter::Granter;
 pub use message::{LeaseReply, LeaseRequest};
 pub use times::LeaseTimes;
@@ -38,14 +38,6 @@ pub enum LeaseState {
     Suspended,
     /// The lease is valid.
     Serving,
-}
-
-/// The time since the machine was started, including the time while it slept or the process was stopped.
-#[must_use]
-pub fn boot_time() -> Duration {
-    let now = clock_gettime(ClockId::Boottime);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-    Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
 /// The lease of a node. Clones share one state.

@@ -5,6 +5,11 @@ use std::time::Duration;
 /// Minimum time between T2 and T3, for clocks of different speed and for the delay of messages.
 pub const MARGIN: Duration = Duration::from_secs(2);
 
+/// An upper bound of the difference between two clocks after `time`, if each is off by 1 % at most.
+pub(crate) fn drift(time: Duration) -> Duration {
+    time / 32
+}
+
 /// The times at which a node without a lease is suspended, closes its sessions and may be declared down. They are
 /// counted from when the node sent the last request that was granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

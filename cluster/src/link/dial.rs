@@ -8,19 +8,17 @@ use rustls_pki_types::ServerName;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::client::TlsStream;
 
 use crate::link::Context;
 use crate::link::error::ConnectError;
 use crate::link::frame::{FrameKind, Lane};
 use crate::link::hello::{Hello, Refusal};
-use crate::link::io::{FrameSource, read_first, send_first, tune};
+use crate::link::io::{FrameSource, read_first, send_first};
+use crate::link::tls::{Stream, peer_address};
+use crate::machine::tune;
 
 /// How long the advertised address is tried alone, as in RFC 8305 §5. So a proxy that works is not bypassed.
 const HEAD_START: Duration = Duration::from_millis(250);
-
-/// The stream of a dialed connection.
-pub(crate) type Stream = TlsStream<TcpStream>;
 
 /// A connection after the hellos. The caller still has to check whether both nodes belong to the same cluster.
 pub(crate) struct Dialed {
@@ -69,7 +67,7 @@ pub(crate) async fn dial(
     let deadline = Instant::now() + times.connect;
     let in_time = |_| ConnectError::Timeout;
     let stream = Box::pin(race(context, target, deadline)).await?;
-    let address = stream.get_ref().0.peer_addr()?;
+    let address = peer_address(&stream)?;
     let (reader, mut writer) = tokio::io::split(stream);
     let mut source = FrameSource::new(reader);
     send_first(&mut writer, lane, FrameKind::Hello, ours, times.silence).await?;
@@ -131,6 +129,6 @@ async fn secure(
         ServerName::try_from(name.to_owned()).map_err(|_| ConnectError::NotAccepted(Refusal::WrongName))?;
     let stream = timeout_at(deadline, TcpStream::connect(address)).await.map_err(in_time)??;
     tune(&stream, context.times.silence)?;
-    let stream = context.tls.connector().connect(server, stream);
+    let stream = context.tls.connect(server, stream);
     Ok(timeout_at(deadline, stream).await.map_err(in_time)??)
 }

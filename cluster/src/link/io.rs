@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::link::error::ConnectError;
@@ -20,14 +18,6 @@ use crate::wire;
 const READ: usize = 64 << 10;
 /// Bytes that are collected for one write.
 pub(crate) const BATCH: usize = 256 << 10;
-
-/// Turns off the delay of small packets. Data that is not acknowledged within `silence` breaks the connection.
-pub(crate) fn tune(stream: &TcpStream, silence: Duration) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    #[cfg(target_os = "linux")]
-    SockRef::from(stream).set_tcp_user_timeout(Some(silence))?;
-    Ok(())
-}
 
 /// The reading half of a connection.
 pub(crate) struct FrameSource<R> {

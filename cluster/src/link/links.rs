@@ -26,6 +26,7 @@ use crate::link::server::Server;
 use crate::link::tls::LinkTls;
 use crate::link::worker::{Done, Job, Runner};
 use crate::link::{Context, LaneStatus, LinkLimits, LinkTimes, Peer};
+use crate::machine::BoundListener;
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::{ClusterTask, Run, TaskKind, TaskReply};
 use crate::wire::WireError;
@@ -144,7 +145,7 @@ impl Links {
     ///
     /// # Errors
     /// An error of the operating system.
-    pub fn adopt(listener: std::net::TcpListener) -> std::io::Result<TcpListener> {
+    pub fn adopt(listener: BoundListener) -> std::io::Result<TcpListener> {
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     }

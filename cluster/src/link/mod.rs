@@ -35,6 +35,7 @@ mod mismatch;
 mod outbox;
 mod peer;
 mod server;
+#[cfg_attr(feature = "simulated", path = "../../simulation/substitutes/tls.rs")]
 pub mod tls;
 mod worker;
 

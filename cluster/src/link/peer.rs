@@ -1,7 +1,6 @@
 //! The dialing side of links: keeps one lane to one peer connected, sends tasks and requests, and receives the
 //! answers.
 
-use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +13,16 @@ use tokio::time::{Instant, timeout};
 
 use crate::executor::TaskRefusal;
 use crate::link::callers::Call;
-use crate::link::dial::{Dialed, Stream, Target, dial};
+use crate::link::dial::{Dialed, Target, dial};
 use crate::link::envelope::read_reply;
 use crate::link::error::{ConnectError, LinkError};
 use crate::link::frame::{FrameKind, Lane};
 use crate::link::hello::{ClusterId, Refusal};
 use crate::link::io::{BATCH, FrameSource, send, write_bare};
 use crate::link::outbox::{Entry, Outbox, OutboxLimits};
+use crate::link::tls::Stream;
 use crate::link::{Context, LinkTimes, Peer, next_beat, wake};
+use crate::machine;
 use crate::node_id::Incarnation;
 
 /// The receiver of the reply to a request.
@@ -463,8 +464,7 @@ impl Drop for Forget<'_> {
 /// A random duration from half of `pause` to all of it, so that nodes that have lost the same peer do not all return
 /// at the same time.
 fn jittered(pause: Duration) -> Duration {
-    // A hasher with random keys is random enough for this and needs no generator.
-    let random = RandomState::new().hash_one(0_u8) % 1024;
+    let random = machine::random() % 1024;
     pause / 2 + pause / 2 * u32::try_from(random).unwrap_or(0) / 1024
 }
 

@@ -20,10 +20,11 @@ use crate::link::error::ConnectError;
 use crate::link::frame::{Frame, FrameKind, Lane};
 use crate::link::hello::{Hello, Refusal};
 use crate::link::inbox::{Arrival, Inbox};
-use crate::link::io::{BATCH, FrameSource, read_first, send, send_first, tune, write_bare};
+use crate::link::io::{BATCH, FrameSource, read_first, send, send_first, write_bare};
 use crate::link::tls::bears_name;
 use crate::link::worker::{Done, Job, Runner};
 use crate::link::{Context, next_beat, wake};
+use crate::machine::tune;
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::{Run, TaskReply};
 
@@ -158,9 +159,8 @@ impl Server {
         let deadline = Instant::now() + times.connect;
         tune(&stream, times.silence)?;
         let ip = stream.peer_addr()?.ip().to_canonical();
-        let handshake = self.context.tls.acceptor().accept(stream);
-        let stream = timeout_at(deadline, handshake).await.map_err(|_| ConnectError::Timeout)??;
-        let chain: Option<Vec<_>> = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+        let handshake = self.context.tls.accept(stream);
+        let (stream, chain) = timeout_at(deadline, handshake).await.map_err(|_| ConnectError::Timeout)??;
         let (reader, mut writer) = tokio::io::split(stream);
         let mut source = FrameSource::new(reader);
         let first = timeout_at(deadline, source.next(times.connect)).await;

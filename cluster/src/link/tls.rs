@@ -1,5 +1,6 @@
 //! Mutual TLS between nodes. Both sides prove their names by certificates of the cluster's own CA.
 
+use std::io;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -8,7 +9,11 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+
+/// The stream of a dialed connection.
+pub(crate) type Stream = client::TlsStream<TcpStream>;
 
 /// The ALPN protocol, which distinguishes links from all other services of the node.
 const ALPN: &[u8] = b"althing-link";
@@ -90,12 +95,21 @@ impl LinkTls {
         *self.0.write() = sides;
     }
 
-    pub(crate) fn connector(&self) -> TlsConnector {
-        self.0.read().connector.clone()
+    /// Completes the handshake with a node whose certificate must contain `name`.
+    pub(crate) async fn connect(&self, name: ServerName<'static>, stream: TcpStream) -> io::Result<Stream> {
+        let connector = self.0.read().connector.clone();
+        connector.connect(name, stream).await
     }
 
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        self.0.read().acceptor.clone()
+    /// Completes the handshake with a node that has connected. Also returns its certificates.
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<(server::TlsStream<TcpStream>, Option<Vec<CertificateDer<'static>>>)> {
+        let acceptor = self.0.read().acceptor.clone();
+        let stream = acceptor.accept(stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+        Ok((stream, chain))
     }
 }
 
@@ -103,6 +117,11 @@ impl std::fmt::Debug for LinkTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LinkTls").finish_non_exhaustive()
     }
+}
+
+/// The address at which the peer has answered.
+pub(crate) fn peer_address(stream: &Stream) -> io::Result<std::net::SocketAddr> {
+    stream.get_ref().0.peer_addr()
 }
 
 /// Whether the first certificate of the peer contains `name` as a DNS name.

@@ -14,6 +14,7 @@ use super::group::{Change, Group, GroupError, GroupName};
 use super::identity::ClusterIdentity;
 use super::message::{Answer, Join, NodeAddress, Question};
 use super::plan::{self, Own, Plan, PlanError, SeedAnswer};
+use super::quorum::Quorum;
 use crate::blocking;
 use crate::link::Links;
 use crate::link::hello::ClusterId;
@@ -278,7 +279,9 @@ impl Bootstrap {
         let mut turn = 0;
         let mut hint: Option<Seed> = None;
         loop {
-            if group.view().leads {
+            // A leader without a majority may have been deposed and removed, and learns that only by asking.
+            let view = group.view();
+            if view.leads && Quorum::of(&view, ANSWER_TIMEOUT).carries(&view.voters) {
                 match self.put_self(group).await {
                     Ok(()) => return Ok(cluster),
                     Err(error) => waiting.pause(&error.to_string()).await,

@@ -74,6 +74,15 @@ impl IdentityFile {
         .map(|kept| kept.incarnation)
     }
 
+    /// Makes all later incarnations higher than `used`. Blocks.
+    pub(crate) fn skip_through(&self, used: Incarnation) -> io::Result<()> {
+        let skip = |kept: &mut Kept| {
+            kept.incarnation = kept.incarnation.max(used);
+            Ok(())
+        };
+        self.write(skip).map(drop)
+    }
+
     fn write(&self, change: impl FnOnce(&mut Kept) -> io::Result<()>) -> io::Result<Kept> {
         let mut kept = self.kept.lock();
         let mut next = *kept;

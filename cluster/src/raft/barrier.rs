@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::leader::Leader;
 use super::types::Group;
+use crate::bugs::Bug;
 
 /// Maximum number of reads that wait for the next request. Further reads wait for a place in this queue.
 const QUEUE: usize = 4_096;
@@ -41,7 +42,7 @@ impl Barrier {
                     continue;
                 }
                 // All these reads began before the request, so the reply is valid for each of them.
-                let index = leader.read_index().await;
+                let index = if Bug::ReadWithoutLeader.is_active() { 0 } else { leader.read_index().await };
                 named.fetch_max(index, Ordering::AcqRel);
                 let (done, mut applied) = (std::mem::take(&mut together), applied.clone());
                 tokio::spawn(async move {

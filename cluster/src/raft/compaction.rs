@@ -46,10 +46,12 @@ pub(crate) struct LogLimits {
 
 impl Default for LogLimits {
     fn default() -> Self {
+        // A simulated run is short, and has to take and send snapshots too.
+        let divisor = if cfg!(feature = "simulated") { 200 } else { 1 };
         LogLimits {
-            snapshot_entries: 20_000,
-            snapshot_bytes: 4 << 20,
-            kept_entries: 2_000,
+            snapshot_entries: 20_000 / divisor,
+            snapshot_bytes: (4 << 20) / divisor,
+            kept_entries: 2_000 / divisor,
             held_bytes: 1 << 30,
             stall: Duration::from_secs(600),
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
-use openraft::{Config, Instant as _, Raft, ReadPolicy, SnapshotPolicy};
+use openraft::{Config, Instant as _, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -18,14 +18,15 @@ use super::answers::{OwnAnswers, TellsAnswers};
 use super::barrier::Barrier;
 use super::commit_notices::Awaited;
 use super::compaction::{Compaction, Compactor, LogLimits};
-use super::leader::Leader;
+use super::elections::Elections;
+use super::leader::{Leader, own_read_index};
 use super::log_store::{LogStore, Loss};
 use super::network::{Network, Snapshots, dial};
 use super::proposer::{OnBatch, Proposer};
 use super::search::LeaderSearch;
 use super::service::{Serve, Service};
 use super::spool::{Spool, remove_left_over};
-use super::types::Group;
+use super::types::{Group, RouteGroup};
 use crate::blocking;
 use crate::disk::{Gate, SpaceLevel};
 use crate::executor::LaneService;
@@ -94,6 +95,7 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
     pub(crate) loss: Loss,
     /// Finds the leader while this node has no seat.
     pub(crate) search: LeaderSearch,
+    pub(crate) elections: Elections,
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
@@ -112,6 +114,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
             compaction: self.compaction.clone(),
             loss: self.loss.clone(),
             search: self.search.clone(),
+            elections: self.elections.clone(),
         }
     }
 }
@@ -202,7 +205,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         };
         // The route table is read without asking the leader.
         let awaited = if is_store { Awaited::by_reads() } else { Awaited::always() };
-        let network = Network { links: links.clone(), snapshots, awaited: awaited.clone() };
+        let elections = Elections::new(times.election, log.has_vote());
+        let network = Network {
+            links: links.clone(),
+            snapshots,
+            awaited: awaited.clone(),
+            elections: elections.clone(),
+        };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
         let (loss, appended_bytes) = (log.loss(), log.appended_bytes());
@@ -218,7 +227,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         };
         tokio::spawn(compactor.run());
         let leader_changes = Arc::new(AtomicU64::new(0));
-        tokio::spawn(follow(raft.clone(), links.clone(), leader_changes.clone()));
+        tokio::spawn(follow(raft.clone(), links.clone(), leader_changes.clone(), elections.clone()));
         let search = LeaderSearch::default();
         let leader =
             Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone(), search: search.clone() };
@@ -239,6 +248,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             received: Mutex::default(),
             loss: loss.clone(),
             awaited,
+            elections: elections.clone(),
         };
         let handle = GroupHandle {
             raft,
@@ -252,6 +262,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             compaction,
             loss,
             search,
+            elections,
         };
         Ok((handle, Arc::new(service)))
     }
@@ -345,8 +356,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     /// # Errors
     /// The reason, if the index is not known.
     pub async fn read_index(&self) -> Result<u64, String> {
-        let index = self.raft.get_read_log_id(ReadPolicy::LeaseRead).await;
-        index.map(|(index, _)| index.log_id().index).map_err(|error| error.to_string())
+        own_read_index(&self.raft).await.map_err(|error| error.to_string())
     }
 
     /// Writes an entry as the leader in its present term, without repeating the attempt.
@@ -391,12 +401,22 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 }
 
-/// Counts changes of the leader, and connects to all members. A node that only follows needs the connections too: it
-/// sends proposals, and may need votes. Ends with the group.
+impl<M: RaftStateMachine<RouteGroup>> GroupHandle<RouteGroup, M> {
+    /// Whether this node has applied an entry that it wrote as the leader of `term`, and so all entries of earlier leaders.
+    pub(crate) fn has_applied_own_entry(&self, term: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.last_applied.is_some_and(|id| (id.leader_id.term, id.leader_id.node_id) == (term, metrics.id))
+    }
+}
+
+/// Counts changes of the leader, measures the delay of timers, and connects to all members. A node that only follows needs the
+/// connections too: it sends proposals, and may need votes. Ends with the group.
 async fn follow<C: Group, M: RaftStateMachine<C>>(
     raft: Raft<C, M>,
     links: Arc<Links>,
     changes: Arc<AtomicU64>,
+    elections: Elections,
 ) {
     // The other metrics change many times with each commit.
     let mut metrics = raft.server_metrics();
@@ -413,8 +433,11 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
         for (node, member) in membership.nodes() {
             dial::<C>(&links, *node, member);
         }
-        if let Ok(Err(_)) = tokio::time::timeout(DIAL_INTERVAL, metrics.changed()).await {
-            return;
+        let due = tokio::time::Instant::now() + DIAL_INTERVAL;
+        match tokio::time::timeout_at(due, metrics.changed()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => elections.record_delay(due.elapsed()),
         }
     }
 }

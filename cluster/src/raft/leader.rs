@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::storage::RaftStateMachine;
-use openraft::{Raft, ReadPolicy};
+use openraft::{LinearizerOption, Raft, ReadPolicy};
 use tokio::time::Instant;
 
 use super::network::call;
@@ -13,6 +14,7 @@ use super::rpc::{Reply, Request};
 use super::search::LeaderSearch;
 use super::types::Group;
 use crate::disk::Gate;
+use crate::lease::times::drift;
 use crate::link::Links;
 use crate::node_id::NodeId;
 
@@ -22,6 +24,31 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// While an attempt lasts, a node without a seat looks for another leader in this interval.
 const DOUBT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// As [`GroupHandle::read_index`](super::GroupHandle::read_index).
+pub(super) async fn own_read_index<C: Group, M: RaftStateMachine<C>>(
+    raft: &Raft<C, M>,
+) -> Result<u64, RaftError<C, LinearizableReadError<C>>> {
+    // The leader answers alone while a majority has promised not to vote, even by faster clocks.
+    let promised = Duration::from_millis(raft.config().election_timeout_max);
+    let lease = LinearizerOption::new(Some(promised - drift(promised)), false);
+    let (mut index, _) = raft.get_read_log_id(lease.with_wait_timeout(Duration::ZERO)).await?;
+    let votes = {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter()
+            .any(|voters| voters.contains(&metrics.id))
+    };
+    if !votes {
+        // It may have passed the only seat on, and a sole voter elects itself despite its promise.
+        (index, _) = raft.get_read_log_id(ReadPolicy::ReadIndex).await?;
+    }
+    Ok(index.log_id().index)
+}
 
 /// The access of this node to the leader of a group.
 pub(crate) struct Leader<C: Group, M: RaftStateMachine<C>> {
@@ -103,10 +130,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
             let known = self.id();
             let attempt = async {
                 match known {
-                    Some(leader) if leader == self.links.node() => {
-                        let index = self.raft.get_read_log_id(ReadPolicy::LeaseRead).await;
-                        index.ok().map(|(index, _)| index.log_id().index)
-                    }
+                    Some(leader) if leader == self.links.node() => own_read_index(&self.raft).await.ok(),
                     Some(leader) => {
                         match call(&self.links, leader, Request::<C>::ReadIndex, ATTEMPT_TIMEOUT).await {
                             Ok(Reply::ReadIndex(index)) => Some(index),

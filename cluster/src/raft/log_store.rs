@@ -11,6 +11,9 @@ mod disk;
 mod entries;
 mod record;
 mod segments;
+#[cfg(feature = "simulated")]
+#[path = "../../simulation/substitutes/log.rs"]
+pub mod simulated;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -34,7 +37,11 @@ use crate::blocking;
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
 pub use conversion::LogConverter;
-use disk::{Disk, DiskReader, Value, decode, encode, gap};
+#[cfg(not(feature = "simulated"))]
+use disk::{Disk, DiskReader};
+use disk::{Value, decode, encode, gap};
+#[cfg(feature = "simulated")]
+use simulated::{Disk, DiskReader};
 use writer::{Committed, Done, Job, Writer};
 
 /// Maximum number of waiting jobs. Beyond it, callers wait too.
@@ -143,6 +150,9 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
             failure: None,
             gate,
         };
+        #[cfg(feature = "simulated")]
+        tokio::spawn(simulated::write(writer, queue));
+        #[cfg(not(feature = "simulated"))]
         std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run(queue))?;
         Ok(LogStore { shared, jobs, unsent: None, appends: 0, appended_bytes: Arc::default() })
     }
@@ -156,6 +166,11 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     /// Records that this log has lost entries, if other nodes notice that.
     pub(crate) fn loss(&self) -> Loss {
         Loss::new(&self.shared.dir)
+    }
+
+    /// Whether the log has a vote.
+    pub(crate) fn has_vote(&self) -> bool {
+        self.shared.state.read().vote.is_some()
     }
 
     /// Counts the size of all entries that are appended, in bytes.

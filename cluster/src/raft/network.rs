@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -18,15 +18,19 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::commit_notices::Awaited;
 use super::compaction::{Compaction, HeldLog};
+use super::elections::Elections;
 use super::pace::{Failure, Paces};
 use super::rpc::{
     INSTALLATION_SINCE, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest,
 };
+use super::runtime::REPLY_TIMEOUT;
 use super::spool::{OUTGOING, REPORT_INTERVAL, Spool, SpoolFile, with_reports};
 use super::types::{Group, Member};
 use crate::blocking;
@@ -37,8 +41,6 @@ use crate::link::{LinkError, Links, Peer};
 use crate::node_id::NodeId;
 use crate::wire::{self, WireError};
 
-/// Minimum time that a follower has to write entries to disk. A broken connection is reported earlier.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for each piece of a snapshot except the last one. A broken connection is reported earlier.
 const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 /// Time limit for the reply to the last piece, while the installation makes progress.
@@ -51,6 +53,7 @@ pub(crate) struct Network<S> {
     pub(crate) links: Arc<Links>,
     pub(crate) snapshots: Snapshots<S>,
     pub(crate) awaited: Awaited,
+    pub(crate) elections: Elections,
 }
 
 /// The data that is needed to send snapshots. Cheap to clone.
@@ -73,6 +76,7 @@ pub(crate) struct PeerClient<S> {
     target: NodeId,
     snapshots: Snapshots<S>,
     awaited: Awaited,
+    elections: Elections,
     /// The index of the last entry that the node has acknowledged to this leader. Each term of a leader has new
     /// connections.
     acknowledged: Option<u64>,
@@ -113,7 +117,8 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient<S> {
         dial::<C>(&self.links, target, node);
         let (snapshots, awaited) = (self.snapshots.clone(), self.awaited.clone());
-        PeerClient { links: self.links.clone(), target, snapshots, awaited, acknowledged: None }
+        let (links, elections) = (self.links.clone(), self.elections.clone());
+        PeerClient { links, target, snapshots, awaited, elections, acknowledged: None }
     }
 }
 
@@ -187,8 +192,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        // openraft allows only one heartbeat interval, but a disk may need longer. Heartbeats have a separate limit.
-        let ttl = option.soft_ttl().max(APPEND_TIMEOUT);
+        let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let (own, target) = (self.own(), self.target);
         let failed = |e| error(e, RPCTypes::AppendEntries, own, target, ttl);
         let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
@@ -221,12 +225,17 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
-        let ttl = option.soft_ttl();
+        let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::Vote, self.own(), self.target, ttl);
-        match self.call(Request::Vote(rpc), ttl).await.map_err(failed)? {
-            Reply::Vote(reply) => Ok(reply),
-            _ => Err(failed(odd())),
+        let (term, is_transfer) = (rpc.vote.leader_id().term(), rpc.leadership_transfer);
+        self.elections.record_election(term);
+        let Reply::Vote(reply) = self.call(Request::Vote(rpc), ttl).await.map_err(failed)? else {
+            return Err(failed(odd()));
+        };
+        if reply.vote_granted {
+            self.elections.record_vote(term, is_transfer);
         }
+        Ok(reply)
     }
 
     async fn pre_vote(
@@ -234,9 +243,11 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         rpc: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        let ttl = option.soft_ttl();
+        let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::Vote, self.own(), self.target, ttl);
         match self.call(Request::PreVote(rpc), ttl).await.map_err(failed)? {
+            // Without the reply, openraft asks again later.
+            Reply::Vote(_) if !self.elections.may_begin() => Err(failed(LinkError::Deadline)),
             Reply::Vote(reply) => Ok(reply),
             _ => Err(failed(odd())),
         }
@@ -247,7 +258,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         rpc: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
-        let ttl = option.soft_ttl();
+        let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::TransferLeader, self.own(), self.target, ttl);
         match self.call(Request::Transfer(rpc), ttl).await.map_err(failed)? {
             Reply::Transfer(reply) => Ok(reply),
@@ -281,7 +292,7 @@ impl<S> PeerClient<S> {
     async fn refuse<C: Group>(&self, lost: u64) -> LinkError {
         let (group, member) = (C::NAME, self.target);
         tracing::error!(group, %member, "a member has lost entries that it had acknowledged: it needs an empty data directory");
-        match self.call::<C>(Request::Lost(lost), APPEND_TIMEOUT).await {
+        match self.call::<C>(Request::Lost(lost), REPLY_TIMEOUT).await {
             Ok(_) => odd(),
             Err(error) => error,
         }

@@ -6,20 +6,24 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
-use openraft::{Raft, ReadPolicy};
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use parking_lot::Mutex;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::commit_notices::Awaited;
+use super::elections::Elections;
+use super::leader::own_read_index;
 use super::log_store::Loss;
 use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
 use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool};
@@ -78,6 +82,7 @@ pub(crate) struct Service<C: Group, M: RaftStateMachine<C>, S> {
     /// Records that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
     pub(crate) awaited: Awaited,
+    pub(crate) elections: Elections,
 }
 
 /// An incoming snapshot.
@@ -157,8 +162,22 @@ where
                 self.hear(rpc.vote);
                 return Err(failed(NO_SPACE));
             }
-            Request::Append(rpc) => Reply::Append(self.with_space(self.raft.append_entries(rpc)).await?),
-            Request::Vote(rpc) => Reply::Vote(self.with_space(self.raft.vote(rpc)).await?),
+            Request::Append(rpc) => {
+                let appended = std::pin::pin!(self.with_space(self.raft.append_entries(rpc)));
+                Reply::Append(self.elections.answer_leader(appended).await?)
+            }
+            Request::Vote(rpc) | Request::PreVote(rpc)
+                if !rpc.leadership_transfer && !self.elections.may_vote() =>
+            {
+                return Err(failed("the node has only just started"));
+            }
+            Request::Vote(rpc) => {
+                let reply = self.with_space(self.raft.vote(rpc)).await?;
+                if reply.vote_granted {
+                    self.elections.record_election(reply.vote.leader_id().term());
+                }
+                Reply::Vote(reply)
+            }
             Request::PreVote(rpc) => Reply::Vote(self.with_space(self.raft.pre_vote(rpc)).await?),
             Request::Transfer(rpc) => {
                 Reply::Transfer(self.with_space(self.raft.handle_transfer_leader(rpc)).await?)
@@ -169,9 +188,9 @@ where
                 Reply::Proposed(written.log_id.index, written.data)
             }
             Request::ReadIndex => {
-                let (index, _) = self.raft.get_read_log_id(ReadPolicy::LeaseRead).await.map_err(failed)?;
-                self.awaited.raise(index.log_id().index);
-                Reply::ReadIndex(index.log_id().index)
+                let index = own_read_index(&self.raft).await.map_err(failed)?;
+                self.awaited.raise(index);
+                Reply::ReadIndex(index)
             }
             Request::Member(bytes) => Reply::Member(self.members.answer(from, C::LANE, bytes).await?),
             Request::Lost(index) => {

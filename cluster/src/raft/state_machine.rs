@@ -92,6 +92,12 @@ impl AppliedRoutes {
         self.state.read().table.node(node)
     }
 
+    /// The states of all nodes that were ever up.
+    #[must_use]
+    pub fn nodes(&self) -> BTreeMap<NodeId, NodeState> {
+        self.state.read().table.nodes().clone()
+    }
+
     /// The facts about the members, with the states of all nodes at the same index.
     #[must_use]
     pub fn metadata(&self) -> (ClusterMetadata, BTreeMap<NodeId, NodeState>) {

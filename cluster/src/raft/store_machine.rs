@@ -21,6 +21,7 @@ use super::answers::{OwnAnswers, TellsAnswers};
 use super::spool::{Progress, Spool, SpoolFile, with_reports};
 use super::types::{Group as _, StoreBatch, StoreGroup, StoreReplies};
 use crate::blocking;
+use crate::bugs::Bug;
 use crate::origin::{Answered, Origin, Seen};
 use crate::store_log::Replica;
 use crate::wire;
@@ -207,8 +208,8 @@ impl StoreMachine {
             }
             Seen::Superseded => {
                 self.commit(None, Vec::new()).await?;
-                // Nobody waits for these replies.
-                Ok(StoreReplies(vec![Bytes::new(); commands.len()]))
+                // Only a node with an old copy of its disk still waits. Without replies, it acknowledges nothing.
+                Ok(StoreReplies::default())
             }
         }
     }
@@ -226,7 +227,9 @@ impl RaftSnapshotBuilder<StoreGroup> for StoreSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<StoreGroup, StoreSnapshot>> {
         // The rows must be on disk before their log entries are deleted.
-        self.replica.flush().await?;
+        if !Bug::PurgeBeforeFlush.is_active() {
+            self.replica.flush().await?;
+        }
         *self.built.lock() = Some(self.meta.clone());
         Ok(SnapshotOf::<StoreGroup, StoreSnapshot> { meta: self.meta.clone(), snapshot: StoreSnapshot::Own })
     }

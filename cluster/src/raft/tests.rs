@@ -310,47 +310,6 @@ fn jid(text: &str) -> FullJid {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn binds_from_every_node_have_one_order_and_every_node_sees_them() {
-    let (nodes, _dirs, _ca) = cluster().await;
-    let mut bound = Vec::new();
-    for node in &nodes {
-        bound.push(node.routes.bind(&jid("a@b/c")).await.unwrap());
-    }
-    assert_eq!(bound[0].displaced, None);
-    assert_eq!(
-        bound[1].displaced.map(|route| (route.node, route.index)),
-        Some((nodes[0].id, bound[0].index))
-    );
-    assert_eq!(
-        bound[2].displaced.map(|route| (route.node, route.index)),
-        Some((nodes[1].id, bound[1].index))
-    );
-    for node in &nodes {
-        assert!(node.routes.wait_for(bound[2].index.log_index()).await);
-        assert_eq!(node.routes.locate(&jid("a@b/c")).map(|route| route.node), Some(nodes[2].id));
-    }
-    assert!(
-        nodes[0].routes.unbind(&jid("a@b/c"), bound[0].index).await.is_err(),
-        "an old owner ended a new one"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_wrote_another_reads() {
-    let (nodes, _dirs, _ca) = cluster().await;
-    for round in 1..=30_usize {
-        let writer = &nodes[round % 3];
-        let row = Bytes::from(format!("row {round}"));
-        let reply = writer.store_group.proposer.propose(row.clone(), TIMEOUT).await.unwrap();
-        assert_eq!(reply, Bytes::from(round.to_string()));
-        for reader in &nodes {
-            assert!(reader.store_group.barrier.pass(TIMEOUT).await);
-            assert_eq!(reader.rows.0.lock().0.last(), Some(&row), "round {round}");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_goes_on_and_nothing_is_done_twice() {
     let (nodes, _dirs, _ca) = cluster().await;
     let leader = nodes[agreed_leader(&nodes).await].id;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use serde::{Deserialize, Serialize};
 
+use super::runtime::Runtime;
 use crate::link::frame::Lane;
 use crate::node_id::NodeId;
 use crate::origin::Origin;
@@ -35,6 +36,7 @@ openraft::declare_raft_types!(
         R = RouteReplies,
         NodeId = NodeId,
         Node = Member,
+        AsyncRuntime = Runtime,
 );
 
 openraft::declare_raft_types!(
@@ -44,6 +46,7 @@ openraft::declare_raft_types!(
         R = StoreReplies,
         NodeId = NodeId,
         Node = Member,
+        AsyncRuntime = Runtime,
 );
 
 /// Commands of the store that share a log entry. Only the store knows their meaning.

@@ -3,7 +3,9 @@
 //! openraft measures this with the clock of the runtime, which stops while the machine sleeps. Without a correction,
 //! a leader would grant leases for a confirmation from before the sleep.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// If the difference between the two clocks grows by more than this between two calls, the machine has slept.
 const SLEEP_THRESHOLD: Duration = Duration::from_millis(50);

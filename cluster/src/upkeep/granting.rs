@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::clock::AckClock;
 use super::low_space::LowSpaceReports;
@@ -15,6 +16,7 @@ use crate::lease::{Granter, LeaseReply, LeaseRequest, LeaseTimes, boot_time};
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::members::dead::is_known_dead;
+use crate::members::state::LAST_INCARNATION;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::{AppliedRoutes, GroupHandle, RouteGroup, RouteStateMachine};
 use crate::routes::command::{NodeDown, RouteBatch};
@@ -40,6 +42,8 @@ struct State {
     leading: Option<(u64, Granter)>,
     acks: AckClock,
     low: LowSpaceReports,
+    /// The nodes whose removal is being written.
+    removing: BTreeSet<NodeId>,
 }
 
 impl Granting {
@@ -51,7 +55,12 @@ impl Granting {
         on_down: Box<dyn Fn(NodeId) + Send + Sync>,
     ) -> Self {
         let acks = AckClock::new(boot_time(), Instant::now());
-        let state = Mutex::new(State { leading: None, acks, low: LowSpaceReports::default() });
+        let state = Mutex::new(State {
+            leading: None,
+            acks,
+            low: LowSpaceReports::default(),
+            removing: BTreeSet::new(),
+        });
         Granting { routes, table, links, times, state, on_down }
     }
 
@@ -64,25 +73,28 @@ impl Granting {
         let acked = state.acks.look(acked, boot, now);
         match (&state.leading, leads) {
             (Some((known, _)), Some(leads)) if *known == leads.term => {}
-            (_, Some(leads)) => state.leading = Some((leads.term, Granter::new(self.times, boot))),
+            (_, Some(leads)) => {
+                let silence = self.routes.elections.since_predecessor(leads.term);
+                state.leading = Some((leads.term, Granter::new(self.times, boot).after_silence(silence)));
+            }
             (_, None) => state.leading = None,
         }
         acked.filter(|_| leads.is_some())
     }
 
-    /// Grants a lease to a node, if this node is the leader and has applied all committed entries.
-    pub(crate) async fn grant(&self, node: NodeId, request: LeaseRequest) -> Result<LeaseReply, TaskRefusal> {
+    /// Grants a lease to a node, if this node is the leader and has applied all entries of earlier ones.
+    pub(crate) fn grant(&self, node: NodeId, request: LeaseRequest) -> Result<LeaseReply, TaskRefusal> {
         let refused = |why: &str| TaskRefusal::Failed(why.to_owned());
-        // An entry of an earlier leader may declare the node down without being applied yet. So leases are granted
-        // only after all committed entries have been applied.
-        let commit = self.routes.read_index().await.map_err(TaskRefusal::Failed)?;
-        if self.table.index() < commit {
-            return Err(refused("the leader has not applied its log yet"));
-        }
         let mut state = self.state.lock();
         state.low.record(node, request.low, boot_time());
         let acked = self.look(&mut state).ok_or_else(|| refused("this node does not lead"))?;
-        if self.table.node(node) != Some(NodeState::Up(request.incarnation)) {
+        // An entry of an earlier leader may declare the node down.
+        if !state.leading.as_ref().is_some_and(|(term, _)| self.routes.has_applied_own_entry(*term)) {
+            return Err(refused("the leader has not applied its log yet"));
+        }
+        let commit = self.table.index();
+        if self.table.node(node) != Some(NodeState::Up(request.incarnation)) || state.removing.contains(&node)
+        {
             return Err(refused("that start of the node is not up"));
         }
         let low = state.low.nodes().collect();
@@ -129,10 +141,26 @@ impl Granting {
         }
     }
 
+    /// Removes a node that is down. The entry also ends an incarnation that comes up meanwhile, so that one gets no lease. The future
+    /// must not be dropped.
+    pub(crate) async fn remove(self: Arc<Self>, node: NodeId) -> Result<(), String> {
+        let removal = NodeDown { node, incarnation: LAST_INCARNATION };
+        let batch = RouteBatch::new(vec![removal.into()]).map_err(|error| error.to_string())?;
+        if !self.state.lock().removing.insert(node) {
+            return Err("the removal is not confirmed yet".to_owned());
+        }
+        let written = match self.table.node(node) {
+            Some(NodeState::Up(_)) => Err("the member has just come up".to_owned()),
+            _ => self.routes.write_once(batch).await,
+        };
+        self.state.lock().removing.remove(&node);
+        written
+    }
+
     fn up(&self) -> Vec<(NodeId, Incarnation)> {
-        let table = self.table.table();
+        let nodes = self.table.nodes();
         let own = self.links.node();
-        let up = table.nodes().iter().filter_map(|(node, state)| match state {
+        let up = nodes.iter().filter_map(|(node, state)| match state {
             NodeState::Up(incarnation) if *node != own => Some((*node, *incarnation)),
             _ => None,
         });
@@ -158,7 +186,7 @@ impl Granting {
 impl LaneService for Granting {
     async fn answer(&self, from: NodeId, _: Lane, request: Bytes) -> Result<Bytes, TaskRefusal> {
         let request = wire::decode(&request).map_err(|error| TaskRefusal::Malformed(error.to_string()))?;
-        let reply = self.grant(from, request).await?;
+        let reply = self.grant(from, request)?;
         wire::encode(&reply).map(Bytes::from).map_err(|error| TaskRefusal::Failed(error.to_string()))
     }
 }

@@ -1,14 +1,17 @@
 //! The side of leases that runs on each node: brings the node up under an incarnation, requests leases, and begins
 //! again under a new incarnation after it has lost one.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
 
 use super::granting::Granting;
 use super::low_space::DiskReports;
 use crate::blocking;
+use crate::bugs::Bug;
 use crate::cluster::ExternalStore;
 use crate::executor::TaskRefusal;
 use crate::lease::{Lease, LeaseReply, LeaseRequest, LeaseState, boot_time};
@@ -25,8 +28,12 @@ use crate::wire;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between two updates of the lease's state.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time to wait for the leader's reply to one request, or until the log is applied.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the leader's reply to one request, or until the log is applied. A lease that arrives after its end
+/// still keeps the node from closing its streams.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of requests that wait at the same time.
+const MAX_REQUESTS: usize = 16;
 /// Maximum time to wait for the `NodeUp` entry.
 const NODE_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a failed step is repeated.
@@ -48,6 +55,9 @@ impl Holder {
     /// Brings the node up and keeps its lease, first under `first`, and after each loss under a new incarnation. Runs
     /// until it is dropped, or the node is removed.
     pub(crate) async fn run(self, first: Incarnation) {
+        if let Some(used) = self.last_incarnation().await.filter(|used| *used >= first) {
+            return self.refuse_old_copy(used).await;
+        }
         let mut incarnation = first;
         loop {
             if let (Some(store), Some(cluster)) = (&self.external, self.identity.cluster()) {
@@ -65,6 +75,28 @@ impl Holder {
             }
             incarnation = self.next().await;
         }
+    }
+
+    /// The latest incarnation of this node that the cluster knows, unless the node is removed.
+    async fn last_incarnation(&self) -> Option<Incarnation> {
+        while !self.routes.barrier.pass(NODE_UP_TIMEOUT).await {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        self.table
+            .node(self.links.node())
+            .map(NodeState::incarnation)
+            .filter(|used| *used != LAST_INCARNATION)
+    }
+
+    /// Ends a process whose data directory is older than its incarnation `used`. The groups would take its batches for those of an
+    /// earlier process, and the other nodes its tasks.
+    async fn refuse_old_copy(&self, used: Incarnation) {
+        // For an operator who decides to go on with this copy.
+        let identity = self.identity.clone();
+        if let Err(error) = blocking::run(move || identity.skip_through(used)).await.flatten() {
+            tracing::warn!(%error, "the data directory cannot be written");
+        }
+        self.routes.loss.found();
     }
 
     async fn next(&self) -> Incarnation {
@@ -100,34 +132,43 @@ impl Holder {
             }
         }
         self.links.set_incarnation(incarnation);
-        loop {
-            if self.table.node(node) != Some(NodeState::Up(incarnation)) {
-                return false;
-            }
-            if let Some((sent, reply)) = self.ask(incarnation).await
-                && self.has_applied(reply.commit).await
-            {
+        let mut replies = pin!(self.replies(incarnation, Duration::ZERO));
+        while let Some(reply) = replies.next().await
+            && self.table.node(node) == Some(NodeState::Up(incarnation))
+        {
+            if let Some((sent, reply)) = reply {
                 self.lease.begin_anew();
                 self.lease.grant(sent, reply.granted());
-                if self.lease.holds() {
-                    tracing::debug!(incarnation = incarnation.0, "the first lease is granted");
-                    return true;
-                }
+                tracing::debug!(incarnation = incarnation.0, "the first lease is granted");
+                return true;
             }
-            tokio::time::sleep(RETRY_DELAY).await;
         }
+        false
+    }
+
+    /// Requests leases without end, first after `delay`. No request waits for an earlier one, so a slow leader is asked as often as
+    /// a fast one. The items are as those of [`Holder::ask`].
+    fn replies(
+        &self,
+        incarnation: Incarnation,
+        delay: Duration,
+    ) -> impl Stream<Item = Option<(Duration, LeaseReply)>> {
+        let delays = stream::iter(std::iter::once(delay).chain(std::iter::repeat(RENEWAL_INTERVAL)));
+        let requests = delays.then(tokio::time::sleep).map(move |()| async move {
+            let (sent, reply) = self.ask(incarnation).await?;
+            // A node that is far behind would route stanzas by an old table.
+            self.has_applied(reply.commit).await.then_some((sent, reply))
+        });
+        requests.buffer_unordered(MAX_REQUESTS)
     }
 
     /// Renews the lease until it is lost.
     async fn serve(&self, incarnation: Incarnation) {
         let node = self.links.node();
         let renew = async {
-            loop {
-                tokio::time::sleep(RENEWAL_INTERVAL).await;
-                if let Some((sent, reply)) = self.ask(incarnation).await
-                    // A node that is far behind would route stanzas by an old table.
-                    && self.has_applied(reply.commit).await
-                {
+            let mut replies = pin!(self.replies(incarnation, RENEWAL_INTERVAL));
+            while let Some(reply) = replies.next().await {
+                if let Some((sent, reply)) = reply {
                     self.lease.grant(sent, reply.granted());
                 }
             }
@@ -150,7 +191,7 @@ impl Holder {
         }
     }
 
-    /// Waits a short time until this node has applied the entry at `index`. Returns `false` if it has not, as when the
+    /// Waits until this node has applied the entry at `index`. Returns `false` if it has not, as when the
     /// group has stopped.
     async fn has_applied(&self, index: u64) -> bool {
         matches!(tokio::time::timeout(REPLY_TIMEOUT, self.table.wait_for(index)).await, Ok(true))
@@ -163,7 +204,7 @@ impl Holder {
         let leader = self.routes.leader()?;
         let sent = boot_time();
         let reply = if leader == self.links.node() {
-            tokio::time::timeout(REPLY_TIMEOUT, self.granting.grant(leader, request)).await.ok()?
+            self.granting.grant(leader, request)
         } else {
             let bytes = Bytes::from(wire::encode(&request).ok()?);
             match ask_member::<RouteGroup>(&self.links, leader, bytes, REPLY_TIMEOUT).await {
@@ -176,11 +217,11 @@ impl Holder {
         };
         match reply {
             Ok(reply) => {
-                let table = self.table.table();
+                let nodes = self.table.nodes();
                 let is_gone = |state: &NodeState| matches!(state, NodeState::Down(_));
-                let gone = table.nodes().iter().filter(|(_, state)| is_gone(state)).map(|(node, _)| *node);
+                let gone = nodes.iter().filter(|(_, state)| is_gone(state)).map(|(node, _)| *node);
                 self.disk.low.set(reply.low.iter().copied(), gone, boot_time());
-                Some((sent, reply))
+                Some((if Bug::LeaseFromGrant.is_active() { boot_time() } else { sent }, reply))
             }
             Err(error) => {
                 tracing::debug!(%error, "no lease");

@@ -9,8 +9,8 @@ use openraft::RaftTypeConfig;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
-use super::disk::{Disk, Value, invalid};
-use super::{LogOptions, Shared};
+use super::disk::{Value, invalid};
+use super::{Disk, LogOptions, Shared};
 use crate::disk::{Gate, SpaceLevel};
 
 /// Maximum number of jobs that share a flush.
@@ -98,10 +98,15 @@ impl<C: RaftTypeConfig> Writer<C> {
             if !self.wait_for_space(&queue, &group) {
                 self.failure = Some("the node ends, and the disk has no room".to_owned());
             }
-            let result = self.attempt(|writer| writer.write(&group));
-            self.report(&mut group, &result);
-            self.convert_part();
+            self.perform(&mut group);
         }
+    }
+
+    /// Writes the jobs, reports their results, and leaves `group` empty.
+    pub(super) fn perform(&mut self, group: &mut Vec<Job<C>>) {
+        let result = self.attempt(|writer| writer.write(group));
+        self.report(group, &result);
+        self.convert_part();
     }
 
     /// Waits while the disk has too little space for `group`. Returns `false` if all senders were dropped in the

@@ -1,0 +1,96 @@
+//! The simulation of a cluster (`docs/simulation.md`).
+#![cfg(test)]
+
+mod clients;
+mod dice;
+mod faults;
+mod host;
+mod invariants;
+mod operator;
+mod runner;
+mod scenario;
+mod server;
+mod store;
+
+use simulated_cluster::bugs::Bug;
+
+use runner::Run;
+use scenario::Scene;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Each deliberate bug, with the invariant that must reveal it.
+const BUGS: [(Bug, &str); 6] = [
+    (Bug::LeaseFromGrant, "lease_needs_contact"),
+    (Bug::BatchAppliedTwice, "applied_once"),
+    (Bug::StallReleasesDrain, "drain_leaves_majority"),
+    (Bug::ReadWithoutLeader, "linearizable_reads"),
+    (Bug::NewLeaderDoesNotWait, "down_serves_nobody"),
+    (Bug::PurgeBeforeFlush, "no_unexplained_exit"),
+];
+
+/// Declares a test for each list of seeds.
+macro_rules! seeds {
+    ($($name:ident: $scene:ident $seeds:expr;)*) => {$(
+        #[test]
+        fn $name() {
+            runner::check($seeds.into_iter().map(|seed| Run::new(Scene::$scene, seed)));
+        }
+    )*};
+}
+
+// The seeds that have found a bug.
+seeds! {
+    a_firewall_that_rejects_the_leader_ends_no_lease: Faults [92, 138];
+    an_old_disk_that_no_leader_notices_acknowledges_nothing: Faults [23];
+    a_stop_with_a_full_disk_does_not_panic: Faults [321];
+    reads_stay_linearizable_while_the_only_seat_passes_on: Faults [483];
+    a_leader_that_was_cut_off_learns_of_its_removal: Faults [815];
+    a_stop_before_the_first_join_is_no_failure: Faults [1212];
+    a_node_that_comes_up_during_its_removal_gets_no_lease: Faults [1485];
+    starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
+    a_starved_leader_costs_the_others_no_lease: Straggler [1, 2];
+}
+
+#[test]
+fn a_seed_repeats_its_history() {
+    let history = |seed| Run::new(Scene::Faults, seed).history();
+    let first = history(483);
+    assert_eq!(first, history(483));
+    assert_ne!(first, history(1212));
+}
+
+/// The targets `simulation` and `simulation-proof` of the Makefile.
+mod search {
+    use super::*;
+
+    fn setting(name: &str) -> Option<String> {
+        std::env::var(format!("ALTHING_SIMULATION_{name}")).ok().filter(|text| !text.is_empty())
+    }
+
+    fn number(name: &str, default: u64) -> u64 {
+        setting(name)
+            .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    }
+
+    #[test]
+    fn slow_seeds() {
+        let (first, runs) = (number("SEED", 1), number("RUNS", 100));
+        let scene = setting("SCENE").map_or(Scene::Faults, |name| Scene::named(&name));
+        runner::check((first..first + runs).map(|seed| Run::new(scene, seed)));
+    }
+
+    #[test]
+    fn slow_proof() {
+        for (bug, invariant) in BUGS {
+            let found = (1..=1_000).find_map(|seed| {
+                let violation = Run { bug: Some(bug), ..Run::new(Scene::Faults, seed) }.perform().err()?;
+                violation.starts_with(invariant).then_some((seed, violation))
+            });
+            let (seed, violation) = found.unwrap_or_else(|| panic!("1,000 runs do not find {bug:?}"));
+            assert_eq!(Run::new(Scene::Faults, seed).perform().err(), None, "the seed fails without {bug:?}");
+            println!("{bug:?} is found in run {seed}: {violation}");
+        }
+    }
+}

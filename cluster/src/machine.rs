@@ -1,0 +1,34 @@
+//! The clock, the random numbers and the socket options that do not come from tokio. The simulation replaces this file.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use socket2::SockRef;
+
+/// A listener that was bound before the runtime was created.
+pub(crate) use std::net::TcpListener as BoundListener;
+
+/// The time since the machine was started, including the time while it slept or the process was stopped.
+#[must_use]
+pub fn boot_time() -> Duration {
+    let now = clock_gettime(ClockId::Boottime);
+    let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
+    Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
+}
+
+/// A number that is random enough for delays.
+pub(crate) fn random() -> u64 {
+    RandomState::new().hash_one(0_u8)
+}
+
+/// Turns off the delay of small packets. Data that is not acknowledged within `silence` breaks the connection.
+pub(crate) fn tune(stream: &impl AsFd, silence: Duration) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_nodelay(true)?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(silence))?;
+    Ok(())
+}

@@ -24,7 +24,7 @@
 #![cfg(not(all(test, feature = "simulated")))]
 #![cfg_attr(
     feature = "simulated",
-    allow(dead_code, unused_imports, reason = "substitutes replace some code")
+    allow(dead_code, unused_imports, clippy::clone_on_copy, reason = "substitutes replace some code")
 )]
 
 mod blocking;

@@ -155,7 +155,7 @@ simulation: ## run clusters with faults in simulated time; SEED (default 1), RUN
 	@ALTHING_SIMULATION_SEED=$(SEED) ALTHING_SIMULATION_RUNS=$(RUNS) ALTHING_SIMULATION_SCENE=$(SCENE) $(SIMULATE) slow_seeds
 
 simulation-proof: ## check that the simulation finds deliberate bugs
-	@$(SIMULATE) slow_proof
+	@$(SIMULATE) ::slow_ --skip slow_seeds
 
 # Optimized, because seven debug builds are too many for a small machine.
 journey: ## test message delivery while a server grows to seven nodes and shrinks to one

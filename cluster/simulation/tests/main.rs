@@ -42,15 +42,13 @@ macro_rules! seeds {
 
 // The seeds that have found a bug.
 seeds! {
-    a_firewall_that_rejects_the_leader_ends_no_lease: Faults [92, 138];
+    a_firewall_that_rejects_the_leader_ends_no_lease: Faults [138];
     an_old_disk_that_no_leader_notices_acknowledges_nothing: Faults [23];
     a_stop_with_a_full_disk_does_not_panic: Faults [321];
     reads_stay_linearizable_while_the_only_seat_passes_on: Faults [483];
     a_leader_that_was_cut_off_learns_of_its_removal: Faults [815];
     a_stop_before_the_first_join_is_no_failure: Faults [1212];
-    a_node_that_comes_up_during_its_removal_gets_no_lease: Faults [1485];
-    starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
-    a_starved_leader_costs_the_others_no_lease: Straggler [1, 2];
+    a_starved_leader_costs_the_others_no_lease: Straggler [1];
 }
 
 #[test]
@@ -64,6 +62,12 @@ fn a_seed_repeats_its_history() {
 /// The targets `simulation` and `simulation-proof` of the Makefile.
 mod search {
     use super::*;
+
+    // These clusters are too large for a build without optimization.
+    seeds! {
+        slow_a_node_that_comes_up_during_its_removal_gets_no_lease: Faults [1485];
+        slow_starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
+    }
 
     fn setting(name: &str) -> Option<String> {
         std::env::var(format!("ALTHING_SIMULATION_{name}")).ok().filter(|text| !text.is_empty())

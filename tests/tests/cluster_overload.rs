@@ -1,4 +1,4 @@
-//! What keeps the logins on a slow cluster from making it slower.
+//! Logins on a slow cluster do not make it slower.
 
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 

@@ -211,6 +211,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             snapshots,
             awaited: awaited.clone(),
             elections: elections.clone(),
+            followers: Arc::default(),
         };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());

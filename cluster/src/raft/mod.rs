@@ -6,6 +6,7 @@ mod commit_notices;
 mod compaction;
 mod elections;
 pub(crate) mod fatal;
+mod followers;
 pub mod group;
 mod leader;
 pub mod log_store;

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::commit_notices::Awaited;
 use super::compaction::{Compaction, HeldLog};
 use super::elections::Elections;
+use super::followers::FollowerLogs;
 use super::pace::{Failure, Paces};
 use super::rpc::{
     INSTALLATION_SINCE, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest,
@@ -54,6 +55,7 @@ pub(crate) struct Network<S> {
     pub(crate) snapshots: Snapshots<S>,
     pub(crate) awaited: Awaited,
     pub(crate) elections: Elections,
+    pub(crate) followers: Arc<Mutex<FollowerLogs>>,
 }
 
 /// The data that is needed to send snapshots. Cheap to clone.
@@ -77,9 +79,7 @@ pub(crate) struct PeerClient<S> {
     snapshots: Snapshots<S>,
     awaited: Awaited,
     elections: Elections,
-    /// The index of the last entry that the node has acknowledged to this leader. Each term of a leader has new
-    /// connections.
-    acknowledged: Option<u64>,
+    followers: Arc<Mutex<FollowerLogs>>,
 }
 
 /// Why a snapshot was not sent.
@@ -118,7 +118,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
         dial::<C>(&self.links, target, node);
         let (snapshots, awaited) = (self.snapshots.clone(), self.awaited.clone());
         let (links, elections) = (self.links.clone(), self.elections.clone());
-        PeerClient { links, target, snapshots, awaited, elections, acknowledged: None }
+        PeerClient { links, target, snapshots, awaited, elections, followers: self.followers.clone() }
     }
 }
 
@@ -197,14 +197,18 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         let failed = |e| error(e, RPCTypes::AppendEntries, own, target, ttl);
         let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
         let last = rpc.entries.last().map_or(previous, |entry| Some(entry.log_id().index));
+        let term = rpc.vote.leader_id().term();
+        // Before the request is sent: a later acknowledgement on the other connection says nothing about its reply.
+        let acknowledged =
+            previous.filter(|index| self.followers.lock().has_acknowledged(term, target, *index));
         let Reply::Append(reply) = self.call(Request::Append(rpc), ttl).await.map_err(failed)? else {
             return Err(failed(odd()));
         };
-        match (&reply, previous) {
-            (AppendEntriesResponse::Success, _) => self.acknowledged = self.acknowledged.max(last),
-            (AppendEntriesResponse::Conflict, Some(lost)) if previous <= self.acknowledged => {
-                // The node is refused once. If it does not agree, it gets the entries again.
-                self.acknowledged = None;
+        match (&reply, last, acknowledged) {
+            (AppendEntriesResponse::Success, Some(last), _) => {
+                self.followers.lock().record(term, target, last)
+            }
+            (AppendEntriesResponse::Conflict, _, Some(lost)) => {
                 return Err(failed(self.refuse::<C>(lost).await));
             }
             _ => {}
@@ -292,10 +296,12 @@ impl<S> PeerClient<S> {
     async fn refuse<C: Group>(&self, lost: u64) -> LinkError {
         let (group, member) = (C::NAME, self.target);
         tracing::error!(group, %member, "a member has lost entries that it had acknowledged: it needs an empty data directory");
-        match self.call::<C>(Request::Lost(lost), REPLY_TIMEOUT).await {
-            Ok(_) => odd(),
-            Err(error) => error,
+        let error = self.call::<C>(Request::Lost(lost), REPLY_TIMEOUT).await.err().unwrap_or_else(odd);
+        if matches!(error, LinkError::Refused(_)) {
+            // The node is informed once. If it does not agree, it gets the entries again.
+            self.followers.lock().forget(member);
         }
+        error
     }
 
     /// Sends a snapshot, after the delay that follows a failed attempt.

@@ -55,13 +55,14 @@ impl Controller {
         let mut voters = (BTreeSet::new(), Instant::now());
         loop {
             sleep(CHECK_INTERVAL).await;
-            let view = self.store_members.view();
-            if !view.leads || view.voters != voters.0 {
-                voters = (view.voters.clone(), Instant::now());
-            }
-            let waits = if view.leads {
+            let view = self.parts.store.leadership().map(|_| self.store_members.view());
+            let waits = if let Some(view) = view.filter(|view| view.leads) {
+                if view.voters != voters.0 {
+                    voters = (view.voters.clone(), Instant::now());
+                }
                 self.tend_store(&view, voters.1.elapsed() > LEARNER_GRACE).await
             } else {
+                voters.0.clear();
                 None
             };
             let before = std::mem::replace(&mut *self.store_waits.lock(), waits.clone());

@@ -275,11 +275,20 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
 
     /// Brings the facts up to date. Returns `None` if the group has stopped.
     async fn observe(&self, facts: &mut Facts) -> Option<()> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        metrics.running_state.as_ref().ok()?;
-        let snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
-        if let Some(file) = self.snapshot_file.clone()
-            && (snapshot != facts.snapshot || facts.snapshot_bytes.is_none())
+        let snapshot = facts.snapshot;
+        {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.running_state.as_ref().ok()?;
+            let progress = metrics.replication.iter().flatten();
+            facts.matched =
+                progress.map(|(node, id)| (*node, id.as_ref().map_or(0, |id| id.index))).collect();
+            facts.last = metrics.last_log_index.unwrap_or(0);
+            facts.applied = metrics.last_applied.as_ref().map_or(0, |id| id.index);
+            facts.snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
+        }
+        if (snapshot != facts.snapshot || facts.snapshot_bytes.is_none())
+            && let Some(file) = self.snapshot_file.clone()
         {
             let size = move || std::fs::metadata(file).map_or(0, |file| file.len());
             facts.snapshot_bytes = Some(blocking::run(size).await.ok()?);
@@ -287,12 +296,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
         let (has_holds, space) = (!self.compaction.lock().holds.is_empty(), self.space.clone());
         facts.spare_bytes =
             if has_holds { blocking::run(move || space.spare()).await.ok()? } else { u64::MAX };
-        let progress = metrics.replication.iter().flatten();
-        facts.matched = progress.map(|(node, id)| (*node, id.as_ref().map_or(0, |id| id.index))).collect();
         facts.now = boot_time();
-        facts.last = metrics.last_log_index.unwrap_or(0);
-        facts.applied = metrics.last_applied.as_ref().map_or(0, |id| id.index);
-        facts.snapshot = snapshot;
         facts.appended_bytes = self.appended_bytes.load(Ordering::Relaxed);
         Some(())
     }

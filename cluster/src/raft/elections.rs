@@ -64,6 +64,11 @@ impl Elections {
             && state.active_at.elapsed() >= patience.min(self.timeout * MAX_PATIENCE_IN_ELECTIONS)
     }
 
+    /// Whether the shortest wait for an election ends within this time.
+    pub(crate) fn may_begin_within(&self, time: Duration) -> bool {
+        self.state.lock().active_at.elapsed() + time >= self.timeout
+    }
+
     /// Runs the `answer` to a request of a leader. It waits for the disk, and the leader sends no further heartbeat meanwhile.
     pub(crate) async fn answer_leader<T>(&self, answer: impl Future<Output = T>) -> T {
         struct Answering<'a>(&'a Mutex<State>);
@@ -140,6 +145,16 @@ mod tests {
         }
         elections.answer_leader(async {}).await;
         assert_eq!(wait(&elections).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timers_run_again_before_an_election_may_begin() {
+        let elections = Elections::new(TIMEOUT, false);
+        assert!(!elections.may_begin_within(TIMEOUT / 4));
+        tokio::time::advance(TIMEOUT * 3 / 4).await;
+        assert!(elections.may_begin_within(TIMEOUT / 4) && !elections.may_begin());
+        elections.answer_leader(async {}).await;
+        assert!(!elections.may_begin_within(TIMEOUT / 4));
     }
 
     #[tokio::test(start_paused = true)]

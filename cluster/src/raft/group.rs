@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::metrics::RaftMetrics;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, Instant as _, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -411,8 +411,8 @@ impl<M: RaftStateMachine<RouteGroup>> GroupHandle<RouteGroup, M> {
     }
 }
 
-/// Counts changes of the leader, measures the delay of timers, and connects to all members. A node that only follows needs the
-/// connections too: it sends proposals, and may need votes. Ends with the group.
+/// Counts changes of the leader, pauses timers and measures their delay, and connects to all members. A node that only follows needs
+/// the connections too: it sends proposals, and may need votes. Ends with the group.
 async fn follow<C: Group, M: RaftStateMachine<C>>(
     raft: Raft<C, M>,
     links: Arc<Links>,
@@ -423,10 +423,12 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
     let mut metrics = raft.server_metrics();
     let mut known = None;
     loop {
-        let (membership, leader) = {
+        let (membership, leader, has_timers) = {
             let metrics = metrics.borrow_watched();
-            (metrics.membership_config.clone(), metrics.current_leader)
+            (metrics.membership_config.clone(), metrics.current_leader, has_timers(&metrics, &elections))
         };
+        // openraft would check its timers five times for each heartbeat, which is most of the work of an idle follower.
+        raft.runtime_config().tick(has_timers);
         if leader.is_some() && leader != known {
             changes.fetch_add(1, Ordering::Relaxed);
             known = leader;
@@ -441,6 +443,14 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             Err(_) => elections.record_delay(due.elapsed()),
         }
     }
+}
+
+/// Whether a heartbeat or an election may become due within [`DIAL_INTERVAL`].
+fn has_timers<C: Group>(metrics: &RaftServerMetrics<C>, elections: &Elections) -> bool {
+    let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+    let votes = memberships.iter().any(|stored| stored.voter_ids().any(|voter| voter == metrics.id));
+    let follows = metrics.current_leader.is_some_and(|leader| leader != metrics.id);
+    metrics.state.is_leader() || (votes && (!follows || elections.may_begin_within(DIAL_INTERVAL)))
 }
 
 fn config<C: Group>(times: GroupTimes) -> Config {

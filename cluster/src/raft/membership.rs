@@ -47,7 +47,7 @@ where
 
     fn view(&self) -> GroupView {
         let metrics = self.raft.metrics();
-        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).clone();
+        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
         let membership = metrics.membership_config.membership();
         let configs = membership.get_joint_config();
         let changed = metrics.membership_config.log_id();

@@ -1,8 +1,10 @@
-//! Transfers leadership from a node whose disk is nearly full. A leader whose disk is full stops its heartbeats
-//! instead.
+//! Transfers leadership from a node whose disk is nearly full, or does not answer. A leader whose disk is full stops its
+//! heartbeats instead.
 
 use std::time::Duration;
 
+use openraft::alias::LogIdOf;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 
 use super::group::GroupHandle;
@@ -19,13 +21,34 @@ const MAX_LAG: u64 = 1_000;
 /// Maximum time to wait for another leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A leader that has applied none of its committed entries at this many checks in a row has a disk that does not answer. Checks
+/// are counted and not seconds, since a paused process applies nothing either.
+const MAX_STALLED_CHECKS: u32 = 5;
+
+/// PURE: notices that the state machine stands still. The heartbeats go on then, but a node without a replica gets no reply.
+#[derive(Default)]
+struct Stall {
+    applied: u64,
+    checks: u32,
+}
+
+impl Stall {
+    /// Records a check, and returns whether the state machine stands still.
+    fn check(&mut self, committed: u64, applied: u64) -> bool {
+        let checks =
+            if applied == self.applied && applied < committed { self.checks.saturating_add(1) } else { 0 };
+        *self = Stall { applied, checks };
+        checks >= MAX_STALLED_CHECKS
+    }
+}
+
 /// PURE: whether a node may take over a group. A node that is down or far behind may not: the group writes nothing
 /// during the transfer, and would then elect the same leader again.
 fn may_lead(is_low: bool, silence: Duration, lacks: u64) -> bool {
     !is_low && silence < MAX_SILENCE && lacks < MAX_LAG
 }
 
-/// Transfers the leadership of `group` while the disk of this node, `own`, is low, if another node has space. If the
+/// Transfers the leadership of `group` while the disk of this node, `own`, is low or stalls, if another node has space. If the
 /// disk is full suddenly, there is no time for that. Then this node stops its heartbeats, so that the others can
 /// elect a leader.
 pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
@@ -45,19 +68,35 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
         // The disk is not checked, or not any more because the node stops.
         std::future::pending().await
     };
+    let mut stall = Stall::default();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             () = changed() => {}
         }
         group.stand_aside_when_full();
-        if !disk.is_low() || group.leader() != Some(own) {
+        let is_stalled = {
+            let metrics = group.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let index = |id: &Option<LogIdOf<C>>| id.as_ref().map_or(0, |id| id.index);
+            stall.check(index(&metrics.local_committed), index(&metrics.last_applied))
+        };
+        if !(disk.is_low() || is_stalled) || group.leader() != Some(own) {
             continue;
         }
         let handed =
             group.transfer_leadership_to(|node, silence, lacks| may_lead(disk.low.has(node), silence, lacks));
         if tokio::time::timeout(TRANSFER_TIMEOUT, handed).await.is_ok() && group.leader() != Some(own) {
-            tracing::info!(group = C::NAME, "leadership handed on: the disk of this node is nearly full");
+            match disk.is_low() {
+                true => tracing::info!(
+                    group = C::NAME,
+                    "leadership handed on: the disk of this node is nearly full"
+                ),
+                false => tracing::warn!(
+                    group = C::NAME,
+                    "leadership handed on: the disk of this node does not answer"
+                ),
+            }
         }
     }
 }
@@ -65,6 +104,15 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_state_machine_stalls_if_entries_wait_and_none_is_applied() {
+        let mut stall = Stall::default();
+        assert!((0..10).all(|_| !stall.check(7, 7)), "it is idle");
+        assert!((8..20).all(|applied| !stall.check(1_000, applied)), "it is slow");
+        assert_eq!((1..).find(|_| stall.check(1_000, 19)), Some(MAX_STALLED_CHECKS));
+        assert!(!stall.check(1_000, 20));
+    }
 
     #[test]
     fn an_heir_has_space_and_is_there_and_near() {

@@ -113,7 +113,6 @@ impl Controller {
         node: NodeId,
         incarnation: Incarnation,
     ) -> Result<MemberReply, ControllerError> {
-        // A node that is not up counts for no majority, so it needs no entry.
         let is_up = state.states.get(&node) == Some(&NodeState::Up(incarnation));
         let amend = |permitted| Amend::Leave(node, Leave { incarnation, permitted }).into();
         if is_up && state.leave(node).is_none() {
@@ -121,7 +120,7 @@ impl Controller {
             state = self.state();
         }
         let reply = if all_leave(&state) { MemberReply::AllStop } else { MemberReply::Done };
-        if state.leave(node).is_some_and(|leave| leave.permitted) {
+        if state.metadata().leaving.get(&node).is_some_and(|leave| self.permits_process(node, *leave)) {
             return Ok(reply);
         }
         if reply == MemberReply::AllStop {
@@ -148,9 +147,8 @@ impl Controller {
                 return Ok(MemberReply::Wait(lacks));
             }
         }
-        if is_up {
-            self.write(amend(true)).await?;
-        }
+        // Also for a node that is not up: it may come up before it has stopped.
+        self.write(amend(true)).await?;
         tracing::info!(member = state.name(node), "a member may stop");
         Ok(reply)
     }

@@ -58,11 +58,11 @@ impl Controller {
         }
         gone.retain(|node, _| metadata.retiring.contains(node));
         asked.retain(|node, _| metadata.leaving.contains_key(node));
-        for node in metadata.leaving.keys().copied() {
+        for (&node, &leave) in &metadata.leaving {
             let silence = now.saturating_sub(*asked.entry(node).or_insert(now));
-            if state.leave(node).is_none_or(|leave| {
-                silence > if leave.permitted { PERMISSION_TIMEOUT } else { LEAVE_REQUEST_TIMEOUT }
-            }) {
+            let is_valid = state.leave(node).is_some() || self.permits_process(node, leave);
+            if !is_valid || silence > if leave.permitted { PERMISSION_TIMEOUT } else { LEAVE_REQUEST_TIMEOUT }
+            {
                 return self.write(Amend::Stay(node).into()).await;
             }
         }

@@ -24,6 +24,7 @@ use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
 };
 use crate::routes::command::{BatchError, NodeDown};
+use crate::routes::metadata::Leave;
 use crate::upkeep::granting::Granting;
 use crate::wire::WireError;
 pub use request::{MemberReply, MemberRequest};
@@ -34,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time to wait until the removal of this node is applied.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A replica that has lost its lease, as after a stall, is down for a moment and comes up again within this time.
+/// A member that has lost its lease, as after a stall, is down for a moment and comes up again within this time.
 const RETURN_GRACE: Duration = Duration::from_secs(5);
 
 /// Why a controller cannot decide a request, or gets no answer from another one. Operators see the texts.
@@ -113,7 +114,7 @@ pub(crate) struct Controller {
     was_ready: AtomicBool,
     /// When this process last had a lease, by [`boot_time`].
     served_at: Mutex<Option<Duration>>,
-    /// Since when this node has seen each replica that is not up in this state.
+    /// Since when this node has seen each member that is not up in this state.
     down_since: Mutex<BTreeMap<NodeId, Duration>>,
     /// The reason why the seats do not change yet, while this node leads `store`.
     store_waits: Mutex<Option<String>>,
@@ -154,7 +155,15 @@ impl Controller {
     /// The members, as far as this node has applied the log.
     pub(crate) fn state(&self) -> ClusterState {
         let (metadata, states) = self.parts.table.metadata();
-        ClusterState::new(self.route_members.view().members, metadata, states)
+        let mut state = ClusterState::new(self.route_members.view().members, metadata, states);
+        state.extend_permissions(|node, leave| self.permits_process(node, leave));
+        state
+    }
+
+    /// Whether `leave` is a permission for the present process of a node, which may have begun further incarnations since.
+    fn permits_process(&self, node: NodeId, leave: Leave) -> bool {
+        leave.permitted
+            && self.parts.links.process_start(node).is_some_and(|start| start <= leave.incarnation)
     }
 
     /// Whether this process is to get a seat and does not have it yet. A rollout must not continue before.
@@ -186,27 +195,24 @@ impl Controller {
         !has_served || !votes || (quorum::others_leave(&state, own) && self.returning(&state, own).is_empty())
     }
 
-    /// The replicas besides `node` that have only just gone down, and so may be about to come up again.
+    /// The members besides `node` that have only just gone down, and so may be about to come up again.
     fn returning(&self, state: &ClusterState, node: NodeId) -> Vec<NodeId> {
         let (down_since, now) = (self.down_since.lock(), boot_time());
         let is_recent = |other: &NodeId| {
             down_since.get(other).is_none_or(|since| now.saturating_sub(*since) < RETURN_GRACE)
         };
-        let seats = state.metadata().seats.iter().copied();
-        seats.filter(|other| *other != node && !state.is_up(*other) && is_recent(other)).collect()
+        state.missed().filter(|other| *other != node && is_recent(other)).collect()
     }
 
     /// Records the times for [`Controller::served_at`] and [`Controller::returning`].
     fn record_times(&self, state: &ClusterState) {
-        let (now, seats) = (boot_time(), &state.metadata().seats);
+        let now = boot_time();
         if self.parts.lease.holds() {
             *self.served_at.lock() = Some(now);
         }
         let mut down_since = self.down_since.lock();
-        down_since.retain(|node, _| seats.contains(node) && !state.is_up(*node));
-        for node in seats.iter().filter(|node| !state.is_up(**node)) {
-            down_since.entry(*node).or_insert(now);
-        }
+        *down_since =
+            state.missed().map(|node| (node, down_since.get(&node).copied().unwrap_or(now))).collect();
     }
 
     /// Moves the membership state of this node forward.
@@ -236,8 +242,11 @@ impl Controller {
     async fn retire(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
+            if !self.parts.table.is_retiring(self.own()) {
+                continue;
+            }
             let (state, own) = (self.state(), self.own());
-            if !state.metadata().retiring.contains(&own) || state.is_removed(own) {
+            if state.is_removed(own) {
                 continue;
             }
             let (seats, membership_state) = (&state.metadata().seats, *self.membership_state.borrow());

@@ -299,6 +299,16 @@ impl Links {
         (!may_live).then_some(reached.address)
     }
 
+    /// The incarnation with which the present process of a node has started; `None` if it has not called this one.
+    pub(crate) fn process_start(&self, node: NodeId) -> Option<Incarnation> {
+        let context = self.context.as_ref()?;
+        if node == self.node {
+            return Some(context.hello().incarnation);
+        }
+        let call = context.callers.last(&self.peer(node)?.name)?;
+        (call.node == node).then_some(call.incarnation)
+    }
+
     /// The name of a node, for logs and users; its ID if the name is unknown.
     #[must_use]
     pub fn name(&self, node: NodeId) -> String {

@@ -102,6 +102,8 @@ mod tests {
     use super::super::group::Progress;
     use super::super::state::nodes;
     use super::*;
+    use crate::node_id::Incarnation;
+    use crate::routes::NodeState;
 
     fn quorum(voters: &[&str], fit: &str) -> Quorum {
         Quorum { voters: voters.iter().map(|voters| nodes(voters)).collect(), fit: nodes(fit) }
@@ -139,6 +141,26 @@ mod tests {
         assert!(!all_leave(&ClusterState::of(3, "WWWu")));
         let leave = |letters| others_leave(&ClusterState::of(3, letters), NodeId::new(0));
         assert!(leave("UPD") && leave("DDD") && !leave("WUD"));
+    }
+
+    #[test]
+    fn a_process_that_comes_up_again_while_it_stops_counts_for_no_majority() {
+        let (mut state, other) = (ClusterState::of(3, "WPU"), NodeId::new(1));
+        state.states.insert(other, NodeState::Up(Incarnation(2)));
+        let groups = [quorum(&["012"], "012")];
+        state.extend_permissions(|_, _| false);
+        assert_eq!(can_spare(&state, NodeId::new(0), &groups), Ok(()), "it was restarted");
+        state.extend_permissions(|node, _| node == other);
+        assert!(
+            can_spare(&state, NodeId::new(0), &groups).is_err_and(|why| why.starts_with("a-1 (stopping)"))
+        );
+    }
+
+    #[test]
+    fn a_sole_replica_also_misses_a_member_without_a_seat() {
+        let missed = |letters| ClusterState::of(3, letters).missed().collect::<BTreeSet<_>>();
+        assert_eq!(missed("Wdb"), nodes("1"));
+        assert_eq!(missed("WDUd"), nodes("1"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 #![allow(deprecated, reason = "a public field keeps its former name")]
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::name;
@@ -67,6 +68,18 @@ impl ClusterState {
         leave.filter(|leave| self.states.get(&node) == Some(&NodeState::Up(leave.incarnation)))
     }
 
+    /// Extends each permission to stop to the incarnation that is up, if it is one of the same process. A node that has lost its lease
+    /// can come up again while it stops. `has_permission` says whether the present process has got the permission.
+    pub(crate) fn extend_permissions(&mut self, has_permission: impl Fn(NodeId, Leave) -> bool) {
+        for (node, leave) in &mut self.roster.leaving {
+            if let Some(NodeState::Up(incarnation)) = self.states.get(node)
+                && has_permission(*node, *leave)
+            {
+                leave.incarnation = *incarnation;
+            }
+        }
+    }
+
     /// Whether a majority can count on the node: it is up and has no permission to stop.
     #[must_use]
     pub fn is_reliable(&self, node: NodeId) -> bool {
@@ -77,6 +90,15 @@ impl ClusterState {
     #[must_use]
     pub fn staying(&self) -> Vec<NodeId> {
         self.by_name(self.members.keys().copied().filter(|node| !self.is_being_removed(*node)))
+    }
+
+    /// The members that are not up, and whose return would keep a replica from stopping: the replicas, and beside a sole replica
+    /// all members that could take its seat.
+    pub(crate) fn missed(&self) -> impl Iterator<Item = NodeId> {
+        let seats = &self.roster.seats;
+        let counts =
+            move |node: &NodeId| seats.contains(node) || (seats.len() == 1 && !self.is_being_removed(*node));
+        self.members.keys().copied().filter(counts).filter(|node| !self.is_up(*node))
     }
 
     /// The name of a member; the ID of another node.
@@ -94,7 +116,11 @@ impl ClusterState {
 
     fn by_name(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = nodes.collect();
-        nodes.sort_by(|left, right| name::compare(&self.name(*left), &self.name(*right)));
+        let name = |node: &NodeId| match self.members.get(node) {
+            Some(member) => Cow::from(&member.name),
+            None => node.to_string().into(),
+        };
+        nodes.sort_by(|left, right| name::compare(&name(left), &name(right)));
         nodes
     }
 }

@@ -105,6 +105,11 @@ impl AppliedRoutes {
         (state.table.metadata().clone(), state.table.nodes().clone())
     }
 
+    /// Whether the removal of a running node has begun.
+    pub(crate) fn is_retiring(&self, node: NodeId) -> bool {
+        self.state.read().table.metadata().retiring.contains(&node)
+    }
+
     /// The nodes with a replica of the store; empty until the cluster metadata has begun.
     #[must_use]
     pub fn seats(&self) -> Vec<NodeId> {

@@ -60,7 +60,7 @@ pub(crate) async fn read(server: &Server) -> Option<usize> {
     Some(length)
 }
 
-async fn bind(server: &Server) {
+pub(crate) async fn bind(server: &Server) {
     let (routes, jid) = (server.cluster.routes(), one_owner::any_address());
     if let Ok(bound) = routes.bind(&jid).await {
         one_owner::bound(server, &jid, &bound);

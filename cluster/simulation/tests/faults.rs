@@ -35,7 +35,7 @@ pub(crate) async fn strike(site: &Site, mut dice: Dice) {
         disturb(&inside, others, fault);
         disturb(others, &inside, fault);
     };
-    match dice.below(13) {
+    match dice.below(14) {
         0 => {
             report("SIGKILL");
             victims.iter().for_each(|host| host.kill(time));
@@ -96,6 +96,10 @@ pub(crate) async fn strike(site: &Site, mut dice: Dice) {
             sleep(time).await;
             return processes.iter().for_each(|process| process.set_flush_time(FLUSH_TIME));
         }
+        12 => {
+            report("the disk hangs");
+            processes.iter().for_each(|process| process.hang_disk(time));
+        }
         _ => {
             let level = dice.pick(&[SpaceLevel::Nothing, SpaceLevel::Routes, SpaceLevel::Low]);
             report(&format!("the disk is full, at level {level:?}"));
@@ -104,6 +108,32 @@ pub(crate) async fn strike(site: &Site, mut dice: Dice) {
             set(level);
             sleep(time).await;
             return set(SpaceLevel::Enough);
+        }
+    }
+    sleep(time).await;
+}
+
+/// Gives one host a fault that does not show at once, and returns when it is over.
+pub(crate) async fn cripple(host: Rc<Host>, time: Duration, mut dice: Dice) {
+    let (report, process) =
+        (|fault: &str| info!("FAULT for {time:?} of {}: {fault}", host.name), host.process.get().unwrap());
+    match dice.below(4) {
+        0 => {
+            report("the disk hangs");
+            process.hang_disk(time);
+        }
+        1 => {
+            report("SIGSTOP");
+            process.stall(time);
+        }
+        2 => {
+            report("received packets are lost");
+            (0..HOSTS).for_each(|other| net::disturb(other, host.number, PathFault::Drop, time));
+        }
+        _ => {
+            let stall = dice.millis(500..=5_000);
+            report(&format!("starved, with stalls of up to {stall:?}"));
+            tokio::spawn(starve(host.clone(), stall, time));
         }
     }
     sleep(time).await;

@@ -12,14 +12,14 @@ use tokio::world;
 use tracing::info;
 
 use crate::dice::Dice;
-use crate::faults;
 use crate::host::{Host, Plan, Site};
-use crate::invariants::heals;
+use crate::invariants::{heals, old_disk_is_refused};
+use crate::{clients, faults};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time after which the operator interrupts a drain that waits.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(20);
-/// In this time the other replicas get all that a crashed one has acknowledged.
+/// In this time the other replicas get all that a crashed leader has committed.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 /// Performs one command, and returns when it is done.
@@ -120,14 +120,23 @@ async fn restore_old_disk(site: &Site, mut dice: Dice) {
     let (copy, rows, id) = (host.dir.with_extension("copy"), host.store.rows(), host.id.get());
     info!("OPERATOR copies the disk of {}", host.name);
     copy_directory(&host.dir, &copy).unwrap();
+    let copied = old_disk_is_refused::Copied::of(&host);
     if dice.one_in(2) {
         host.kill(Duration::ZERO);
     }
     sleep(dice.millis(0..=15_000)).await;
     let _exclusive = site.faults.write().await;
     heals::in_order(site).await;
+    if let Some(server) = host.server() {
+        // No heartbeat has confirmed these entries when the node is killed.
+        server.call(async |server| tokio::join!(clients::write(server), clients::bind(server))).await;
+    }
+    let forgotten = copied.forgotten(&host).await;
     info!("FAULT of {}: the disk is replaced by the copy", host.name);
-    host.kill(CATCH_UP_TIME);
+    let leads =
+        host.server().is_some_and(|server| server.cluster.groups().iter().any(|group| group.is_leader));
+    let is_quick = !leads && dice.one_in(2);
+    host.kill(if is_quick { Duration::ZERO } else { CATCH_UP_TIME });
     host.wipe();
     fs::rename(copy, &host.dir).unwrap();
     host.store.reset(rows);
@@ -136,5 +145,9 @@ async fn restore_old_disk(site: &Site, mut dice: Dice) {
     heals::in_order(site).await;
     sleep(CATCH_UP_TIME).await;
     heals::in_order(site).await;
+    if is_quick {
+        // A node that was away for longer may get a snapshot, which replaces its log.
+        forgotten.check(&host);
+    }
     host.has_old_disk.set(false);
 }

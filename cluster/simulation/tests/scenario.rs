@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::dice::Dice;
 use crate::host::{Host, Plan, Site};
-use crate::invariants::{acknowledged_survives, heals, starved_stays_up};
+use crate::invariants::{acknowledged_survives, heals, majority_goes_on, starved_stays_up};
 use crate::{faults, operator};
 
 /// Each clock is off by at most this many parts in a million (`docs/consensus.md`, "Leases").
@@ -28,7 +28,7 @@ pub(crate) enum Scene {
     Life,
     /// All nodes are short of CPU, while the cluster grows from three nodes to nine and shrinks again.
     Starved,
-    /// Only the leader of `routes` is short of CPU, but much more.
+    /// Only one leader has a fault, for a minute, and the other nodes must go on.
     Straggler,
 }
 
@@ -83,7 +83,7 @@ impl Scene {
             Scene::Faults => disturb(&site, dice.millis(30_000..=120_000), 10_000, dice).await,
             Scene::Life => disturb(&site, Duration::from_secs(6 * 3_600), 600_000, dice).await,
             Scene::Starved => starve(&site).await,
-            Scene::Straggler => starve_leader(&site, dice).await,
+            Scene::Straggler => cripple_leader(&site, dice).await,
         };
         Totals { runs: 1, time: world::now(), writes: acknowledged_survives::count(), ..totals }
     }
@@ -93,9 +93,9 @@ impl Scene {
             Scene::Faults => {
                 (dice.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6, 7, 8, 9]), dice.pick(&[300, 1_000, 3_000]))
             }
-            Scene::Life => (dice.pick(&[1, 2, 3, 3, 4, 5]), 30_000),
+            Scene::Life => (dice.pick(&[1, 2, 3, 3, 3, 4]), 30_000),
             Scene::Starved => (HOSTS, 1_000),
-            Scene::Straggler => (3, 1_000),
+            Scene::Straggler => (dice.pick(&[3, 4]), 1_000),
         };
         let initial = if matches!(self, Scene::Starved | Scene::Straggler) {
             3
@@ -169,13 +169,15 @@ async fn starve(site: &Rc<Site>) -> Totals {
     Totals { faults: site.hosts.len(), commands: 2 * added.len(), ..Totals::default() }
 }
 
-async fn starve_leader(site: &Site, mut dice: Dice) -> Totals {
+async fn cripple_leader(site: &Site, mut dice: Dice) -> Totals {
+    site.planned(Plan::Off).iter().for_each(|host| operator::join(host));
     heals::check(site, async {}).await;
-    let leads = |host: &Rc<Host>| host.server().is_some_and(|server| server.cluster.groups()[0].is_leader);
-    let (leader, others): (Vec<_>, _) = site.hosts.iter().cloned().partition(leads);
-    let stall = dice.millis(500..=5_000);
-    info!("FAULT of {}: starved, with stalls of up to {stall:?}", leader[0].name);
-    tokio::spawn(starved_stays_up::watch(others));
-    heals::check(site, faults::starve(leader[0].clone(), stall, Duration::from_secs(60))).await;
+    let group = dice.below(2);
+    let leads =
+        |host: &Rc<Host>| host.server().is_some_and(|server| server.cluster.groups()[group].is_leader);
+    let (leader, others): (Vec<_>, Vec<_>) = site.hosts.iter().cloned().partition(leads);
+    tokio::spawn(starved_stays_up::watch(others.clone()));
+    let fault = faults::cripple(leader[0].clone(), Duration::from_secs(60), dice);
+    heals::check(site, async { tokio::join!(fault, majority_goes_on::check(&others)) }).await;
     Totals { faults: 1, ..Totals::default() }
 }

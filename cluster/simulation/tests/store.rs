@@ -86,6 +86,7 @@ impl Replica for Store {
     /// A command is a number, and its reply is its position.
     async fn apply(&self, commands: Vec<Bytes>, seal: Seal) -> io::Result<Vec<Bytes>> {
         Gate::new(self.disk(), SpaceLevel::Low).opened().await;
+        world::access_disk().await;
         let (mut rows, mut replies) = (self.rows.lock(), Vec::new());
         for command in commands {
             applied_once::applied(wire::decode(&command).unwrap(), rows.length);

@@ -77,7 +77,7 @@ impl SubAssign<Duration> for Instant {
 }
 
 /// Waits for a true time.
-pub struct Sleep(u64);
+pub struct Sleep(pub(crate) u64);
 
 impl Future for Sleep {
     type Output = ();

@@ -14,7 +14,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng as _, SeedableRng as _};
 use slab::Slab;
 
-use crate::time::{Instant, nanos, sleep};
+use crate::time::{Instant, Sleep, nanos, sleep};
 
 /// The reading of all clocks at the start, in nanoseconds. Code may subtract a duration from the present time.
 const EPOCH: u64 = 1_000_000_000_000;
@@ -50,6 +50,7 @@ struct ProcessState {
     /// The tasks that have become ready during a stall.
     held: Vec<TaskId>,
     flush_time: Duration,
+    disk_hangs_until: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -275,6 +276,11 @@ impl Process {
         self.state(|state| state.flush_time = time);
     }
 
+    /// Lets its disk answer nothing for this time.
+    pub fn hang_disk(self, time: Duration) {
+        self.state(|state| state.disk_hangs_until = state.disk_hangs_until.max(NOW.get() + nanos(time)));
+    }
+
     /// Drops all its tasks.
     pub fn kill(self) {
         self.enter(|| end_processes(|number| number == self.number));
@@ -363,8 +369,14 @@ pub fn random_time(range: Range<Duration>) -> Duration {
     range.start + Duration::from_nanos(random() % nanos(range.end - range.start).max(1))
 }
 
+/// Waits while the disk of the calling process hangs.
+pub async fn access_disk() {
+    Sleep(Process::current().state(|state| state.disk_hangs_until)).await;
+}
+
 /// Takes as long as a flush of the disk of the calling process.
 pub async fn flush() {
+    access_disk().await;
     let longest = Process::current().state(|state| state.flush_time);
     sleep(random_time(longest / 4..longest)).await;
 }

@@ -30,6 +30,8 @@ pub(crate) struct Question {
     gone: BTreeSet<NodeId>,
     /// The processes that are up in the table of the asking node and in truth, and have never asked to stop.
     staying: BTreeSet<Process>,
+    /// Whether a leader has given the permission before. Its reply may have been lost, and it cannot know that.
+    is_repeated: bool,
 }
 
 impl Question {
@@ -53,7 +55,14 @@ impl Question {
                 && !down_serves_nobody::is_over(other)
                 && !ASKED.with_borrow(|asked| asked.contains(&other.process))
         });
+        let is_repeated = site.servers().any(|other| {
+            let leave = other.process.enter(|| other.cluster.view().state().leave(server.cluster.node()));
+            leave.is_some_and(|leave| {
+                leave.permitted && leave.incarnation == server.cluster.links().incarnation()
+            })
+        });
         Question {
+            is_repeated,
             voters,
             gone: gone.map(|host| host.id.get()).collect(),
             staying: staying.map(|other| other.process).collect(),
@@ -63,7 +72,7 @@ impl Question {
     pub(crate) fn permitted(self, server: &Server, site: &Site, reply: &MemberReply) {
         let (now, own, name) = (Question::new(server, site), server.cluster.node(), &server.name);
         let is_repeated = !matches!(reply, MemberReply::NoLeader(_))
-            && !PERMITTED.with_borrow_mut(|all| all.insert(server.process));
+            && (!PERMITTED.with_borrow_mut(|all| all.insert(server.process)) || self.is_repeated);
         if is_repeated || !server.has_served.get() || self.staying.is_disjoint(&now.staying) {
             return;
         }

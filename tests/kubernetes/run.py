@@ -136,6 +136,23 @@ class Trial:
         self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
         self.release.settle(3)
 
+    def scale_to_nine(self) -> None:
+        """On a small machine, nine pods are short of CPU. They may become slow, but none may lose its lease."""
+        pods = [f"{NAME}-{n}" for n in range(9)]
+
+        def incarnations(count: int) -> dict[str, int]:
+            return {pod: self.release.status(pod)["node"]["incarnation"] for pod in pods[:count]}
+
+        before = incarnations(3)
+        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=9")
+        self.release.settle(9)
+        joined = incarnations(9)
+        self.put_sessions_on(pods[3:], 3)
+        require(incarnations(9) == joined, "one of nine pods has lost its lease")
+        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
+        self.release.settle(3)
+        require(incarnations(3) == before, "a replica has lost its lease")
+
     def put_sessions_on(self, pods: list[str], count: int) -> None:
         """Makes the clients reconnect until these pods have so many sessions. Otherwise their stop tests little."""
 
@@ -284,6 +301,8 @@ class Step:
     action: Callable[[Trial], None]
     # A failure may end streams and raise FAILURE_ALERTS. A planned step may not.
     is_failure: bool = False
+    # Pods that are short of CPU may pause as long as in a failure, and raise alerts. They may end no stream.
+    is_overload: bool = False
     # Alerts are right while the whole service is stopped on purpose.
     stops_service: bool = False
     # Later steps can run even if this one fails.
@@ -299,6 +318,7 @@ STEPS = [
     Step("rollout", Trial.rollout),
     Step("backup", Trial.backup),
     Step("dashboard", Trial.check_dashboard, only_checks=True),
+    Step("nine-pods", Trial.scale_to_nine, is_overload=True),
     Step("lost-volume", Trial.lose_volume, is_failure=True),
     Step("node-off", Trial.roll_out_without_node, is_failure=True),
     Step("recover", Trial.recover, is_failure=True, stops_service=True),
@@ -318,14 +338,14 @@ def judge(trial: Trial, step: Step, began: float) -> tuple[str, list[str]]:
             f" {seen.not_resumed} not resumed, {seen.copies} permitted copies"
         )
         problems += seen.breaches
-        limit_s = FAILURE_PAUSE_S if step.is_failure else float(setting("PAUSE_S", "5"))
+        limit_s = FAILURE_PAUSE_S if step.is_failure or step.is_overload else float(setting("PAUSE_S", "5"))
         if seen.longest_pause_s > limit_s:
             problems.append(f"a pause was longer than {limit_s} s")
         if not step.is_failure and seen.not_resumed + seen.copies:
             problems.append("a planned step has ended a stream")
     if not step.is_failure:
         problems += [f"{pod.name} has crashed" for pod in trial.release.pods().values() if pod.restarts]
-    if trial.prometheus is not None and not step.stops_service:
+    if trial.prometheus is not None and not step.stops_service and not step.is_overload:
         firing = trial.prometheus.alerts_between(began, time.time())
         pending = trial.prometheus.pending_between(began, time.time()) - firing
         figures.append(f"alerts firing: {', '.join(sorted(firing)) or 'none'}")

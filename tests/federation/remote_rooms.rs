@@ -126,3 +126,36 @@ async fn slow_a_client_enters_although_the_node_that_sends_for_it_is_killed() {
     let text = survivor.recv_until(|stanza| stanza.attr("id") == Some("text")).await.unwrap();
     assert_eq!(text.attr("type"), Some("groupchat"), "{}", String::from(&text));
 }
+
+/// A room removes an occupant for such an error, and would then refuse its last messages.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_the_last_messages_of_a_crashed_session_leave_before_the_errors_for_it() {
+    let overlay = "[cluster]\nsuspend_ms = 4000\nclose_ms = 12000\ndown_ms = 14000";
+    let (mut north, peer) = server_and_peer(3, overlay).await.unwrap();
+    let text = |id| format!("<message to='{ROOM}' type='groupchat' id='{id}'><body>hi</body></message>");
+    north.online(0, "eve").await.unwrap().send(&text("opening")).await.unwrap();
+    let mut stream = peer.accept().await.unwrap();
+    let link = until_link(&north, 0, PEER, |link| link["node"].is_string()).await;
+    let sender: usize = link["node"].as_str().unwrap().trim_start_matches("node-").parse().unwrap();
+    let [crashing, other] = [1, 2].map(|step| (sender + step) % 3);
+    let mut back = peer.call_as(PEER, north.domain(), north.address(other)).await.unwrap();
+    let mut ann = come_online(&north, crashing).await;
+
+    // The notice of the first message waits for the paused node, and that of the second one is lost behind it.
+    north.node(sender).pause().unwrap();
+    for (id, handled) in [("first", "2"), ("second", "3")] {
+        ann.client.send(&format!("{}<r xmlns='{SM}'/>", text(id))).await.unwrap();
+        ann.until(|element| element.attr("h") == Some(handled)).await.unwrap();
+    }
+    north.node_mut(crashing).kill().unwrap();
+    north.node(sender).resume().unwrap();
+    let (jid, ping) = (ann.client.jid(), ns::PING);
+    back.send(&format!("<iq type='get' from='{ROOM}' to='{jid}' id='ping'><ping xmlns='{ping}'/></iq>"))
+        .await
+        .unwrap();
+
+    for expected in ["first", "second", "ping"] {
+        let stanza = stream.recv_confirming(&mut back, |it| it.attr("from") == Some(jid)).await.unwrap();
+        assert_eq!(stanza.attr("id"), Some(expected));
+    }
+}

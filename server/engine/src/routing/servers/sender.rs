@@ -76,6 +76,10 @@ struct Sender {
     /// How many stanzas the current stream has confirmed.
     confirmed: u64,
     loading: Option<Loading>,
+    /// The number of lost nodes whose rows are known. A node can crash between the commit of a row and its notice.
+    known_losses: u64,
+    /// A batch that waits for the number of the last row, after the loss of a node.
+    delayed: Option<BoxFuture<'static, (Envelope, u64)>>,
     settling: Option<BoxFuture<'static, ()>>,
     failed: Vec<FailedRow>,
     /// The last failure, unless a stream was opened since.
@@ -158,6 +162,17 @@ async fn load(node: Arc<NodeContext>, question: ReadOutbox) -> (Page<(u64, Outbo
     }
 }
 
+/// The number of the last row of an outbox.
+async fn last_row(node: Arc<NodeContext>, pair: Pair) -> u64 {
+    loop {
+        match node.storage.ask(GetOutbox { pair: pair.clone() }).await {
+            Ok(head) => return head.map_or(0, |head| head.last),
+            Err(error) => debug!(%error, "an outbox cannot be read now"),
+        }
+        sleep(STORE_RETRY_DELAY).await;
+    }
+}
+
 /// Waits for the future in `slot` and removes it. Never returns for an empty slot.
 async fn finish<T>(slot: &mut Option<BoxFuture<'static, T>>) -> T {
     let Some(future) = slot else { return pending().await };
@@ -181,6 +196,7 @@ impl Sender {
         let now = Instant::now();
         Sender {
             started: node.now(),
+            known_losses: node.routes.losses(),
             node,
             pair,
             handle,
@@ -191,6 +207,7 @@ impl Sender {
             stream: None,
             confirmed: 0,
             loading: None,
+            delayed: None,
             settling: None,
             failed: Vec::new(),
             failure: None,
@@ -249,8 +266,14 @@ impl Sender {
             }
             let wants_capacity = self.queue.next().is_some() && self.node.lease.holds();
             let is_congested = self.stream.is_some() && self.queue.unstored_bytes() > MAX_UNSTORED_BYTES / 2;
+            let takes_batch = !is_congested && self.leave_at.is_none() && self.delayed.is_none();
             let must_check = tokio::select! {
-                Some(envelope) = envelopes.recv(), if !is_congested && self.leave_at.is_none() => {
+                Some(envelope) = envelopes.recv(), if takes_batch => {
+                    self.accept_after_losses(envelope);
+                    false
+                }
+                (envelope, last) = finish(&mut self.delayed) => {
+                    self.queue.announce(last);
                     self.accept(envelope);
                     false
                 }
@@ -273,13 +296,14 @@ impl Sender {
             };
             if must_check {
                 self.check();
-                if self.is_idle() && envelopes.is_empty() {
+                if self.is_idle() && envelopes.is_empty() && self.delayed.is_none() {
                     return;
                 }
                 if self.leave_at.is_none() && self.must_leave() {
                     self.leave_at = Some(Instant::now() + LEAVE_TIMEOUT);
                     envelopes.close();
                     // Their nodes send these batches again, to the next sender.
+                    self.delayed = None;
                     while envelopes.try_recv().is_ok() {}
                 }
             }
@@ -305,6 +329,17 @@ impl Sender {
         let of_site = self.handle.site.unstored_bytes.load(Ordering::Relaxed);
         let free = budget.saturating_sub(of_node).min((budget / SITE_PARTS).saturating_sub(of_site));
         (self.counted_bytes + free).min(MAX_UNSTORED_BYTES)
+    }
+
+    /// Accepts a batch behind the rows of lost nodes. It may have errors in the name of their sessions: a room would remove such an
+    /// occupant, and then refuse its last messages.
+    fn accept_after_losses(&mut self, envelope: Envelope) {
+        let losses = self.node.routes.losses();
+        if std::mem::replace(&mut self.known_losses, losses) == losses {
+            return self.accept(envelope);
+        }
+        let last = last_row(Arc::clone(&self.node), self.pair.clone());
+        self.delayed = Some(Box::pin(async move { (envelope, last.await) }));
     }
 
     fn accept(&mut self, Envelope { batch, taken }: Envelope) {

@@ -42,13 +42,15 @@ macro_rules! seeds {
 
 // The seeds that have found a bug.
 seeds! {
-    a_firewall_that_rejects_the_leader_ends_no_lease: Faults [138];
-    an_old_disk_that_no_leader_notices_acknowledges_nothing: Faults [23];
-    a_stop_with_a_full_disk_does_not_panic: Faults [321];
+    a_firewall_that_rejects_the_leader_ends_no_lease: Faults [29];
+    an_old_disk_that_no_leader_notices_acknowledges_nothing: Faults [451];
+    an_old_disk_that_a_heartbeat_reaches_first_is_refused: Faults [487];
+    a_stop_with_a_full_disk_does_not_panic: Faults [281];
     reads_stay_linearizable_while_the_only_seat_passes_on: Faults [483];
     a_leader_that_was_cut_off_learns_of_its_removal: Faults [815];
-    a_stop_before_the_first_join_is_no_failure: Faults [1212];
+    a_stop_before_the_first_join_is_no_failure: Faults [1098];
     a_starved_leader_costs_the_others_no_lease: Straggler [1];
+    a_leader_whose_disk_hangs_hands_leadership_on: Straggler [2];
 }
 
 #[test]
@@ -66,6 +68,7 @@ mod search {
     // These clusters are too large for a build without optimization.
     seeds! {
         slow_a_node_that_comes_up_during_its_removal_gets_no_lease: Faults [1485];
+        slow_a_node_that_comes_up_during_its_drain_counts_for_no_majority: Faults [572];
         slow_starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
     }
 

@@ -215,7 +215,8 @@ fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> 
         // Another node can do it.
         return Err(Answer::busy());
     }
-    if !matches!(node.routes.node_state(owner), Some(NodeState::Up(_))) {
+    let before = node.routes.node_state(owner);
+    if !matches!(before, Some(NodeState::Up(_))) {
         return Err(unknown_session());
     }
     let refusal = |error: LinkError| match error {
@@ -228,10 +229,16 @@ fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> 
     let (own, id, bytes) = (Arc::downgrade(node), task.id, task.body.len());
     let failed = move |error: LinkError| {
         if let Some(node) = own.upgrade() {
-            node.state::<Bosh>().complete(id, refusal(error));
+            // The owner may have held the request, and crashed before it has confirmed the task.
+            let answer = if node.routes.node_state(owner) == before { refusal(error) } else { owner_down() };
+            node.state::<Bosh>().complete(id, answer);
         }
     };
     send(node, owner, &task.into(), bytes, failed).map_err(refusal)
+}
+
+fn owner_down() -> Answer {
+    terminal(Condition::RemoteConnectionFailed, "the node of this session is down")
 }
 
 /// Returns an answer when the one of `owner` is not going to reach the client by this node.
@@ -241,7 +248,7 @@ async fn watch_owner(node: &NodeContext, owner: NodeId) -> Answer {
         sleep(OWNER_CHECK_INTERVAL).await;
         let state = node.routes.node_state(owner);
         if state != before || !matches!(state, Some(NodeState::Up(_))) {
-            return terminal(Condition::RemoteConnectionFailed, "the node of this session is down");
+            return owner_down();
         }
         if !node.lease.holds() || *node.stopping.borrow() {
             return Answer::busy();

@@ -31,7 +31,7 @@ async fn metric(node: &TestNode, line: &str) -> bool {
     node.http("/metrics").await.is_ok_and(|(_, text)| text.contains(&format!("\n{line}\n")))
 }
 
-async fn until_metric(node: &TestNode, line: &str) {
+pub(crate) async fn until_metric(node: &TestNode, line: &str) {
     let wait = async {
         while !metric(node, line).await {
             tokio::time::sleep(POLL).await;

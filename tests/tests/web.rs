@@ -61,8 +61,8 @@ async fn invalid_requests_are_answered() {
         socket.read_exact(&mut start).await.unwrap();
         assert_eq!(std::str::from_utf8(&start).unwrap(), format!("HTTP/1.1 {status}"));
     }
-    let (_, metrics) = node.http("/metrics").await.unwrap();
-    assert!(metrics.contains("althing_web_requests_total{answer=\"refused\"} 4\n"), "{metrics}");
+    // A request that cannot be parsed is counted after its answer.
+    crate::reload::until_metric(&node, "althing_web_requests_total{answer=\"refused\"} 4").await;
 }
 
 async fn http2(node: &TestNode) -> (SendRequest<bytes::Bytes>, JoinHandle<Result<(), h2::Error>>) {

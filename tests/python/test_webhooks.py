@@ -242,6 +242,10 @@ def test_a_gap_by_retention_is_told_to_the_endpoint_and_the_operator(tmp_path):
         assert "gap at" in node.run("webhook", "list")
         until(lambda: node.metric("althing_webhook_gaps_total") >= 1, "the gap is counted")
         with chat.receiver as receiver:
+            # Events that are numbered together expire together, so all of the burst may be gone.
+            until(receiver.events, "the gap arrives")
+            texts.append("after the gap")
+            chat.send(texts[-1])
             until(lambda: texts[-1] in chat.bodies(), "the newest event arrives")
         assert receiver.events()[0]["type"] == "webhook.gap" and texts[0] not in chat.bodies()
         assert chat.bodies() == [text for text in texts if text in chat.bodies()]

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use simulated_cluster::bugs::{self, Bug};
 use tokio::world::{self, Process};
 use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
@@ -19,6 +20,8 @@ use crate::scenario::{Scene, Totals};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// A search ends after this many failures.
 const MAX_FAILURES: usize = 20;
+/// A few runs depend on an order that has no seed (`docs/simulation.md`), so their violation may need several attempts.
+const MAX_REPLAYS: usize = 20;
 
 /// The inputs that determine a run.
 #[derive(Clone, Copy)]
@@ -51,6 +54,8 @@ impl Run {
             .with_ansi(false)
             .with_target(false)
             .with_writer(file.clone());
+        // With only one subscriber, tracing disables a line for all threads if a run without a log reaches it first.
+        let _second = Dispatch::new(NoSubscriber::new());
         let dir = directory();
         let result = self.perform_in(dir.path(), Some(subscriber.into()));
         let mut history = String::new();
@@ -107,8 +112,11 @@ pub(crate) fn check(runs: impl Iterator<Item = Run> + Send) {
     });
     let mut failures = failures.into_inner();
     failures.sort_by_key(|(run, _)| run.seed);
-    if let Some((run, _)) = failures.first() {
-        println!("the history of seed {}:\n{}\n", run.seed, run.history());
+    if let Some((run, violation)) = failures.first() {
+        match (0..MAX_REPLAYS).map(|_| run.history()).find(|history| history.ends_with(violation)) {
+            Some(history) => println!("the history of seed {}:\n{history}\n", run.seed),
+            None => println!("seed {} does not repeat its violation in {MAX_REPLAYS} attempts", run.seed),
+        }
     }
     for (Run { scene, seed, .. }, violation) in &failures {
         println!("make simulation SCENE={} SEED={seed} RUNS=1  # {violation}", scene.name());

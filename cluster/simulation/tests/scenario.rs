@@ -164,8 +164,8 @@ async fn starve(site: &Rc<Site>) -> Totals {
     tokio::spawn(starved_stays_up::watch(site.hosts.clone()));
     let added = site.planned(Plan::Off);
     added.iter().for_each(|host| operator::join(host));
-    heals::check(site, sleep(Duration::from_secs(60))).await;
-    heals::check(site, join_all(added.iter().map(|host| operator::remove(site, host)))).await;
+    heals::check_starved(site, sleep(Duration::from_secs(60))).await;
+    heals::check_starved(site, join_all(added.iter().map(|host| operator::remove(site, host)))).await;
     Totals { faults: site.hosts.len(), commands: 2 * added.len(), ..Totals::default() }
 }
 

@@ -59,6 +59,15 @@ pub(crate) async fn in_order(site: &Site) {
 
 /// Waits for the `rest` of the faults and commands, and then until each node writes and each replica reads.
 pub(crate) async fn check<T>(site: &Site, rest: impl Future<Output = T>) -> T {
+    check_within(HEALING_TIMEOUT, site, rest).await
+}
+
+/// As [`check`], while the nodes are still starved. The requests of nine nodes then take most of a minute, and some time out.
+pub(crate) async fn check_starved<T>(site: &Site, rest: impl Future<Output = T>) -> T {
+    check_within(5 * HEALING_TIMEOUT, site, rest).await
+}
+
+async fn check_within<T>(limit: Duration, site: &Site, rest: impl Future<Output = T>) -> T {
     let result = timeout(COMMAND_TIMEOUT, rest).await;
     require!(result.is_ok(), "a command does not end: {}", describe(site));
     let healed = async {
@@ -68,7 +77,7 @@ pub(crate) async fn check<T>(site: &Site, rest: impl Future<Output = T>) -> T {
             in_order(site).await;
         }
     };
-    require!(timeout(HEALING_TIMEOUT, healed).await.is_ok(), "{}", describe(site));
+    require!(timeout(limit, healed).await.is_ok(), "{}", describe(site));
     result.unwrap()
 }
 

@@ -114,6 +114,17 @@ async fn lose_disk(site: &Site, mut dice: Dice) {
     heals::in_order(site).await;
 }
 
+/// Whether all voters have the entries that `host` has applied. One that is behind would form a majority with an old copy.
+fn others_have_caught_up(site: &Site, host: &Host) -> bool {
+    let Some(own) = host.server().map(|server| server.cluster.groups()) else { return false };
+    site.servers().all(|other| {
+        let mut groups = own.iter().zip(other.cluster.groups());
+        groups.all(|(own, theirs)| {
+            !own.voters.contains(&other.cluster.node()) || theirs.last_log >= own.applied
+        })
+    })
+}
+
 /// A voter that has forgotten its promises can outvote the replicas that have kept theirs. So no other fault comes meanwhile.
 async fn restore_old_disk(site: &Site, mut dice: Dice) {
     let Some(host) = expendable(site, &mut dice).await else { return };
@@ -135,7 +146,7 @@ async fn restore_old_disk(site: &Site, mut dice: Dice) {
     info!("FAULT of {}: the disk is replaced by the copy", host.name);
     let leads =
         host.server().is_some_and(|server| server.cluster.groups().iter().any(|group| group.is_leader));
-    let is_quick = !leads && dice.one_in(2);
+    let is_quick = !leads && dice.one_in(2) && others_have_caught_up(site, &host);
     host.kill(if is_quick { Duration::ZERO } else { CATCH_UP_TIME });
     host.wipe();
     fs::rename(copy, &host.dir).unwrap();

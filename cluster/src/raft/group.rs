@@ -427,7 +427,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             let metrics = metrics.borrow_watched();
             (metrics.membership_config.clone(), metrics.current_leader, has_timers(&metrics, &elections))
         };
-        // openraft would check its timers five times for each heartbeat, which is most of the work of an idle follower.
+        // openraft would check its timers five times for each heartbeat, and wake an idle follower each time.
         raft.runtime_config().tick(has_timers);
         if leader.is_some() && leader != known {
             changes.fetch_add(1, Ordering::Relaxed);

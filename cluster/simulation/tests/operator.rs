@@ -114,13 +114,15 @@ async fn lose_disk(site: &Site, mut dice: Dice) {
     heals::in_order(site).await;
 }
 
-/// Whether all voters have the entries that `host` has applied. One that is behind would form a majority with an old copy.
+/// Whether all voters have the term of `host` and the entries that it has applied. One that is behind would form a majority with an
+/// old copy, above all a former leader that has not heard of its successor.
 fn others_have_caught_up(site: &Site, host: &Host) -> bool {
     let Some(own) = host.server().map(|server| server.cluster.groups()) else { return false };
     site.servers().all(|other| {
         let mut groups = own.iter().zip(other.cluster.groups());
         groups.all(|(own, theirs)| {
-            !own.voters.contains(&other.cluster.node()) || theirs.last_log >= own.applied
+            !own.voters.contains(&other.cluster.node())
+                || (theirs.term == own.term && theirs.last_log >= own.applied)
         })
     })
 }

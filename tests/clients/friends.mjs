@@ -38,12 +38,21 @@ async function stored(page, node, id) {
   await until(`an item in ${node}`, () => page.evaluate(isStored, { node, id }));
 }
 
+/** Converse 14 publishes the one-time keys 0 to 99 and chooses one at random, but cannot decrypt a message that uses key 0. */
+async function avoidKeyZero(jid) {
+  const { devices } = await window.api.omemo.devicelists.get(jid);
+  devices.model.prototype.getRandomPreKey = function () {
+    return this.get("bundle").prekeys.find(({ id }) => id !== 0);
+  };
+}
+
 /** Logs in, and waits for the keys: Converse looks for those of a contact only when it opens the chat. */
-async function arrive(name, node, { user, password }, settings) {
+async function arrive(name, node, { jid, user, password }, settings) {
   browsers[name] = await Browser.start(node);
   const page = await browsers[name].login(user, password, settings);
   await page.evaluate(() => window.api.waitUntil("OMEMOInitialized").then(() => {}));
   for (const keys of KEYS) await stored(page, keys);
+  await page.evaluate(avoidKeyZero, jid);
   return page;
 }
 

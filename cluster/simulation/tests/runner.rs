@@ -20,8 +20,6 @@ use crate::scenario::{Scene, Totals};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// A search ends after this many failures.
 const MAX_FAILURES: usize = 20;
-/// A few runs depend on an order that has no seed (`docs/simulation.md`), so their violation may need several attempts.
-const MAX_REPLAYS: usize = 20;
 
 /// The inputs that determine a run.
 #[derive(Clone, Copy)]
@@ -113,9 +111,10 @@ pub(crate) fn check(runs: impl Iterator<Item = Run> + Send) {
     let mut failures = failures.into_inner();
     failures.sort_by_key(|(run, _)| run.seed);
     if let Some((run, violation)) = failures.first() {
-        match (0..MAX_REPLAYS).map(|_| run.history()).find(|history| history.ends_with(violation)) {
-            Some(history) => println!("the history of seed {}:\n{history}\n", run.seed),
-            None => println!("seed {} does not repeat its violation in {MAX_REPLAYS} attempts", run.seed),
+        let history = run.history();
+        println!("the history of seed {}:\n{history}\n", run.seed);
+        if !history.ends_with(violation) {
+            println!("this is another course than the first: the code depends on an order that has no seed");
         }
     }
     for (Run { scene, seed, .. }, violation) in &failures {

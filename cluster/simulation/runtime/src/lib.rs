@@ -1,5 +1,5 @@
 //! The part of tokio's interface that `althing-cluster` uses, in simulated time and from a seed. The simulation imports this crate
-//! under the name `tokio`. Channels, locks and the traits for I/O are the real ones.
+//! under the name `tokio`. Channels, locks and the traits for I/O are the real ones, except for the order in [`watch`].
 //!
 //! A tokio runtime for each node, as in turmoil, would have to be advanced in fixed steps, and repeats a run only in a build with
 //! unstable options. Here one queue of events serves all nodes, each node has its own clock, and the seed orders the tasks.
@@ -8,12 +8,20 @@ pub mod net;
 pub mod raft;
 pub mod task;
 pub mod time;
+pub mod watch;
 pub mod world;
 
 pub use task::spawn;
 #[doc(hidden)]
 pub use tokio::select as real_select;
-pub use tokio::{io, join, sync};
+pub use tokio::{io, join};
+
+/// Channels and locks.
+pub mod sync {
+    pub use tokio::sync::*;
+
+    pub use crate::watch;
+}
 
 /// The handles of a process.
 pub mod runtime {

@@ -148,6 +148,7 @@ impl World {
     /// Chooses the next task.
     fn next(&mut self) -> Option<(TaskId, Body)> {
         loop {
+            crate::watch::release_wakes();
             WOKEN.with_borrow_mut(|woken| {
                 // A `watch` channel wakes its receivers in a random order that has no seed.
                 woken.sort_unstable();
@@ -350,6 +351,12 @@ pub(crate) fn wake_at(at: u64, waker: &Waker) {
         (polled, deadline) if polled == waker.data() => POLLED.set((polled, deadline.min(at))),
         _ => schedule_wake(at, waker.clone()),
     }
+}
+
+/// Whether `waker` wakes the polled task as a whole, and not one of the futures inside it.
+#[inline]
+pub(crate) fn is_of_polled_task(waker: &Waker) -> bool {
+    POLLED.get().0 == waker.data()
 }
 
 pub(crate) fn schedule_wake(at: u64, waker: Waker) {

@@ -9,6 +9,7 @@ mod invariants;
 mod operator;
 mod runner;
 mod scenario;
+mod scripts;
 mod server;
 mod store;
 
@@ -40,14 +41,15 @@ macro_rules! seeds {
     )*};
 }
 
-// The seeds that have found a bug.
+// For each bug that was found, the seeds that show it.
 seeds! {
     a_firewall_that_rejects_the_leader_ends_no_lease: Faults [29];
     an_old_disk_that_no_leader_notices_acknowledges_nothing: Faults [451];
     an_old_disk_that_a_heartbeat_reaches_first_is_refused: Faults [487];
     a_stop_with_a_full_disk_does_not_panic: Faults [281];
-    reads_stay_linearizable_while_the_only_seat_passes_on: Faults [483];
-    a_leader_that_was_cut_off_learns_of_its_removal: Faults [815];
+    reads_stay_linearizable_while_the_only_seat_passes_on: Handover [345, 366];
+    a_leader_that_was_cut_off_learns_of_its_removal: Exile [1];
+    a_node_that_comes_up_during_its_removal_gets_no_lease: Comeback [17, 30, 31];
     a_stop_before_the_first_join_is_no_failure: Faults [1098];
     a_starved_leader_costs_the_others_no_lease: Straggler [1];
     a_leader_whose_disk_hangs_hands_leadership_on: Straggler [2];
@@ -67,9 +69,16 @@ mod search {
 
     // These clusters are too large for a build without optimization.
     seeds! {
-        slow_a_node_that_comes_up_during_its_removal_gets_no_lease: Faults [1485];
         slow_a_node_that_comes_up_during_its_drain_counts_for_no_majority: Faults [572];
         slow_starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
+    }
+
+    /// In this run, one change of a `watch` wakes several futures of one task.
+    #[test]
+    fn slow_a_starved_seed_repeats_its_history() {
+        let history = || Run::new(Scene::Starved, 11).history();
+        let first = history();
+        assert!((0..30).all(|_| history() == first), "the run has more than one course");
     }
 
     fn setting(name: &str) -> Option<String> {

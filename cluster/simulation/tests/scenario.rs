@@ -14,8 +14,8 @@ use tracing::info;
 
 use crate::dice::Dice;
 use crate::host::{Host, Plan, Site};
-use crate::invariants::{acknowledged_survives, heals, majority_goes_on, starved_stays_up};
-use crate::{faults, operator};
+use crate::invariants::{acknowledged_survives, heals};
+use crate::{faults, operator, scripts};
 
 /// Each clock is off by at most this many parts in a million (`docs/consensus.md`, "Leases").
 pub(crate) const MAX_DRIFT_PPM: i64 = 10_000;
@@ -30,6 +30,12 @@ pub(crate) enum Scene {
     Starved,
     /// Only one leader has a fault, for a minute, and the other nodes must go on.
     Straggler,
+    /// The only seat passes from one node to another, while both read and write.
+    Handover,
+    /// A leader is cut off, and removed meanwhile.
+    Exile,
+    /// A node comes up while it is being removed.
+    Comeback,
 }
 
 /// The work of some runs.
@@ -43,6 +49,10 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    pub(crate) fn of(faults: usize, commands: usize) -> Self {
+        Totals { faults, commands, ..Totals::default() }
+    }
+
     pub(crate) fn add(&mut self, more: &Totals) {
         self.runs += more.runs;
         self.time += more.time;
@@ -69,7 +79,8 @@ impl Scene {
     }
 
     pub(crate) fn named(name: &str) -> Scene {
-        let all = [Scene::Faults, Scene::Life, Scene::Starved, Scene::Straggler];
+        use Scene::*;
+        let all = [Faults, Life, Starved, Straggler, Handover, Exile, Comeback];
         all.into_iter()
             .find(|scene| scene.name() == name)
             .unwrap_or_else(|| panic!("SCENE is one of {:?}", all.map(Scene::name)))
@@ -82,8 +93,11 @@ impl Scene {
         let totals = match self {
             Scene::Faults => disturb(&site, dice.millis(30_000..=120_000), 10_000, dice).await,
             Scene::Life => disturb(&site, Duration::from_secs(6 * 3_600), 600_000, dice).await,
-            Scene::Starved => starve(&site).await,
-            Scene::Straggler => cripple_leader(&site, dice).await,
+            Scene::Starved => scripts::starve(&site).await,
+            Scene::Straggler => scripts::cripple_leader(&site, dice).await,
+            Scene::Handover => scripts::pass_only_seat(&site, dice).await,
+            Scene::Exile => scripts::exile_leader(&site).await,
+            Scene::Comeback => scripts::return_during_removal(&site, dice).await,
         };
         Totals { runs: 1, time: world::now(), writes: acknowledged_survives::count(), ..totals }
     }
@@ -96,12 +110,12 @@ impl Scene {
             Scene::Life => (dice.pick(&[1, 2, 3, 3, 3, 4]), 30_000),
             Scene::Starved => (HOSTS, 1_000),
             Scene::Straggler => (dice.pick(&[3, 4]), 1_000),
+            Scene::Handover => (2, 50),
+            Scene::Exile => (5, 3_000),
+            Scene::Comeback => (4, 3_000),
         };
-        let initial = if matches!(self, Scene::Starved | Scene::Straggler) {
-            3
-        } else {
-            dice.pick(&[1, 2, 3, 3, 3, 5, HOSTS]).min(hosts)
-        };
+        let is_random = matches!(self, Scene::Faults | Scene::Life);
+        let initial = if is_random { dice.pick(&[1, 2, 3, 3, 3, 5, HOSTS]) } else { 3 }.min(hosts);
         let host = |number: usize| {
             Rc::new(Host::new(
                 number,
@@ -112,7 +126,7 @@ impl Scene {
         let site = Site {
             hosts: (0..hosts).map(host).collect(),
             initial: initial.into(),
-            remove_after: Duration::from_secs(dice.pick(&[10, 600])),
+            remove_after: Duration::from_secs(if self == Scene::Exile { 10 } else { dice.pick(&[10, 600]) }),
             client_pause: Duration::from_millis(client_pause),
             faults: Default::default(),
             commands: Default::default(),
@@ -150,34 +164,5 @@ async fn disturb(site: &Rc<Site>, until: Duration, longest_pause_ms: usize, mut 
     let commands = (0..dice.pick(&[0, 1, 1, 2, 2])).map(|_| repeat(false, dice.fork())).collect();
     sleep(until).await;
     info!("no further fault begins");
-    heals::check(site, async {
-        Totals { faults: sum(faults).await, commands: sum(commands).await, ..Totals::default() }
-    })
-    .await
-}
-
-async fn starve(site: &Rc<Site>) -> Totals {
-    heals::check(site, async {}).await;
-    for host in &site.hosts {
-        tokio::spawn(faults::starve(host.clone(), starved_stays_up::STALL, Duration::from_secs(3_600)));
-    }
-    tokio::spawn(starved_stays_up::watch(site.hosts.clone()));
-    let added = site.planned(Plan::Off);
-    added.iter().for_each(|host| operator::join(host));
-    heals::check_starved(site, sleep(Duration::from_secs(60))).await;
-    heals::check_starved(site, join_all(added.iter().map(|host| operator::remove(site, host)))).await;
-    Totals { faults: site.hosts.len(), commands: 2 * added.len(), ..Totals::default() }
-}
-
-async fn cripple_leader(site: &Site, mut dice: Dice) -> Totals {
-    site.planned(Plan::Off).iter().for_each(|host| operator::join(host));
-    heals::check(site, async {}).await;
-    let group = dice.below(2);
-    let leads =
-        |host: &Rc<Host>| host.server().is_some_and(|server| server.cluster.groups()[group].is_leader);
-    let (leader, others): (Vec<_>, Vec<_>) = site.hosts.iter().cloned().partition(leads);
-    tokio::spawn(starved_stays_up::watch(others.clone()));
-    let fault = faults::cripple(leader[0].clone(), Duration::from_secs(60), dice);
-    heals::check(site, async { tokio::join!(fault, majority_goes_on::check(&others)) }).await;
-    Totals { faults: 1, ..Totals::default() }
+    heals::check(site, async { Totals::of(sum(faults).await, sum(commands).await) }).await
 }

@@ -43,6 +43,13 @@ impl Scene {
         phone
     }
 
+    /// Ends such a phone when `desk` has the copy. If it ended before, the desk would get the message itself.
+    async fn lose_phone(&mut self, desk: &mut Client) {
+        let phone = self.phone().await;
+        assert_eq!(until(desk, "copy").await, ["copy"]);
+        phone.close().await.unwrap();
+    }
+
     async fn send(&mut self, to: &str, id: &str, more: &str) {
         let message = format!("<message type='chat' to='{to}' id='{id}'><body>?</body>{more}</message>");
         self.sender.send(&message).await.unwrap();
@@ -73,8 +80,8 @@ async fn until(client: &mut Client, last: &str) -> Vec<String> {
 async fn a_message_does_not_follow_its_copy() {
     let mut scene = Scene::start().await;
     let mut desk = scene.desk().await;
-    scene.phone().await.close().await.unwrap();
-    assert_eq!(until(&mut desk, "last").await, ["copy", "last"]);
+    scene.lose_phone(&mut desk).await;
+    assert_eq!(until(&mut desk, "last").await, ["last"]);
     desk.close().await.unwrap();
     assert_eq!(scene.waiting().await, [""; 0]);
 }
@@ -85,8 +92,8 @@ async fn a_message_is_kept_until_its_copy_is_acknowledged() {
         let mut scene = Scene::start().await;
         let mut desk = scene.desk().await;
         Resumable::enable(&mut desk, &scene.account).await.unwrap();
-        scene.phone().await.close().await.unwrap();
-        assert_eq!(until(&mut desk, "last").await, ["copy", "last"]);
+        scene.lose_phone(&mut desk).await;
+        assert_eq!(until(&mut desk, "last").await, ["last"]);
         desk.send(&format!("<a xmlns='{}' h='{acknowledged}'/>", ns::STREAM_MANAGEMENT)).await.unwrap();
         desk.close().await.unwrap();
         assert_eq!(scene.waiting().await, waiting, "after {acknowledged} acknowledged");

@@ -139,6 +139,17 @@ async fn who_waits_to_be_told_of_is_told_of_once() {
     }
 }
 
+#[test]
+fn an_alert_stays_one_if_a_receipt_follows_it() {
+    let service = PushServiceId::of(&alice(), KEY);
+    let (alert, silent) = (MessageSummary::of(&alice(), Some(&message())), MessageSummary::default());
+    let pushes = Pushes::default();
+    assert_eq!([&silent, &alert, &silent].map(|news| pushes.begin(&alice(), service, news)), [true, false, false]);
+    let next = pushes.end(&alice(), service).unwrap();
+    let form = String::from(&summary(&config::Push::default(), None, &next).to_element());
+    assert!(form.contains(PLACEHOLDER), "{form}");
+}
+
 /// While a service has not answered, it gets no further notification. After its answer, it gets one for all new messages.
 #[tokio::test]
 async fn a_service_is_told_of_more_when_it_has_answered() {

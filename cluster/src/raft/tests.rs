@@ -10,7 +10,7 @@ use althing_proto::jid::FullJid;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, maybe_done};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -470,14 +470,15 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
     };
     let leader = agreed_leader(&nodes).await;
     let (leader, node) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
-    let mut begun: Vec<_> =
-        (0..1_000).map(|number| Box::pin(node.store_group.proposer.propose(row(number), TIMEOUT))).collect();
-    // The order of these polls is the order of the commands.
+    let propose = |number| Box::pin(maybe_done(node.store_group.proposer.propose(row(number), TIMEOUT)));
+    let mut begun: Vec<_> = (0..1_000).map(propose).collect();
+    // The order of these polls is the order of the commands. If this thread is preempted, one poll can already find the reply.
     for proposal in &mut begun {
-        assert!(tokio::task::unconstrained(proposal).now_or_never().is_none());
+        tokio::task::unconstrained(proposal).now_or_never();
     }
     begun.truncate(900);
-    let (replies, ()) = tokio::join!(join_all(begun), leader.store_group.transfer_leadership());
+    tokio::join!(join_all(&mut begun), leader.store_group.transfer_leadership());
+    let replies: Vec<_> = begun.iter_mut().map(|proposal| proposal.as_mut().take_output().unwrap()).collect();
     assert!(replies.iter().all(Result::is_ok), "{:?}", replies.iter().find(|reply| reply.is_err()));
     assert!(node.store_group.barrier.pass(TIMEOUT).await);
     let rows = node.rows.0.lock().0.clone();

@@ -144,7 +144,10 @@ fn an_alert_stays_one_if_a_receipt_follows_it() {
     let service = PushServiceId::of(&alice(), KEY);
     let (alert, silent) = (MessageSummary::of(&alice(), Some(&message())), MessageSummary::default());
     let pushes = Pushes::default();
-    assert_eq!([&silent, &alert, &silent].map(|news| pushes.begin(&alice(), service, news)), [true, false, false]);
+    assert_eq!(
+        [&silent, &alert, &silent].map(|news| pushes.begin(&alice(), service, news)),
+        [true, false, false]
+    );
     let next = pushes.end(&alice(), service).unwrap();
     let form = String::from(&summary(&config::Push::default(), None, &next).to_element());
     assert!(form.contains(PLACEHOLDER), "{form}");

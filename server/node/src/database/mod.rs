@@ -236,6 +236,8 @@ impl ExternalStore for Database {
     }
 
     fn waiting_for(&self) -> Option<String> {
+        // Before the first attempt the node waits for the leader, and the database is not the cause.
+        self.owner.get()?;
         self.problem().map(|problem| format!("the database: {problem}"))
     }
 }

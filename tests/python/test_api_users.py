@@ -224,8 +224,9 @@ def test_a_stopped_server_deletes_a_user_with_contacts_and_rooms(tmp_path):
         assert "deleted" in node.run("user", "delete", ann.jid)
         assert node.run("user", "list").split() == [ben.jid]
         node.start()
-        shown = node.run("room", "show", room)
-        assert ben.jid in shown and ann.jid not in shown
+        # If the node has stopped before it stored that the occupant left, the room finds that out after the start.
+        until(lambda: ann.jid not in node.run("room", "show", room), "the room forgets the deleted user")
+        assert ben.jid in node.run("room", "show", room)
 
 
 def test_oauthbearer_takes_a_token_where_it_is_offered(tmp_path):

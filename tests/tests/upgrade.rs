@@ -279,6 +279,7 @@ async fn go_back_and_forth(cluster: &mut TestCluster, node: usize, released: &Pa
 async fn check_refusal(cluster: &mut TestCluster, released: &Path) -> Result<()> {
     let node = cluster.node_mut(0);
     node.until_log_in_segments().await?;
+    node.until_logged(&["the storage format is upgraded"]).await?;
     node.terminate().await?;
     node.set_binary(Some(released.to_owned()));
     node.spawn()?;

@@ -25,6 +25,7 @@ mod reload;
 mod renewal;
 mod retention;
 mod stop;
+mod storage_format;
 pub mod tasks;
 pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
@@ -302,6 +303,8 @@ impl Node {
             .map(Arc::new);
         let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
         let admin = open_admin(&operations, reloader.clone(), admin_tls)?;
+        // Last, so that the earlier release can still open the store after a failed start.
+        tasks.push(actix_rt::spawn(storage_format::switch_after_upgrade(Arc::clone(&context))));
         health.set_started();
         health.set_listening(true);
         if part.is_none() && database.is_none() {

@@ -9,7 +9,7 @@ use althing_cluster::store_log::RowReader;
 use crate::embedded::{Embedded, Memory};
 use crate::postgres::{Postgres, UNDO_VERSION};
 use crate::replicated::Replicated;
-use crate::{FreeSpace, StorageError};
+use crate::{FreeSpace, StorageError, format};
 
 /// Where the rows of a store are.
 #[derive(Clone)]
@@ -125,6 +125,23 @@ impl Engine {
     #[must_use]
     pub fn has_version(&self, version: u16) -> bool {
         self.group().is_none_or(|group| group.log.version() >= version)
+    }
+
+    /// Makes earlier releases refuse this store: see [`mod@format`]. PostgreSQL's number is raised before the next change is written.
+    ///
+    /// # Errors
+    /// The disk is nearly full, or the store has failed.
+    pub async fn switch_format(&self) -> Result<(), StorageError> {
+        if let Some(database) = self.postgres() {
+            database.switch_format();
+        }
+        if let Some(local) = self.local() { local.switch_format().await } else { Ok(()) }
+    }
+
+    /// The format of a backup that is made now, which is also the newest that can be restored.
+    #[must_use]
+    pub fn backup_format(&self) -> u32 {
+        if self.has_version(format::SINCE) { format::CURRENT } else { format::EARLIER }
     }
 
     /// The nodes with replicas, the leader first; `None` for a single server.

@@ -32,6 +32,7 @@ mod concerns;
 mod deprecated;
 mod engine;
 mod error;
+pub mod format;
 mod keyspace;
 mod outcomes;
 mod reply;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 
 use althing_engine::core::context::NodeContext;
-use althing_storage::embedded::backup::FORMAT;
+use althing_storage::format::{CURRENT, EARLIER};
 use althing_storage::{BeginRestore, Change, Engine, FinishRestore, StorageError};
 
 use super::protocol::Answer;
@@ -16,11 +16,18 @@ const STEP_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Begins a restore if the backup fits this server.
 pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<Answer> {
-    if head.format != FORMAT {
+    if ![EARLIER, CURRENT].contains(&head.format) {
         bail!(
-            "the backup has rows of format {}, made by release {}; this node reads format {FORMAT}: restore it with the release \
-             that made it",
+            "the backup has rows of format {}, made by release {}; this node reads formats {EARLIER} and {CURRENT}: restore it \
+             with the release that made it",
             head.format,
+            head.release
+        );
+    }
+    if head.format > node.storage.engine.backup_format() {
+        bail!(
+            "the backup was made by release {}, but a member of this cluster runs an earlier release or has never started: \
+             upgrade and start all members first",
             head.release
         );
     }

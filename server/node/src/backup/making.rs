@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use althing_cluster::raft::store_machine;
 use althing_cluster::store_log::RowReader;
 use althing_engine::core::context::NodeContext;
-use althing_storage::embedded::backup::{FORMAT, without_private_keys};
+use althing_storage::embedded::backup::without_private_keys;
 use althing_storage::{Engine, StorageError};
 
 use super::file::Head;
@@ -53,7 +53,7 @@ impl CurrentBackup {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             node: config.node.name.clone(),
             domains: config.configured_domains().to_vec(),
-            format: FORMAT,
+            format: node.storage.engine.backup_format(),
             index: reader.mark().and_then(|mark| store_machine::index_of(&mark)),
         };
         let (questions, asked) = mpsc::channel(1);

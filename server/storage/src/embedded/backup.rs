@@ -20,8 +20,8 @@ pub use crate::outcomes::RestoreRefusal;
 
 pub(crate) const ROWS: &[Keyspace] = &[keys::STORE];
 
-/// The format of keys and values that this release reads and writes.
-pub const FORMAT: u32 = keys::FORMAT_VERSION;
+/// The newest format of the rows in a backup.
+pub const FORMAT: u32 = crate::format::CURRENT;
 
 /// Maximum size of the rows in one command, unless a single row is larger. It is below the limit of the Raft log.
 const PART_BYTES: usize = 64 << 10;

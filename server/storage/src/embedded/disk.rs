@@ -6,6 +6,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use althing_cluster::durable;
 
@@ -15,11 +16,13 @@ use super::fault::Fault;
 use super::lsm::Lsm;
 use super::tree::Tree;
 use super::{EmbeddedOptions, keys, parts};
-use crate::StorageEngine;
+use crate::{StorageEngine, format};
 
 /// The open files of a store.
 pub(crate) struct Disk {
     database: Database,
+    /// Whether the store is known to have [`format::CURRENT`].
+    is_switched: AtomicBool,
     /// Locked while the database is open. Declared last, so that it is released after `database`.
     lock: File,
 }
@@ -46,6 +49,10 @@ pub(crate) struct Opened {
 }
 
 impl Disk {
+    fn new(database: Database, lock: File) -> Self {
+        Disk { database, is_switched: AtomicBool::new(false), lock }
+    }
+
     /// Opens or creates the store below `dir`. Rows of another engine are copied first.
     pub(crate) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Opened, StorageError> {
         let path = folder(dir, options.engine);
@@ -54,7 +61,7 @@ impl Disk {
         // Only the owner may read the store, since the keys in it allow to log in as any user.
         durable::create_private(&path).map_err(|error| io(&path, "create", &error))?;
         let OpenDatabase { database, rows, spill } = Database::open(&path, options)?;
-        let disk = Disk { database, lock };
+        let disk = Disk::new(database, lock);
         guarded(&path, "read", || disk.check_format(&path, rows.is_empty()))??;
         Ok(Opened { path, disk, rows, spill })
     }
@@ -62,7 +69,7 @@ impl Disk {
     /// Checks the format number, and writes it to a new store. A store without a number is new, unless the lock file
     /// says that it was in use: sled takes some damaged files for an empty database.
     fn check_format(&self, path: &Path, is_empty: bool) -> Result<Result<(), StorageError>, Fault> {
-        let expected = self.database.newest_format();
+        let expected = self.database.initial_format();
         let Some(found) = self.database.format()? else {
             let was_used = self.lock.metadata()?.len() > 0;
             if was_used || !is_empty {
@@ -74,15 +81,31 @@ impl Disk {
             lock.sync_all()?;
             return Ok(Ok(()));
         };
-        if found == expected {
+        self.is_switched.store(found == format::CURRENT, Ordering::Relaxed);
+        if found == expected || found == format::CURRENT {
             return Ok(Ok(()));
         }
-        if found == keys::FORMAT_VERSION {
+        if found == format::EARLIER {
             // This release also reads the older format. The new number prevents that an older release opens the store:
             // it would take the first part of a row for the whole row.
             return self.database.set_format(expected).map(Ok);
         }
-        Ok(Err(StorageError::WrongVersion { path: path.to_owned(), found, expected }))
+        Ok(Err(StorageError::WrongVersion { path: path.to_owned(), found, expected: format::CURRENT }))
+    }
+
+    /// Whether the store has [`format::CURRENT`].
+    pub(crate) fn is_switched(&self) -> bool {
+        self.is_switched.load(Ordering::Relaxed)
+    }
+
+    /// Durably raises the format number to [`format::CURRENT`].
+    pub(crate) fn switch_format(&self) -> Result<(), Fault> {
+        if !self.is_switched() {
+            self.database.set_format(format::CURRENT)?;
+            self.is_switched.store(true, Ordering::Relaxed);
+            format::log_switch();
+        }
+        Ok(())
     }
 
     /// Writes a batch to the tree of rows, completely or not at all, even after a crash. The guard that `lock`
@@ -166,11 +189,11 @@ impl Database {
         }
     }
 
-    /// The format number that this release writes.
-    fn newest_format(&self) -> u32 {
+    /// The format number until the switch. A new store has it too, because its cluster may have older members.
+    fn initial_format(&self) -> u32 {
         match self {
             Database::Sled(_) => parts::FORMAT_VERSION,
-            Database::Fjall(..) => keys::FORMAT_VERSION,
+            Database::Fjall(..) => format::EARLIER,
         }
     }
 

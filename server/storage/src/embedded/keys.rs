@@ -27,10 +27,6 @@ pub(crate) const FORMAT_TREE: &str = "format";
 /// The key of the format number, a big-endian u32. In a sled store it is in the default tree.
 pub(crate) const FORMAT: &[u8] = b"format";
 
-/// The format that this release reads and writes. If the layout of keys or values changes, the number has to change,
-/// and so has the format of the tables in `postgres/schema.rs`.
-pub(crate) const FORMAT_VERSION: u32 = 2;
-
 /// Rows about the store itself, without data of users.
 pub(crate) const STORE: Keyspace = Keyspace::of_nobody(b'm').locked_by(LockScope::Store).restored(left_out);
 

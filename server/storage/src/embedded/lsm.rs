@@ -54,8 +54,8 @@ pub(crate) struct Lsm {
     pub(super) rows: LsmTree,
     /// The tree for old values of snapshots.
     pub(super) spill: LsmTree,
-    /// The keyspace that contains the format number.
-    format: fjall::Keyspace,
+    /// The keyspace that contains the format number. Locked, because the upkeep thread writes back the number that it has read.
+    format: parking_lot::Mutex<fjall::Keyspace>,
     /// Number of batches that were ever written. The row [`keys::BATCHES`] has the same number.
     batches: AtomicU64,
     flushed: FlushedBatches,
@@ -95,7 +95,7 @@ impl Lsm {
             database,
             rows: rows.into(),
             spill: spill.into(),
-            format,
+            format: format.into(),
             batches: AtomicU64::new(batches),
             flushed: FlushedBatches::open(path)?,
             deleted: AtomicU64::new(u64::MAX / 2),
@@ -162,15 +162,16 @@ impl Lsm {
 
     /// The bytes of the format number.
     pub(super) fn format(&self) -> Result<Option<Vec<u8>>, Fault> {
-        Ok(self.format.get(keys::FORMAT)?.map(|found| found.to_vec()))
+        Ok(self.format.lock().get(keys::FORMAT)?.map(|found| found.to_vec()))
     }
 
     /// Writes the format number.
     pub(super) fn set_format(&self, format: [u8; 4]) -> Result<(), Fault> {
-        self.format.insert(keys::FORMAT, format)?;
+        let keyspace = self.format.lock();
+        keyspace.insert(keys::FORMAT, format)?;
         // fjall deletes a journal only when all keyspaces that wrote to it are flushed. This one has no later writes
         // that would flush it, so it is flushed here.
-        Ok(self.format.rotate_memtable_and_wait()?)
+        Ok(keyspace.rotate_memtable_and_wait()?)
     }
 }
 

@@ -13,7 +13,7 @@ use althing_cluster::durable::Batch;
 pub(super) const PART_BYTES: usize = 6 << 10;
 
 /// The format of a sled store with split rows. In the format before it
-/// ([`keys::FORMAT_VERSION`](super::keys::FORMAT_VERSION)) no row is split.
+/// ([`EARLIER`](crate::format::EARLIER)) no row is split.
 pub(super) const FORMAT_VERSION: u32 = 3;
 
 /// The keys of all rows are greater than this one.

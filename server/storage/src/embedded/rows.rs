@@ -231,6 +231,16 @@ impl Rows {
         self.disk.as_ref().map_or(Ok(()), Disk::flush)
     }
 
+    /// Whether earlier releases refuse these rows.
+    pub(crate) fn is_switched(&self) -> bool {
+        self.disk.as_ref().is_none_or(Disk::is_switched)
+    }
+
+    /// Makes earlier releases refuse these rows.
+    pub(crate) fn switch_format(&self) -> Result<(), Fault> {
+        self.disk.as_ref().map_or(Ok(()), Disk::switch_format)
+    }
+
     /// Whether threads may wait forever for data that could not be written.
     pub(crate) fn is_stuck(&self) -> bool {
         self.disk.as_ref().is_some_and(Disk::has_failed)

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
+use althing_cluster::disk::SpaceLevel;
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
@@ -90,6 +91,15 @@ impl Embedded {
     /// The disk that contains the store.
     pub(crate) fn disk(&self) -> Arc<DiskSpace> {
         Arc::clone(&self.space)
+    }
+
+    /// See [`Engine::switch_format`](crate::Engine::switch_format).
+    pub(crate) async fn switch_format(&self) -> Result<(), StorageError> {
+        if self.rows.upgrade().is_some_and(|rows| rows.is_switched()) {
+            return Ok(());
+        }
+        self.space.admit(SpaceLevel::Enough)?;
+        self.on_writer(|rows| rows.switch_format().map_err(|fault| rows.fail(fault))).await
     }
 
     async fn write(&self, command: Command, is_durable: bool) -> Result<Reply, StorageError> {

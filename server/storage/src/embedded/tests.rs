@@ -226,9 +226,28 @@ async fn another_format_is_refused_untouched() {
     open(dir.path()).unwrap().close().await.unwrap();
     with_sled(dir.path(), |db, _| drop(db.insert(keys::FORMAT, &7_u32.to_be_bytes()).unwrap()));
     let path = dir.path().join(keys::DIRECTORY);
-    let refused = StorageError::WrongVersion { path, found: 7, expected: super::parts::FORMAT_VERSION };
+    let refused = StorageError::WrongVersion { path, found: 7, expected: crate::format::CURRENT };
     assert_eq!(failure(dir.path()), refused);
     assert_eq!(failure(dir.path()), refused);
+}
+
+#[tokio::test]
+async fn the_format_is_raised_by_the_switch_and_survives_a_change_of_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let expect_format = |format: u32| {
+        with_sled(dir.path(), |db, _| {
+            assert_eq!(db.get(keys::FORMAT).unwrap().unwrap(), format.to_be_bytes())
+        });
+    };
+    open(dir.path()).unwrap().close().await.unwrap();
+    expect_format(3);
+    let storage = open(dir.path()).unwrap();
+    storage.engine.switch_format().await.unwrap();
+    storage.close().await.unwrap();
+    open(dir.path()).unwrap().close().await.unwrap();
+    expect_format(4);
+    let fjall = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
+    assert!(super::recovery::open(dir.path(), fjall).unwrap().is_switched());
 }
 
 #[tokio::test]

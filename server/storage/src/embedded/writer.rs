@@ -14,7 +14,7 @@ use super::keys;
 use super::rows::Rows;
 use super::view::View;
 use crate::concerns::accounts::finish_deletion;
-use crate::{Command, Reply, StorageError};
+use crate::{Command, Reply, StorageError, format};
 
 /// Maximum number of commands that share one flush. Readers wait for a batch of this size for some milliseconds.
 const GROUP: usize = 512;
@@ -113,6 +113,7 @@ fn apply(rows: &Rows, commands: Vec<Command>) -> Result<Vec<Result<Reply, Storag
     let written = (|| {
         let mut view = View::new(rows);
         for command in commands {
+            ensure_format(rows, &command)?;
             answers.push(command.apply(&mut view).map_err(|fault| rows.explain(fault, "apply a change to")));
             if view.is_full() {
                 write(rows, std::mem::replace(&mut view, View::new(rows)))?;
@@ -145,7 +146,10 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     for (number, command) in (1_u64..).zip(commands) {
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),
-            Ok(command) => command.apply(&mut view)?,
+            Ok(command) => {
+                ensure_format(rows, &command)?;
+                command.apply(&mut view)?
+            }
             // Other replicas may know this command. If this one skipped it, its rows would differ from then on.
             Err(error) => return Err(Fault::command(command, &error)),
         };
@@ -165,6 +169,11 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     view.put(keys::MARK, Some(seal(&replies)));
     write(rows, view)?;
     Ok(replies)
+}
+
+/// Makes the format switch before a change that earlier releases do not know.
+fn ensure_format(rows: &Rows, command: &Command) -> Result<(), Fault> {
+    if command.since() >= format::SINCE { rows.switch_format() } else { Ok(()) }
 }
 
 /// Refuses writes after a failure, and while the rows are being replaced.

@@ -6,8 +6,8 @@ use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure, optional};
 
 /// The format of the tables that this release reads and writes. It also covers the encoding of the rows, and the table and slot of
-/// each key.
-pub const FORMAT: u32 = STEPS.len() as u32;
+/// each key. Format 2 has the tables of format 1, and begins at the [switch](crate::format).
+pub const FORMAT: u32 = 2;
 
 /// How often a statement is tried while other nodes create the same tables. A wait for a lock takes a second.
 const ATTEMPTS: usize = 30;
@@ -39,6 +39,7 @@ const CREATE_META: &str = "CREATE TABLE IF NOT EXISTS althing_meta (id bigint PR
                            slots bigint NOT NULL, owner bytea, is_taking_over boolean NOT NULL)";
 const INSERT_META: &str = "INSERT INTO althing_meta VALUES (1, 0, $1, NULL, false) ON CONFLICT DO NOTHING";
 const SET_FORMAT: &str = "UPDATE althing_meta SET format = format + 1 WHERE format = $1 RETURNING format";
+const SWITCH_FORMAT: &str = "UPDATE althing_meta SET format = $1 WHERE format < $1";
 const READ_META: &str = "SELECT format, slots, owner, is_taking_over FROM althing_meta";
 
 /// Reads the [`Meta`], and keeps it as it is until the transaction ends.
@@ -94,7 +95,7 @@ impl Meta {
     }
 }
 
-/// Brings the tables from the format `found` to [`FORMAT`].
+/// Creates the tables that the format `found` lacks.
 pub(super) fn upgrade(connection: &Connection, found: u32, slots: u32) -> Result<(), Failure> {
     if found == 0 {
         repeat(|| connection.execute(CREATE_META))?;
@@ -108,6 +109,15 @@ pub(super) fn upgrade(connection: &Connection, found: u32, slots: u32) -> Result
             optional(connection.execute(sql))?;
         }
         repeat(|| set_format(connection, format, step).or_else(|failure| roll_back(connection, failure)))?;
+    }
+    Ok(())
+}
+
+/// Raises the format to [`FORMAT`], which earlier releases refuse.
+pub(super) fn switch_format(connection: &Connection) -> Result<(), Failure> {
+    if Meta::read(connection)?.format < FORMAT {
+        transact(connection, |_| connection.query(Call::new(SWITCH_FORMAT).with(i64::from(FORMAT))))?;
+        crate::format::log_switch();
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The handle of the store in PostgreSQL, and what its threads share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use althing_cluster::disk::SpaceLevel;
@@ -24,7 +24,7 @@ use super::writer::Writer;
 use super::writers::{self, Identity, Writing};
 use super::{backup, split, take_over};
 use crate::replicated::{Replicated, is_in_order, unknown_elsewhere};
-use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
+use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError, format};
 
 /// How long closing the store waits for the queued changes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,6 +44,8 @@ pub(super) struct Shared {
     pub(super) pool: Pool,
     /// Locked while a backup is read.
     pub(super) backup: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the writer has to make the format switch before it writes.
+    pub(super) needs_format: AtomicBool,
     status: watch::Sender<Status>,
     counters: Mutex<Counters>,
 }
@@ -159,6 +161,7 @@ impl Postgres {
             writing: Mutex::default(),
             pool: Pool::default(),
             backup: Arc::default(),
+            needs_format: AtomicBool::new(false),
             status: watch::Sender::new(Status::default()),
             counters: Mutex::default(),
             options,
@@ -260,6 +263,13 @@ impl Postgres {
         self.shared.status.borrow().is_full
     }
 
+    /// See [`Engine::switch_format`](crate::Engine::switch_format).
+    pub(crate) fn switch_format(&self) {
+        if !self.shared.needs_format.swap(true, Ordering::SeqCst) {
+            self.shared.changes.wake();
+        }
+    }
+
     /// Number of changes in the queue.
     pub(crate) fn queued(&self) -> usize {
         self.shared.changes.len()
@@ -293,6 +303,9 @@ impl StorageBackend for Postgres {
         command.check()?;
         if command.needed_space() == SpaceLevel::Enough && self.is_full() {
             return Err(StorageError::DatabaseFull);
+        }
+        if command.since() >= format::SINCE {
+            self.switch_format();
         }
         // A message that is refused overtakes nothing, but its sender sees an error. So it waits for a whole failover.
         let deadline =

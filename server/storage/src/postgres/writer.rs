@@ -2,6 +2,7 @@
 //! failure. No failure ends it: changes wait until their deadlines.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use althing_cluster::disk::SpaceLevel;
@@ -10,7 +11,7 @@ use super::batch::Waiting;
 use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure};
 use super::position::PositionFile;
-use super::schema::roll_back;
+use super::schema::{self, roll_back};
 use super::store::Shared;
 use super::tables::{self, Wanted};
 use super::transaction::Transaction;
@@ -56,6 +57,8 @@ pub(super) struct Writer<'a> {
     is_stalled: bool,
     /// Whether a transaction was committed since the last check.
     has_committed: bool,
+    /// Whether the format switch was made or seen on this connection. A failover can roll it back.
+    has_format: bool,
     next_check: Instant,
     next_settings: Instant,
     full_until: Instant,
@@ -77,6 +80,7 @@ impl<'a> Writer<'a> {
             limit: shared.options.batch.max(1),
             is_stalled: false,
             has_committed: false,
+            has_format: false,
             next_check: now,
             next_settings: now,
             full_until: now,
@@ -142,7 +146,21 @@ impl<'a> Writer<'a> {
                 _ => {}
             }
         }
-        self.write();
+        match self.ensure_format() {
+            Ok(()) => self.write(),
+            Err(failure) => self.detach(failure.error),
+        }
+    }
+
+    fn ensure_format(&mut self) -> Result<(), Failure> {
+        if !self.has_format
+            && self.shared.needs_format.load(Ordering::SeqCst)
+            && let Some(connection) = &self.connection
+        {
+            schema::switch_format(connection)?;
+            self.has_format = true;
+        }
+        Ok(())
     }
 
     /// Connects, and learns the result of an interrupted commit.
@@ -167,6 +185,7 @@ impl<'a> Writer<'a> {
     fn try_attach(&mut self, mut identity: Identity) -> Result<(), Failure> {
         // The old connection is closed first, which ends its transaction.
         self.connection = None;
+        self.has_format = false;
         let connection = self.shared.connector.connect()?;
         self.shared.count(|counters| counters.connects += 1);
         // A database that was emptied while the node runs is not taken for a new one.

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use super::super::super::StorageError;
 use super::super::batch::Batch;
 use super::super::keys::{COPY, OLD};
-use super::super::{EmbeddedOptions, keys, parts};
+use super::super::{EmbeddedOptions, parts};
 use super::{Database, Disk, OpenDatabase, folder, guarded, io};
-use crate::StorageEngine;
+use crate::{StorageEngine, format};
 
 /// Number of rows in one batch of the copy.
 const ROWS_PER_BATCH: usize = 2_000;
@@ -50,21 +50,23 @@ fn copy(dir: &Path, old: &Path, options: EmbeddedOptions) -> Result<(), StorageE
     }
     let sled = EmbeddedOptions { engine: StorageEngine::Sled, ..options };
     let OpenDatabase { database: from, rows, .. } = Database::open(old, sled)?;
-    let format = guarded(old, "read", || from.format())?;
-    if ![Some(keys::FORMAT_VERSION), Some(parts::FORMAT_VERSION)].contains(&format) {
-        let found = format.unwrap_or_default();
-        return Err(StorageError::WrongVersion {
-            path: old.to_owned(),
-            found,
-            expected: parts::FORMAT_VERSION,
-        });
-    }
+    let format = match guarded(old, "read", || from.format())?.unwrap_or_default() {
+        format::EARLIER | parts::FORMAT_VERSION => format::EARLIER,
+        format::CURRENT => format::CURRENT,
+        found => {
+            return Err(StorageError::WrongVersion {
+                path: old.to_owned(),
+                found,
+                expected: format::CURRENT,
+            });
+        }
+    };
     super::durable::create_private(&copy).map_err(|error| io(&copy, "create", &error))?;
     let OpenDatabase { database: to, rows: copied, .. } = Database::open(&copy, options)?;
     // The folder of the copy serves as its lock file. No other process uses it, because it has just been
     // created.
     let lock = File::open(&copy).map_err(|error| io(&copy, "open", &error))?;
-    let to = Disk { database: to, lock };
+    let to = Disk::new(to, lock);
     guarded(old, "copy", || {
         let (mut batch, mut count, mut shown) = (Batch::new(), 0_u64, Instant::now());
         for row in rows.iter() {
@@ -80,7 +82,7 @@ fn copy(dir: &Path, old: &Path, options: EmbeddedOptions) -> Result<(), StorageE
             }
         }
         to.apply(&copied, &batch, || ())?;
-        to.database.set_format(keys::FORMAT_VERSION)?;
+        to.database.set_format(format)?;
         tracing::info!(rows = count, "the store is taken over from sled");
         Ok(())
     })

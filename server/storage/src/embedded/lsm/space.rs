@@ -40,9 +40,10 @@ impl Lsm {
     /// Deletes the tables that compactions have replaced. fjall does this only when the memory table of a keyspace is
     /// full, which never happens while writes are refused. So the smallest keyspace is flushed.
     pub(crate) fn delete_replaced_tables(&self) -> Result<(), Fault> {
-        if let Some(format) = self.format.get(keys::FORMAT)? {
-            self.format.insert(keys::FORMAT, format)?;
-            self.format.rotate_memtable()?;
+        let keyspace = self.format.lock();
+        if let Some(format) = keyspace.get(keys::FORMAT)? {
+            keyspace.insert(keys::FORMAT, format)?;
+            keyspace.rotate_memtable()?;
         }
         Ok(())
     }

@@ -493,6 +493,15 @@ cluster_tasks! {
         first_bind: BindIndex,
     } -> (), since 4, InOrder;
 
+    /// Asks how far connected sessions have received some messages of a room. For each, the reply has the number of messages
+    /// before the first one that its client has yet to acknowledge (XEP-0198).
+    112 CountReceivedMessages {
+        /// The bind indices of the sessions.
+        sessions: Vec<BindIndex>,
+        /// The stanza IDs of the messages, in the order of the room.
+        messages: Vec<StanzaId>,
+    } -> Vec<(BindIndex, u64)>, since 6, Aside;
+
     /// Activates a transfer of the proxy (XEP-0065) if the node has both of its connections.
     155 ActivateBytestream {
         /// The SHA-1 hash that names the bytestream.

@@ -226,6 +226,18 @@ def test_a_text_in_a_room_names_its_absent_members(cluster, api):
     assert sorted(event["data"]["users"]) == sorted([asleep.jid, absent.jid]) and event["apikey"] == "shop"
 
 
+def test_a_text_in_a_room_names_members_who_have_not_acknowledged_it(cluster, api):
+    reader = Reader(api, kinds="message.undelivered")
+    author, silent, reached = (new_user(api) for _ in range(3))
+    room = new_room(api, [author.jid, silent.jid, reached.jid])
+    phones = [online(node, silent, ENABLE) for node in cluster.nodes]
+    devices = [online(cluster.nodes[1], reached, ENABLE), online(cluster.nodes[2], reached)]
+    for client in phones + devices:
+        enter(client, room, "silent" if client in phones else "reached")
+    id = send(api, author.jid, room, "anybody?")
+    assert reader.until("message.undelivered", room=room, id=id)["data"]["users"] == [silent.jid]
+
+
 def test_json_that_is_too_deep_for_a_reader_is_only_in_the_xml(cluster, api):
     reader, (ann, ben) = Reader(api), (new_user(api) for _ in range(2))
     client = online(cluster.nodes[0], ann)

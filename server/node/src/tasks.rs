@@ -365,6 +365,9 @@ impl NodeExecutor {
             ClusterTask::FindBoshSessions(task) => {
                 TaskReply::FindBoshSessions(overview::find_bosh_here(node, task.sessions))
             }
+            ClusterTask::CountReceivedMessages(task) => {
+                TaskReply::CountReceivedMessages(Box::pin(overview::count_received_here(node, task)).await)
+            }
             ClusterTask::DescribePresences(task) => {
                 TaskReply::DescribePresences(overview::presences_here(node, &task.sessions))
             }

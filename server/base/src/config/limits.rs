@@ -54,7 +54,8 @@ section! {
         /// Bytes of stanzas that can wait to be processed by a session. Above this limit, the same happens as above
         /// `mailbox_stanzas`.
         mailbox_bytes: usize = 1_048_576, in 65536..=1073741824;
-        /// Maximum number of sessions of an account. Further ones are refused with `resource-constraint`.
+        /// Maximum number of sessions of an account. At the limit, a login evicts a disconnected session. If all are connected, it
+        /// is refused with `resource-constraint`.
         sessions_per_account: usize = 100, in 1..=100000;
         /// Stanzas per second that a node reads from all sessions of an account together. A faster account is slowed down;
         /// nothing is refused. 0: no limit.

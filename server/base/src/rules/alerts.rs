@@ -15,12 +15,16 @@ const FOLLOW_UPS: [(&str, &str); 3] = [
     ("reactions", "urn:xmpp:reactions:0"),
 ];
 
-/// The children that alert without a text.
-const ALERTS: [(&str, &str); 4] = [
+/// The children of a message that make a phone ring.
+const CALLS: [(&str, &str); 2] = [
     // XEP-0353: a call.
     ("propose", "urn:xmpp:jingle-message:0"),
     // XEP-0482: an invitation to a call.
     ("invite", "urn:xmpp:call-invites:0"),
+];
+
+/// Other children that alert without a text.
+const ALERTS: [(&str, &str); 2] = [
     // XEP-0249: an invitation to a room.
     ("x", ns::DIRECT_INVITATION),
     // XEP-0452: a mention in a room of another server.
@@ -48,7 +52,19 @@ pub fn is_alert(message: &Element) -> bool {
     message.children().any(|child| child.is("body", ns::CLIENT) && child.texts().any(|it| !it.is_empty()))
         || is_encrypted(message)
         || has_any(&ALERTS)
+        || is_call(message)
         || message.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER))
+}
+
+/// Whether the sender of a stanza is waiting for the user to pick up: a message that proposes a call, or an IQ that initiates a
+/// Jingle session (XEP-0166 §6.2).
+#[must_use]
+pub fn is_call(stanza: &Element) -> bool {
+    if stanza.name() != "iq" {
+        return CALLS.iter().any(|(name, ns)| stanza.has_child(name, *ns));
+    }
+    let action = stanza.get_child("jingle", "urn:xmpp:jingle:1").and_then(|jingle| jingle.attr("action"));
+    action == Some("session-initiate") && stanza.attr("type") == Some("set")
 }
 
 /// Whether the server cannot read the message (XEP-0380, XEP-0384).

@@ -15,7 +15,9 @@ pub mod receipts;
 mod remote;
 mod resumption;
 mod rooms;
+mod shared_chats;
 mod sleep;
+mod unacknowledged;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -92,6 +94,7 @@ pub struct Session {
     /// Whether and how the stream can be resumed.
     resumption: Resumption,
     sleep: sleep::Sleep,
+    calls: unacknowledged::CallWatch,
     occupants: KnownOccupants,
     draining: offline_messages::OfflineDelivery,
     /// Messages for the client, in the order of their numbers in the store.
@@ -137,6 +140,7 @@ impl Session {
             unsent: Vec::new(),
             resumption: Resumption::default(),
             sleep: sleep::Sleep::default(),
+            calls: unacknowledged::CallWatch::default(),
             occupants: KnownOccupants::default(),
             draining: offline_messages::OfflineDelivery::default(),
             order: order::Order::default(),

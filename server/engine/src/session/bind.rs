@@ -17,8 +17,8 @@ use althing_proto::stream::error::StreamCondition;
 use althing_proto::stream::{BindError, SessionFeatures};
 
 use super::actor::Session;
-use super::ending;
 use super::outbox::Outbox;
+use super::{ending, eviction};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
@@ -75,8 +75,10 @@ pub async fn bind_with(
         info!(%jid, "resource not bound: this node has lost contact with the cluster");
         return Err(BindError::Unavailable);
     }
-    let others = node.routes.locate_account(user).len();
-    if others >= node.config().limits.sessions_per_account && node.routes.locate(&jid).is_none() {
+    if eviction::excess_sessions(node, user, &jid) > 0
+        && !Box::pin(eviction::make_space(node, user, &jid)).await
+    {
+        let others = node.routes.locate_account(user).len();
         node.metrics.turns.bind_refused(BindRefused::Sessions);
         info!(%jid, others, "resource not bound: limits.sessions_per_account");
         return Err(BindError::ResourceConstraint);

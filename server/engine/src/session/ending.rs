@@ -67,7 +67,7 @@ pub async fn end_account(
     end_all(node, sessions, ending, reason).await
 }
 
-async fn end_all(
+pub(super) async fn end_all(
     node: &NodeContext,
     sessions: impl IntoIterator<Item = (FullJid, Route)>,
     ending: Ending,

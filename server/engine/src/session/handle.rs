@@ -25,6 +25,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
 use althing_proto::stream::server::Pair;
@@ -138,6 +139,7 @@ session_actor! {
     ;
     return_effects(JobEffects) -> bool,
     can_move(CanMove) -> bool,
+    count_received(CountReceived) -> usize,
     check_receipts(CheckReceipts) -> bool,
     advance(Advance) -> Progress,
     detach(Detach) -> bool,
@@ -413,6 +415,11 @@ impl SessionHandle {
     /// Closes the connection if the client is idle and can resume its stream. Returns whether it was closed.
     pub async fn close_if_idle(&self) -> bool {
         self.actor.close_if_idle(CloseIfIdle).await.unwrap_or(false)
+    }
+
+    /// See [`CountReceived`]. The caller sets the deadline.
+    pub async fn count_received(&self, positions: Arc<HashMap<StanzaId, usize>>) -> usize {
+        self.actor.count_received(CountReceived(positions)).await.unwrap_or(0)
     }
 
     /// Whether the session can be transferred to another connection.
@@ -721,6 +728,12 @@ pub struct CloseIfIdle;
 #[rtype(result = "bool")]
 pub struct CanMove;
 
+/// Asks how many messages of a room, given with their positions in order, precede the first one that the client has yet to
+/// acknowledge. The response is 0 if the session is disconnected.
+#[derive(Message)]
+#[rtype(result = "usize")]
+pub struct CountReceived(pub Arc<HashMap<StanzaId, usize>>);
+
 /// The stream will continue on another connection. The session answers when all received stanzas are handled. Then [`HandOver`]
 /// follows.
 #[derive(Message)]
@@ -823,6 +836,7 @@ mod presence_tests {
             ;
             return_effects(JobEffects) -> bool,
             can_move(CanMove) -> bool,
+            count_received(CountReceived) -> usize,
             check_receipts(CheckReceipts) -> bool,
             advance(Advance) -> Progress,
             detach(Detach) -> bool,

@@ -7,6 +7,7 @@
 //! | `handle`, `pressure` | what other parts of the node see of a session |
 //! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
 //! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
+//! | `eviction` | which disconnected sessions give way at a limit |
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
 //! | `member_lists` | the members of shared roster groups, once for all sessions |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
@@ -20,6 +21,7 @@ pub mod announcements;
 pub mod bans;
 pub mod bind;
 pub mod ending;
+pub mod eviction;
 pub mod handle;
 pub mod handoff;
 pub mod inbox_checks;

@@ -13,7 +13,7 @@ use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route, RouteTable, is_session};
 use althing_cluster::task::{
-    DescribePresences, DescribeSessions, FindBoshSessions, SessionDetails, TaskReply,
+    CountReceivedMessages, DescribePresences, DescribeSessions, FindBoshSessions, SessionDetails, TaskReply,
 };
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
@@ -23,6 +23,12 @@ use crate::core::context::NodeContext;
 
 /// How long a node has to describe its sessions.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same while a login, a room or pending messages wait for the response.
+const DETACHED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a session has to report what its client has received. One that is further behind has not delivered the messages.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A longer text of a presence is cut, so that the answer of a node stays small.
 const MAX_STATUS_CHARS: usize = 256;
@@ -156,6 +162,35 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
         })
     };
     sessions.iter().filter_map(describe).collect()
+}
+
+/// Returns those of the sessions that are waiting to be resumed. Sessions of a node that does not respond are left out.
+pub async fn find_detached(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
+    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
+    for route in routes {
+        owned.entry(route.node).or_default().push(route.index);
+    }
+    let asked = owned.into_iter().map(|(owner, sessions)| async move {
+        if owner == node.node_id {
+            return describe_here(node, &sessions);
+        }
+        match node.links.ask(owner, DescribeSessions { sessions }.into(), DETACHED_TIMEOUT).await {
+            Ok(TaskReply::DescribeSessions(found)) => found,
+            _ => Vec::new(),
+        }
+    });
+    join_all(asked).await.into_iter().flatten().filter(|it| it.is_detached).map(|it| it.owner).collect()
+}
+
+/// Executes [`CountReceivedMessages`] for the sessions on this node.
+pub async fn count_received_here(node: &NodeContext, task: CountReceivedMessages) -> Vec<(BindIndex, u64)> {
+    let positions = &Arc::new(task.messages.into_iter().zip(0..).collect::<HashMap<_, usize>>());
+    let counts = task.sessions.into_iter().map(|index| async move {
+        let session = node.sessions.get(index).filter(|session| !session.shown().is_detached())?;
+        let count = tokio::time::timeout(COUNT_TIMEOUT, session.count_received(Arc::clone(positions))).await;
+        Some((index, count.unwrap_or(0) as u64))
+    });
+    join_all(counts).await.into_iter().flatten().collect()
 }
 
 /// Returns `<show/>` and `<status/>` of those of the sessions that publish a presence. Both are empty for the available sessions

@@ -80,6 +80,7 @@ pub(super) use lifecycle::Settings;
 pub(super) use mentions::Mention;
 pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
 use occupants::{Occupant, Review};
+pub(super) use presence::Crowding;
 pub(super) use private::PrivateCopy;
 pub(super) use queries::{Read, Wanted};
 pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
@@ -156,6 +157,8 @@ pub(super) struct Found {
     pub(super) retracted: Option<Retracted>,
     /// For each of its [`invitees`], the address that gets the invitation, or the reason why none does.
     pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
+    /// The disconnected clients that give way to its sender, who is joining at a limit.
+    pub(super) evicted: Vec<Jid>,
 }
 
 impl Incoming<'_> {

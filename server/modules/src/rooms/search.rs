@@ -1,39 +1,77 @@
-//! Looks up what a room cannot decide from its memory: the message that a stanza retracts, and the users that it invites.
+//! Looks up what a room cannot decide from its memory: the message that a stanza retracts, the users that it invites, and the
+//! clients that it evicts.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::components::to_component;
+use althing_engine::routing::deliver::Receiver;
+use althing_engine::session::{eviction, sleepers};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
-use super::room::{Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
+use super::room::{Crowding, Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
 use super::stored;
 
 /// The versions of a message are searched for in this many pages before it and after it. A page covers 2,000 messages, or 500 of
 /// the author. The room waits meanwhile.
 const MAX_VERSION_PAGES: usize = 5;
 
+/// Maximum number of disconnected candidates whose push registrations are read for one attempt to join.
+const MAX_PUSH_LOOKUPS: usize = 16;
+
 /// Looks up what a stanza to the room `jid` names.
 pub(super) async fn find(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     jid: &BareJid,
     room: &Room,
     incoming: &Incoming<'_>,
 ) -> Result<Found, StorageError> {
+    if let Some(crowding) = room.crowding(incoming) {
+        let evicted = find_evicted(node, &incoming.sender.jid, crowding).await?;
+        return Ok(Found { evicted, ..Found::default() });
+    }
     let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
     if id.is_none() && invitees.is_empty() || !room.deserves_search(incoming) {
         return Ok(Found::default());
     }
     let retracted = find_retracted(node, jid, room, incoming).await?;
     let receivers = try_join_all(invitees.iter().map(|to| find_invitee(node, incoming, to))).await?;
-    Ok(Found { retracted, invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)) })
+    Ok(Found {
+        retracted,
+        invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)),
+        ..Found::default()
+    })
+}
+
+/// Chooses the disconnected clients that give way to the client that is `joining`.
+async fn find_evicted(
+    node: &Arc<NodeContext>,
+    joining: &Jid,
+    crowding: Crowding,
+) -> Result<Vec<Jid>, StorageError> {
+    let locate = |client: &Jid| {
+        let jid = client.try_as_full().ok()?;
+        Some(Receiver { route: node.routes.locate(jid)?, jid: jid.clone() })
+    };
+    let holders: Vec<eviction::Holder> =
+        crowding.candidates.iter().filter_map(|clients| clients.iter().map(locate).collect()).collect();
+    let mut holders = eviction::keep_disconnected(node, holders).await;
+    holders.truncate(MAX_PUSH_LOOKUPS);
+    let Some(joining) = joining.try_as_full().ok().filter(|_| holders.len() >= crowding.excess) else {
+        return Ok(Vec::new());
+    };
+    // An evicted phone is woken and joins again. If it could evict another one, the phones would wake each other forever.
+    let may_evict_push = !sleepers::can_wake(node, joining).await?;
+    let evicted = eviction::choose(node, holders, crowding.excess, may_evict_push).await?;
+    Ok(evicted.into_iter().map(|session| session.jid.into()).collect())
 }
 
 /// Looks up the message that a stanza retracts.

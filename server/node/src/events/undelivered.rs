@@ -1,6 +1,6 @@
-//! Writes `message.undelivered`: for a message that is still in its inbox, and for the absent members of a room.
+//! Writes `message.undelivered`: for a message that is still in its inbox, and for the members of a room that it has not reached.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
 use std::ops::Range;
 use std::time::Duration;
@@ -9,14 +9,16 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
 use althing_base::rules::{alerts, own_xml};
+use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
-use althing_cluster::task::{DescribeSessions, TaskReply};
+use althing_cluster::task::{CountReceivedMessages, DescribeSessions, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_modules::archive::json_payload;
 use althing_modules::rooms::operator::{self, RoomError};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::muc::Affiliation;
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     EventText, FindWaitingMessages, GetAccountStatus, RecordUndelivered, StorageError, WaitingMessage,
@@ -31,7 +33,7 @@ const USERS_PER_EVENT: usize = 100;
 const CHANGE_BYTES: usize = 256 << 10;
 /// How many rooms are read at the same time.
 const CONCURRENT_ROOMS: usize = 8;
-/// How long a node has to tell which of its sessions are connected.
+/// How long a node has to report what its sessions have received.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the oldest messages that were stored before a time. Returns whether there were any.
@@ -48,7 +50,10 @@ pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool,
             None => writer.add(message).await?,
         }
     }
-    let find = |(room, messages)| async move { (absent_members(node, room).await, messages) };
+    let find = |(room, messages): (BareJid, Vec<WaitingMessage>)| async move {
+        let ids: Vec<_> = messages.iter().map(|message| message.id).collect();
+        (absent_members(node, room, &ids).await, messages)
+    };
     let mut rooms = stream::iter(rooms).map(find).buffered(CONCURRENT_ROOMS);
     while let Some((absent, messages)) = rooms.next().await {
         let absent = match absent {
@@ -61,9 +66,10 @@ pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool,
         };
         // Otherwise a flood in a large room would push all other events out of the log.
         let skipped = if absent.len() > USERS_PER_EVENT { messages.len().saturating_sub(1) } else { 0 };
-        for message in messages.into_iter().skip(skipped) {
+        for (position, message) in (0..).zip(messages).skip(skipped) {
             let author = message.from.to_bare();
-            let users = Vec::from_iter(absent.iter().filter(|user| **user != author).cloned());
+            let users = absent.iter().filter(|it| it.received <= position && it.user != author);
+            let users = Vec::from_iter(users.map(|it| it.user.clone()));
             for page in users.chunks(USERS_PER_EVENT) {
                 writer.add(WaitingMessage { users: page.to_vec(), ..message.clone() }).await?;
             }
@@ -93,8 +99,19 @@ async fn keep_alerts(
     Ok(kept)
 }
 
-/// The members of a room that are users of this server, and are not in it with a connected client.
-async fn absent_members(node: &NodeContext, room: BareJid) -> Result<Vec<BareJid>, RoomError> {
+/// A member that is missing some of the checked messages of a room.
+struct AbsentMember {
+    user: BareJid,
+    /// How many of the first messages have reached one of its clients.
+    received: u64,
+}
+
+/// The local members of a room that have no connected client in it that has received all `messages`.
+async fn absent_members(
+    node: &NodeContext,
+    room: BareJid,
+    messages: &[StanzaId],
+) -> Result<Vec<AbsentMember>, RoomError> {
     let (mut members, mut after) = (Vec::new(), None);
     loop {
         let page = operator::members(node, &room, after, usize::MAX).await?;
@@ -119,9 +136,14 @@ async fn absent_members(node: &NodeContext, room: BareJid) -> Result<Vec<BareJid
         has_more = page.next.is_some();
         after = page.next;
     }
-    let asked = sessions.into_iter().map(|(owner, sessions)| connected_users(node, owner, sessions));
-    let present: HashSet<BareJid> = join_all(asked).await.into_iter().flatten().collect();
-    members.retain(|user| !present.contains(user));
+    let asked = sessions.into_iter().map(|(owner, sessions)| count_received(node, owner, sessions, messages));
+    let mut counts = HashMap::<BareJid, u64>::new();
+    for (user, count) in join_all(asked).await.into_iter().flatten() {
+        let best = counts.entry(user).or_default();
+        *best = count.max(*best);
+    }
+    let received = |user: &BareJid| counts.get(user).copied().unwrap_or(0);
+    members.retain(|user| received(user) < messages.len() as u64);
     // An owner can make any address a member, and could fill the log with invented ones.
     let mut accounts = Vec::new();
     for page in members.chunks(USERS_PER_EVENT) {
@@ -129,22 +151,33 @@ async fn absent_members(node: &NodeContext, room: BareJid) -> Result<Vec<BareJid
         let found = node.storage.ask(queries).await.map_err(RoomError::Storage)?;
         accounts.extend(page.iter().zip(found).filter_map(|(user, status)| status.map(|_| user.clone())));
     }
-    Ok(accounts)
+    Ok(accounts.into_iter().map(|user| AbsentMember { received: received(&user), user }).collect())
 }
 
-/// The users of those sessions of a node that have a connection. None if the node does not answer.
-async fn connected_users(
+/// For each connected session of a node, its user and how many of the first `messages` it has received. Empty if the node does not
+/// respond.
+async fn count_received(
     node: &NodeContext,
     owner: NodeId,
-    mut sessions: HashMap<BindIndex, BareJid>,
-) -> Vec<BareJid> {
-    let task = DescribeSessions { sessions: sessions.keys().copied().collect() };
-    let Ok(TaskReply::DescribeSessions(found)) = node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await
-    else {
-        return Vec::new();
+    mut users: HashMap<BindIndex, BareJid>,
+    messages: &[StanzaId],
+) -> Vec<(BareJid, u64)> {
+    let sessions: Vec<_> = users.keys().copied().collect();
+    let task = CountReceivedMessages { sessions: sessions.clone(), messages: messages.to_vec() };
+    let mut reply = node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await;
+    if matches!(reply, Err(LinkError::TooOld { .. })) {
+        reply = node.links.ask(owner, DescribeSessions { sessions }.into(), ANSWER_TIMEOUT).await;
+    }
+    let counts = match reply {
+        Ok(TaskReply::CountReceivedMessages(counts)) => counts,
+        // An older release reports only who is connected.
+        Ok(TaskReply::DescribeSessions(found)) => {
+            let connected = found.into_iter().filter(|session| session.address.is_some());
+            connected.map(|session| (session.owner, messages.len() as u64)).collect()
+        }
+        _ => Vec::new(),
     };
-    let connected = found.into_iter().filter(|session| session.address.is_some());
-    connected.filter_map(|session| sessions.remove(&session.owner)).collect()
+    counts.into_iter().filter_map(|(index, count)| Some((users.remove(&index)?, count))).collect()
 }
 
 /// Collects events into changes of the store.

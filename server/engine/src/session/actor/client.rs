@@ -50,6 +50,7 @@ impl Session {
         };
         let bytes = promised.as_ref().unwrap_or(stanza).to_bytes();
         debug!(stop = "stream.connection", direction = "out", bytes = bytes.len());
+        self.watch_call(stanza, &bytes);
         let entry = self.choose_entry(stanza);
         let pushed = match self.inbox_id(stanza) {
             Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),

@@ -23,8 +23,8 @@ use althing_storage::{
     InboxQuota, InboxRead, Mailbox, RecordDevice, StorageError,
 };
 
-use super::Session;
 use super::background::IncomingStanza;
+use super::{Session, shared_chats};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::faults::Fault;
@@ -483,11 +483,12 @@ async fn page(
     let lock = node.routing().claims.lock(account).await;
     let mut live = inbox::live(node, account).await?;
     live.retain(|bind| !takes_own || *bind != recipient.bind);
-    let (store, user) = (storage.clone(), account.clone());
+    let read = InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES };
+    let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
     // A task of its own keeps the lock if the session ends.
     let claim = tokio::spawn(async move {
         let _lock = lock;
-        store.drain_inbox(&user, InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES }).await
+        store.drain_inbox(&user, claimed).await
     });
     let drained = claim.await.map_err(|_| StorageError::Closed)??;
     if faults::makes(Fault::DrainDeletes) {
@@ -498,7 +499,7 @@ async fn page(
         };
         storage.run(AcknowledgeMessages { messages: drained.messages.iter().map(arrived).collect() }).await?;
     }
-    Ok(drained)
+    Ok(shared_chats::merge(drained, shared_chats::read_page(node, account, &read).await?))
 }
 
 /// The number of ids that are remembered regardless of their age.

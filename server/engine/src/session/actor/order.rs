@@ -23,6 +23,7 @@ use althing_storage::{InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 use super::Session;
 use super::background::IncomingStanza;
 use super::offline_messages::STORE_RETRY_DELAY;
+use super::resumption::is_incoming_call;
 use crate::core::message_entry;
 use crate::core::message_entry::{CopyDirection, Entry};
 use crate::core::pipeline::Effects;
@@ -155,6 +156,7 @@ impl Session {
 
     fn enqueue_message(&mut self, entry: Arc<Entry>, ctx: &mut Context<Self>) {
         let index = self.state.index();
+        self.share_if_away(&entry, ctx);
         let stays_in_store = entry.is_pending && entry.is_recipient(index) && self.leaves_messages_in_store();
         if stays_in_store && let Some(stanza) = entry.with_stanza_id() {
             self.push_if_allowed(&stanza);
@@ -241,6 +243,9 @@ impl Session {
                 false => self.congested(&incoming),
             }
             return None;
+        }
+        if is_incoming_call(&incoming.stanza) {
+            self.push_if_allowed(&incoming.stanza);
         }
         self.order.buffer.insert_unnumbered(Unnumbered::IncomingStanza(incoming));
         self.send_ready(ctx);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use althing_base::metrics::Waiting;
-use althing_base::rules::alerts::is_alert_for;
+use althing_base::rules::alerts::{is_alert_for, is_call};
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::rules::own_xml;
@@ -243,12 +243,15 @@ impl Session {
     }
 
     /// Continues without a connection. The caller sets the end of this.
-    fn detach(&mut self) {
+    fn detach(&mut self, ctx: &mut Context<Self>) {
         debug!(jid = %self.state.jid(), "session waits to be resumed");
         self.outbox.detach(Bytes::new());
         if !self.resumption.is_detached() {
             self.mark_detached(Duration::ZERO);
             self.push_unacknowledged();
+            if self.outbox.has_unreceived() || self.order.has_pending() || !self.receipts.is_empty() {
+                self.share_pending(&[self.state.index()], ctx);
+            }
         }
     }
 
@@ -281,7 +284,7 @@ impl Session {
                 author.resource().map(|nick| nick.as_str()) == self.state.nick_in(&author.to_bare())
             })
         };
-        let unacknowledged = self.outbox.unacknowledged_messages();
+        let unacknowledged = self.outbox.unacknowledged_stanzas();
         let messages =
             unacknowledged.iter().filter_map(|bytes| notified_message(&own_xml::read_stanza(bytes)?));
         let news = messages.filter(|message| !is_own_text(message));
@@ -457,7 +460,7 @@ impl Handler<Detach> for Session {
         }
         let is_resumable = self.resumption.ticket.is_some();
         if is_resumable {
-            self.detach();
+            self.detach(ctx);
             self.wait_for_client(ctx);
         }
         is_resumable
@@ -476,7 +479,7 @@ impl Handler<CloseIfIdle> for Session {
             .filter(|ticket| is_connected && is_idle && ticket.seconds >= MIN_RESUME_SECONDS);
         if ticket.is_some() {
             // Without a stream error or a closing tag: after these, many clients do not try to resume.
-            self.detach();
+            self.detach(ctx);
             self.wait_for_client(ctx);
         }
         ticket.is_some()
@@ -566,14 +569,23 @@ impl Handler<HandOver> for Session {
     }
 }
 
-/// The message that a push notification for this stanza is about: one that is stored for absent users, or a text in a room. The
+/// Whether a stanza is a call, or the carbon copy of a call that another device has received.
+pub(super) fn is_incoming_call(stanza: &Stanza) -> bool {
+    match (stanza.kind(), copied(stanza)) {
+        (Kind::Presence(_) | Kind::Message(MessageType::Error | MessageType::Groupchat), _) => false,
+        (_, Some((way, original))) => way == CopyDirection::Received && is_call(original),
+        (_, None) => is_call(stanza.element()),
+    }
+}
+
+/// What a push notification for this stanza is about: a message that is stored for absent users, a text in a room, or a call. The
 /// copy of a message that another device has received (XEP-0280) counts like the message.
-fn notified_message(stanza: &Stanza) -> Option<Stanza> {
+pub(super) fn notified_message(stanza: &Stanza) -> Option<Stanza> {
     let message = match copied(stanza) {
         Some((CopyDirection::Received, original)) => Stanza::parse(original.clone()).ok()?,
         _ => stanza.clone(),
     };
     let is_room_text = message.kind() == Kind::Message(MessageType::Groupchat)
         && message.element().has_child("body", ns::CLIENT);
-    (is_room_text || policy_of(&message).is_pending).then_some(message)
+    (is_room_text || is_incoming_call(stanza) || policy_of(&message).is_pending).then_some(message)
 }

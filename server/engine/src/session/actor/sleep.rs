@@ -26,6 +26,8 @@ pub(super) struct Sleep {
     timer: u64,
     /// Whether the device was woken before its time.
     is_woken: bool,
+    /// Whether a timer is running that offers pending chats to the other sessions.
+    pub(super) is_share_due: bool,
 }
 
 impl Sleep {

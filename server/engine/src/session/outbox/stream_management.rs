@@ -256,6 +256,14 @@ impl Outbox {
     /// The messages that the client has not acknowledged or was not sent, in order.
     #[must_use]
     pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
+        let mut stanzas = self.unacknowledged_stanzas();
+        stanzas.retain(|bytes| bytes.starts_with(b"<message"));
+        stanzas
+    }
+
+    /// As [`unacknowledged_messages`](Self::unacknowledged_messages), including IQs.
+    #[must_use]
+    pub fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
         let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
         let sent = managed.iter().flat_map(|managed| &managed.sent.unacknowledged).map(|(stanza, _)| stanza);
         let waiting = queue.ready().filter_map(|piece| match piece {
@@ -264,7 +272,7 @@ impl Outbox {
         });
         sent.chain(waiting)
             .map(|stanza| &stanza.bytes)
-            .filter(|bytes| bytes.starts_with(b"<message"))
+            .filter(|bytes| !bytes.starts_with(b"<presence"))
             .cloned()
             .collect()
     }

@@ -1,10 +1,11 @@
 //! PURE: presence to a room: entering (§7.2), changes of the nickname (§7.6) and the status (§7.7), and leaving (§7.14).
 
 use althing_base::rules::room_events::{Event, Notice};
+use althing_engine::routing::rooms::rates::Cost;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::muc::{self, Affiliation, Status};
 use althing_proto::ns;
-use althing_proto::stanza::{ErrorType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza::{ErrorType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
@@ -21,6 +22,16 @@ const MAX_NICK_BYTES: usize = 128;
 const MAX_DEVICES: usize = 16;
 /// §7.2.9: this many admins and owners can enter a full room.
 const EXTRA_ADMINS: usize = 10;
+/// Maximum number of occupants that one attempt to join a full room checks for a connection. The room waits meanwhile.
+const MAX_EVICTION_CANDIDATES: usize = 256;
+
+/// A limit that keeps a client from joining, and who could give way to it.
+pub(crate) struct Crowding {
+    /// How many places have to be freed.
+    pub(crate) excess: usize,
+    /// The clients that hold each place. Earlier ones give way first.
+    pub(crate) candidates: Vec<Vec<Jid>>,
+}
 
 /// Whether a character looks like a space. Resourceprep permits the Hangul fillers and the empty Braille pattern.
 fn is_blank(letter: char) -> bool {
@@ -151,6 +162,12 @@ impl Room {
             self.create(&sender.user, !sender.is_operator)?;
         }
         self.check_admission(sender, request, nick)?;
+        for client in &incoming.found.evicted {
+            // §11.1: the status code 333 tells a client that resumes that it may join again.
+            self.remove_client(client, &Cause::default().with(Status::Failure));
+        }
+        self.check_nick(nick, &sender.user)?;
+        self.check_capacity(nick, &sender.user)?;
         self.check_remote_capacity(&sender.jid)?;
         let role = self.default_role(&sender.user);
         let occupant = self.take_occupant(nick);
@@ -161,7 +178,7 @@ impl Room {
         Ok(())
     }
 
-    /// §7.2.5 to §7.2.10.
+    /// §7.2.5 to §7.2.10, without the limits.
     fn check_admission(&self, sender: &Sender, request: &Element, nick: &str) -> Handled {
         if !self.exists_for(sender) {
             return Err(self.absence());
@@ -186,16 +203,57 @@ impl Room {
                 "the password of the room is missing or wrong",
             )?;
         }
-        self.check_nick(nick, &sender.user)?;
-        self.check_capacity(nick, &sender.user)
+        self.check_nick_owner(nick, &sender.user)
     }
 
-    /// §7.2.9.
-    fn check_capacity(&self, nick: &str, user: &BareJid) -> Handled {
+    /// `None` unless the stanza is a request to join that would fail only because its nickname or the room is full. Remote users
+    /// evict nobody, and nobody evicts a higher affiliation.
+    pub(crate) fn crowding(&self, incoming: &Incoming<'_>) -> Option<Crowding> {
+        let Incoming { stanza, sender, .. } = incoming;
+        let is_new =
+            stanza.kind() == Kind::Presence(PresenceType::Available) && !self.nicks.contains_key(&sender.jid);
+        if !is_new || incoming.is_repeated || sender.session.is_none() {
+            return None;
+        }
+        let address = self.address_for(incoming.nick()?).ok()?;
+        let nick = address.resource().as_str();
+        let excess = 1 + match self.occupants.get(nick) {
+            Some(occupant) => occupant.devices.len().checked_sub(MAX_DEVICES)?,
+            None => self.occupants.len().checked_sub(self.occupant_limit(&sender.user))?,
+        };
+        self.check_admission(sender, stanza.element().get_child("x", ns::MUC)?, nick).ok()?;
+        let cost = Cost::of(stanza, incoming.bytes);
+        if !self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.now) {
+            return None;
+        }
+        if let Some(occupant) = self.occupants.get(nick) {
+            let candidates = occupant.clients().map(|client| vec![client.clone()]).collect();
+            return Some(Crowding { excess, candidates });
+        }
+        let affiliation = self.affiliation(&sender.user);
+        let (own, mut others): (Vec<_>, Vec<_>) = self
+            .occupants
+            .values()
+            .filter(|it| it.devices.iter().all(|device| device.session.is_some()))
+            .filter(|it| self.affiliation(&it.user) <= affiliation)
+            .partition(|it| it.user == sender.user);
+        // Each attempt starts elsewhere, so no nickname is always the first to go, or is never checked.
+        let start = self.facts.now.as_millis().checked_rem(others.len() as u64).unwrap_or(0);
+        others.rotate_left(usize::try_from(start).unwrap_or(0));
+        let candidates = own.into_iter().chain(others).take(MAX_EVICTION_CANDIDATES);
+        Some(Crowding { excess, candidates: candidates.map(|it| it.clients().cloned().collect()).collect() })
+    }
+
+    /// §7.2.9: the number of occupants at which the room is full for this user.
+    fn occupant_limit(&self, user: &BareJid) -> usize {
         let (affiliation, options) = (self.affiliation(user), &self.settings.options);
         let limit = self.facts.config.rooms.occupants.min(options.max_occupants.unwrap_or(usize::MAX));
-        let limit = if affiliation >= Affiliation::Admin { limit + EXTRA_ADMINS } else { limit };
-        let has_capacity = self.occupants.len() < limit || self.occupants.contains_key(nick);
+        if affiliation >= Affiliation::Admin { limit + EXTRA_ADMINS } else { limit }
+    }
+
+    fn check_capacity(&self, nick: &str, user: &BareJid) -> Handled {
+        let has_capacity =
+            self.occupants.len() < self.occupant_limit(user) || self.occupants.contains_key(nick);
         require(has_capacity, StanzaCondition::ServiceUnavailable, "the room is full")
             .map_err(|error| StanzaError { error_type: ErrorType::Wait, ..error })
     }

@@ -20,7 +20,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// A room, and the clients that have written to it.
 struct Fixture {
-    node: NodeContext,
+    node: Arc<NodeContext>,
     now: Timestamp,
     room: Room,
     is_disk_full: bool,
@@ -57,7 +57,7 @@ impl Fixture {
         node.configure(change);
         Fixture {
             room: Room::new(address(), Rows::default(), facts(&node, now)),
-            node,
+            node: Arc::new(node),
             now,
             is_disk_full: false,
             clients: HashMap::new(),

@@ -221,14 +221,38 @@ async fn remote_occupants_are_limited_and_leave_when_they_are_gone() {
     send_as(&mut out, "asleep", &groupchat("awake", "")).await;
     assert_eq!(next_text(&mut ann).await, "awake");
 
+    // More than the server buffers for a remote domain.
+    let padding = format!("<data xmlns='urn:example:data'>{}</data>", "x".repeat(20_000));
     for number in 0..20 {
-        send_as(&mut out, "old", &groupchat(&format!("flood {number}"), "")).await;
+        send_as(&mut out, "old", &groupchat(&format!("flood {number}"), &padding)).await;
     }
     let refusal = input.recv_confirming(&mut out, is_error).await.unwrap();
     assert_eq!(stanza_error(&refusal).unwrap(), "resource-constraint");
 
     drop((peer, input, out));
     assert_eq!([next_removed(&mut ann).await, next_removed(&mut ann).await], ["asleep", "old"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_remote_burst_is_paced_and_does_not_delay_other_users_of_the_stream() {
+    let (north, peer) = server_and_peer(1, "[rooms]\nmessage_burst = 20").await.unwrap();
+    let mut ann = open_room(&north).await;
+    let mut out = peer.call_as(PEER, SERVICE, north.address(0)).await.unwrap();
+    for user in ["bot", "human"] {
+        send_as(&mut out, user, &entry(user)).await;
+    }
+    let _input = peer.accept().await.unwrap();
+    let lines = Vec::from_iter((0..45).map(|number| number.to_string()));
+    for line in &lines {
+        send_as(&mut out, "bot", &groupchat(line, "")).await;
+    }
+    send_as(&mut out, "human", &groupchat("hello", "")).await;
+    let mut texts = Vec::new();
+    while texts.last() != lines.last() {
+        texts.push(next_text(&mut ann).await);
+    }
+    texts.remove(texts.iter().position(|text| text == "hello").expect("the human has waited for the bot"));
+    assert_eq!(texts, lines);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

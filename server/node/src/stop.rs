@@ -12,6 +12,7 @@ use althing_cluster::cluster::Cluster;
 use althing_cluster::node_id::NodeId;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::components::Ending;
+use althing_engine::routing::rooms::backlog;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::{EndReason, SessionHandle};
 use althing_engine::session::handoff::Handoff;
@@ -171,7 +172,11 @@ pub(super) async fn close_connections(context: &NodeContext) {
 }
 
 /// Ends the streams of all components, and waits until the stanzas that they have not received are routed again.
-async fn end_components(context: &NodeContext) {
+async fn end_components(context: &Arc<NodeContext>) {
+    // First, because the users of a detached component leave their rooms.
+    if timeout(END_SESSIONS_TIMEOUT / 2, backlog::flush_all(context)).await.is_err() {
+        warn!("buffered stanzas did not reach their rooms in time");
+    }
     let components = context.components().all();
     for component in &components {
         component.end(Ending::Error(StreamCondition::SystemShutdown.into()));

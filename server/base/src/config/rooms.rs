@@ -20,12 +20,12 @@ section! {
         per_node: usize = 20_000, in 1..=1000000;
         /// Maximum number of occupants of a room. Its owners can set a lower one.
         occupants: usize = 10_000, in 2..=100000;
-        /// In a room with this many occupants, the presence of further ones is sent to the others only if they are moderators.
+        /// Number of occupants whose presence a large room sends to the others. Moderators and recent speakers are shown in addition.
         broadcast_occupants: usize = 250, in 1..=2000;
         /// Maximum number of owners, admins, members and bans of a room together.
         affiliations: usize = 10_000, in 1..=100000;
         /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for
-        /// each 4 KiB. A faster client is slowed down for 10 s, and then refused with `resource-constraint`. Markers, receipts and
+        /// each 4 KiB. A faster sender is slowed down. Markers, receipts and
         /// chat states have a limit of their own, ten times as high, and so have requests to occupants.
         messages_per_minute: u32 = 300, in 0..=60000;
         /// How many of them a user can send at once.

@@ -169,14 +169,8 @@ impl RoutingAttempt<'_> {
     }
 
     fn to_room(&self, room: BareJid, mut routable: RoutableStanza) -> Next {
-        if let Origin::Client(session) = self.origin
-            && let Some(pause) = rooms::pace(self.node, session.account(), &room, &routable.stanza)
-        {
-            let stanza = routable.stanza;
-            return Next::Wait(Box::pin(async move {
-                sleep(pause).await;
-                vec![Effect::Route(stanza)]
-            }));
+        if let Origin::Client(session) = self.origin {
+            rooms::count(self.node, session.account(), &room, &routable.stanza);
         }
         // The archive of the sender stores a private message.
         let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)).transpose() {
@@ -184,9 +178,13 @@ impl RoutingAttempt<'_> {
             Err(instead) => return instead,
         };
         let (session, ack_guard) = (self.origin.session(), self.ack_guard(&routable));
-        if let Err(error) =
-            rooms::requests::send_stanza(self.node, room, &routable.stanza, session, ack_guard)
-        {
+        let sent = match self.origin {
+            Origin::Server(server) => {
+                rooms::backlog::submit(self.node, room, &routable.stanza, server.ack_guard)
+            }
+            _ => rooms::requests::send_stanza(self.node, room, &routable.stanza, session, ack_guard),
+        };
+        if let Err(error) = sent {
             return Next::Effects(routable.stanza.error(error).map(Effect::Route).into_iter().collect());
         }
         self.store_for_sender(routable, plan);

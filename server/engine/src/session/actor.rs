@@ -232,6 +232,8 @@ impl Session {
                 return Progress::Ended;
             } else if let Some(room) = self.next_stanza(&work) {
                 return Progress::Waiting(room, work);
+            } else if let Some(pause) = work.elements.front().and_then(|next| self.pace_for_room(next)) {
+                return Progress::Waiting(pause, work);
             } else if let Some(handled) = work.elements.front().and_then(|next| self.wait_behind_rooms(next))
             {
                 return Progress::Waiting(handled, work);

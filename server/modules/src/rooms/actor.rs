@@ -21,8 +21,11 @@ use althing_cluster::wire;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
+use althing_engine::routing::components::to_component;
 use althing_engine::routing::rooms::host_of;
-use althing_engine::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, PostRefusal, Refusals, Request};
+use althing_engine::routing::rooms::requests::{
+    ATTEMPT_TIMEOUT, Batch, PostRefusal, RateLead, Refusals, Request,
+};
 use althing_engine::routing::servers::sending;
 use althing_engine::routing::{drive, spawn_effects};
 use althing_proto::jid::{BareJid, Jid};
@@ -50,6 +53,10 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_PER_OCCUPANT: Duration = Duration::from_micros(4);
 /// Shorter pauses are left out.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
+/// How long a step waits for components to read its stanzas. A bridge gets a copy of each event for each of its users.
+const COMPONENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// After that timeout, the room does not wait for components for this long, so a stuck one cannot hold up the other occupants.
+const COMPONENT_COOLDOWN: Duration = Duration::from_secs(60);
 
 /// A batch of requests, and how far it is handled.
 pub(super) struct Envelope {
@@ -94,6 +101,8 @@ struct Actor<'a> {
     /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
     former_members: BTreeSet<BareJid>,
     outboxes: Outboxes,
+    /// When a step last reached [`COMPONENT_TIMEOUT`].
+    component_timed_out: Option<Instant>,
 }
 
 /// Runs the room `jid` until it has nothing to do, or until it belongs to another node.
@@ -107,6 +116,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         counted: 0,
         former_members: BTreeSet::new(),
         outboxes: Outboxes::new(node, jid),
+        component_timed_out: None,
     };
     while let Err(interruption) = Box::pin(actor.serve()).await {
         debug!(%jid, reason = %interruption, "a room is interrupted");
@@ -292,7 +302,7 @@ impl Actor<'_> {
         Ok(())
     }
 
-    /// Handles one request. Returns the reason if it is that of an operator or an application, and is refused.
+    /// Handles one request. Returns its entry for the [`Refusals`], if it has one.
     async fn handle(
         &self,
         room: &mut Room,
@@ -318,6 +328,7 @@ impl Actor<'_> {
                 };
                 incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
                 room.receive(&incoming);
+                return Ok(room.rate_lead(&incoming).map(|lead| RateLead(lead).encode()));
             }
             Request::Post { stanza, key } => {
                 let refusal = self.post(room, id, stanza, *key).await?;
@@ -474,9 +485,16 @@ impl Actor<'_> {
     }
 
     /// Routes stanzas in order, and waits until the messages among them are stored, since their senders are acknowledged next.
-    async fn route(&self, stanzas: impl Iterator<Item = Stanza>) {
+    async fn route(&mut self, stanzas: impl Iterator<Item = Stanza>) {
         let mut messages = Vec::new();
+        let mut waited = Duration::ZERO;
         for stanza in stanzas {
+            if self.component_timed_out.is_none_or(|at| at.elapsed() >= COMPONENT_COOLDOWN) {
+                let started = Instant::now();
+                to_component::brake(self.node, &stanza).await;
+                waited += started.elapsed();
+                self.component_timed_out = (waited >= COMPONENT_TIMEOUT).then(Instant::now);
+            }
             let effects = vec![Effect::Route(stanza.clone())];
             match stanza.kind() {
                 // The server reads the answer from the store. The room need not wait for that.

@@ -48,6 +48,7 @@ use althing_engine::core::command::Command;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
+use althing_engine::routing::rooms::backlog::Backlog;
 use althing_engine::routing::rooms::listeners::RoomListeners;
 use althing_engine::routing::rooms::requests;
 use althing_engine::routing::rooms::requests::{LocalRooms, Request, RoomQueues};
@@ -119,6 +120,7 @@ impl Module for Rooms {
         state.add(RoomQueues::default());
         state.add(RoomListeners::default());
         state.add(ClientRates::default());
+        state.add(Backlog::default());
         state.add(host::RunningRooms::default());
         state.add(other_servers::RemoteDomains::default());
         state.add(mentions::NotifiedUsers::default());

@@ -4,6 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `occupants.rs` | the occupants, and the presence that the room sends for them |
+//! | `visibility.rs` | which occupants of a large room the others see |
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
 //! | `posts.rs` | messages of applications, whose senders need not be in the room |
@@ -48,9 +49,11 @@ mod remote;
 mod retraction;
 mod rights;
 mod staff;
+mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use althing_base::config::Config;
 use althing_base::rules::room_events::{Event, Notice, Publication, StoredEvents};
@@ -250,8 +253,10 @@ pub(super) struct Room {
     shown: BTreeSet<String>,
     /// Occupants to examine before the next request. There can be more than fit into a step.
     reviews: VecDeque<Review>,
-    /// Whether the room may have become small enough to show occupants that it has hidden.
+    /// Whether a place among the visible occupants may have become free.
     may_show_more: bool,
+    /// How many such places were refilled since the sessions were last checked.
+    refills: usize,
     history: VecDeque<RoomMessage>,
     /// The tombstones of retracted messages that are still to be stored. There can be more than fit into a step.
     retracted: VecDeque<RoomMessage>,
@@ -286,6 +291,7 @@ impl Room {
             shown: BTreeSet::new(),
             reviews: VecDeque::new(),
             may_show_more: false,
+            refills: 0,
             history: VecDeque::new(),
             retracted: VecDeque::new(),
             answered: VecDeque::new(),
@@ -300,6 +306,7 @@ impl Room {
         rows.occupants.into_iter().for_each(|occupant| room.put_occupant(occupant));
         rows.messages.into_iter().for_each(|message| room.add_to_history(message));
         rows.events.iter().for_each(|events| room.journal.add(events));
+        room.restore_speakers();
         room.draft = Draft::default();
         room.listing = room.public_name();
         // The previous node may have ended in the middle of a review.
@@ -444,7 +451,7 @@ impl Room {
     /// Counts a stanza against `rooms.messages_per_minute`.
     fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
         let (limits, cost) = (&self.facts.config.rooms, Cost::of(incoming.stanza, incoming.bytes));
-        if self.rates.admit(incoming.sender.user.clone(), cost, limits, self.facts.now) {
+        if self.rates.admit_paced(incoming.sender.user.clone(), cost, limits, self.facts.now) {
             return Ok(());
         }
         let limit = cost.traffic.per_minute(limits);
@@ -452,6 +459,12 @@ impl Room {
             "you are sending too fast: this room accepts {limit} such stanzas a minute from each user"
         );
         Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    }
+
+    /// How far the sender of a stanza is ahead of its rate, if its node has to slow it down further.
+    pub(super) fn rate_lead(&self, incoming: &Incoming<'_>) -> Option<Duration> {
+        let traffic = Cost::of(incoming.stanza, incoming.bytes).traffic;
+        self.rates.lead(incoming.sender.user.clone(), traffic, &self.facts.config.rooms, self.facts.now)
     }
 
     /// Whether the store is to be searched for a stanza. All others wait meanwhile, so strangers cause no search, and occupants
@@ -503,7 +516,7 @@ impl Room {
             }
             match self.reviews.pop_front() {
                 Some(review) => self.review(review),
-                None if self.may_show_more => self.review_hidden(),
+                None if self.may_show_more => self.refill_place(),
                 None if self.is_abandoned() => self.delete_next_row(),
                 None => return,
             }

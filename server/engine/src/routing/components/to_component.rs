@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use althing_base::metrics::{Delivery, Dropped};
 use althing_cluster::routes::{BindIndex, Route};
@@ -21,12 +21,16 @@ use super::balance::{lane_named, lane_of};
 use crate::core::context::NodeContext;
 use crate::routing::deliver::Receiver;
 use crate::session::handle::Refused;
+use crate::session::pressure::MAX_SENDER_DELAY;
 
 /// The timeout for a connection that is in the route table but not registered on this node yet, as for sessions.
 const CONNECTION_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a task waits until the unhandled stanzas of an ended connection are on their way to others.
 const REROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause for a congested connection on another node. Only the response to the next stanza tells whether it has caught up.
+const CONGESTION_PAUSE: Duration = Duration::from_millis(50);
 
 /// Finds the connection for `stanza`, with the address of the sender's lane. `None` if no component is attached for its domain.
 #[must_use]
@@ -35,6 +39,20 @@ pub fn find(node: &NodeContext, stanza: &Stanza) -> Option<Receiver> {
     let lane = lane_of(stanza.from());
     let route = node.components().connection(node.routes.as_ref(), &domain, lane)?;
     Some(Receiver { jid: domain.lane(lane).clone(), route })
+}
+
+/// Pauses briefly if `stanza` is for a component that is not keeping up.
+pub async fn brake(node: &NodeContext, stanza: &Stanza) {
+    let Some(Receiver { jid, route }) = find(node, stanza) else { return };
+    if let Some(handle) = node.components().get(route.index) {
+        if handle.inbox.is_congested() {
+            handle.inbox.brake().await;
+        }
+    } else if node.routing().transit.is_crowded(&jid) {
+        node.routing().transit.wait_for_space(&jid, MAX_SENDER_DELAY).await;
+    } else if node.routing().slow.pace(&jid, Instant::now()).is_some() {
+        sleep(CONGESTION_PAUSE).await;
+    }
 }
 
 /// The owner of an address that is used between nodes: a session owns its full JID, a component's connection its lanes.

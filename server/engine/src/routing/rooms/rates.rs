@@ -1,7 +1,7 @@
 //! PURE: the rates at which a user can send to a room (XEP-0045 §14.6).
 //!
-//! The room refuses what exceeds them. It cannot delay a stanza, because those of other users would wait behind it. So the
-//! sender's node keeps the same account, and slows down its client first.
+//! A room cannot delay a stanza, because those of other users would wait behind it. So the sender's node does the pacing. The room
+//! keeps its own count, which covers all nodes: it reports a sender that is ahead of its rate, and rejects one that is far ahead.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,6 +13,8 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 
+use super::requests::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT};
+
 /// A stanza counts once for each of this many bytes.
 const UNIT_BYTES: usize = 4 << 10;
 /// Maximum size of a message that counts as a signal, in bytes.
@@ -21,11 +23,11 @@ const MAX_SIGNAL_BYTES: usize = 1 << 10;
 const AUTOMATIC_FACTOR: u64 = 10;
 /// The room accepts stanzas this much too early, because they need different times to get there.
 const ARRIVAL_TOLERANCE: Duration = Duration::from_secs(1);
-/// A burst is delayed this long in all. A client whose socket is not read for longer would miss its timeouts.
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// The same for a sender that its node paces. Its stanzas arrive together after the room was unavailable, for this long at most.
+pub const PACED_TOLERANCE: Duration = REQUEST_TIMEOUT.saturating_add(ATTEMPT_TIMEOUT);
 /// Full buckets are removed when there are this many buckets, or twice as many as after the last removal.
 const MIN_CLEANUP_BUCKETS: usize = 1_024;
-/// Maximum number of buckets. Further users exceed the rate.
+/// Maximum number of buckets. Beyond it, a room rejects additional users, and a sender's node starts afresh.
 const MAX_BUCKETS: usize = 100_000;
 
 /// The stanzas that share a limit. Clients send signals and requests by themselves, and these must not silence their user.
@@ -60,7 +62,7 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// The cost of a stanza with this many bytes.
+    /// The cost of a stanza with this many bytes. Each invitation in it counts as a stanza.
     #[must_use]
     pub fn of(stanza: &Stanza, bytes: usize) -> Cost {
         let traffic = match stanza.kind() {
@@ -72,7 +74,9 @@ impl Cost {
             }
             _ => Traffic::Content,
         };
-        Cost { traffic, units: bytes.div_ceil(UNIT_BYTES) as u64 }
+        let parts = stanza.element().get_child("x", ns::MUC_USER).into_iter().flat_map(Element::children);
+        let invitations = parts.filter(|part| matches!(part.name(), "invite" | "decline")).count();
+        Cost { traffic, units: bytes.div_ceil(UNIT_BYTES).max(invitations) as u64 }
     }
 }
 
@@ -90,12 +94,12 @@ pub struct Rates<K> {
     cleanup_at: usize,
 }
 
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 struct Bucket {
-    /// When the bucket is full again, as the time since 1970.
+    /// When the bucket is full again, on the caller's clock.
     full_at: Duration,
-    /// How long the current burst has been delayed.
-    paused: Duration,
+    /// The time in which an empty bucket fills. If a reload changes it, the bucket starts full.
+    capacity: Duration,
 }
 
 /// The effect of a stanza on its bucket.
@@ -113,11 +117,11 @@ impl<K> Default for Rates<K> {
 }
 
 impl<K: Hash + Eq + Clone> Rates<K> {
-    /// Whether [`admit`](Self::admit) would accept the stanza.
+    /// Whether [`admit_paced`](Self::admit_paced) would accept the stanza.
     #[must_use]
     pub fn has_credit(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
         self.charge(&(sender, cost.traffic), cost, limits, now)
-            .is_none_or(|charge| charge.excess <= ARRIVAL_TOLERANCE)
+            .is_none_or(|charge| charge.excess <= PACED_TOLERANCE)
     }
 
     /// For the room: counts a stanza. Returns `false` if it exceeds the rate.
@@ -127,19 +131,58 @@ impl<K: Hash + Eq + Clone> Rates<K> {
         charge.excess <= ARRIVAL_TOLERANCE && self.put(key, charge.bucket, now)
     }
 
+    /// As [`admit`](Self::admit), for a sender that its node paces.
+    pub fn admit_paced(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
+        let key = (sender, cost.traffic);
+        let Some(charge) = self.charge(&key, cost, limits, now) else { return true };
+        charge.excess <= PACED_TOLERANCE && self.put(key, charge.bucket, now)
+    }
+
+    /// For the room: how far the sender is ahead of its rate, if its node should know.
+    #[must_use]
+    pub fn lead(&self, sender: K, traffic: Traffic, limits: &Rooms, now: Timestamp) -> Option<Duration> {
+        let excess = self.charge(&(sender, traffic), Cost { traffic, units: 0 }, limits, now)?.excess;
+        (excess > ARRIVAL_TOLERANCE).then_some(excess.min(PACED_TOLERANCE))
+    }
+
+    /// For the sender's node: delays the sender's next stanza by the [`lead`](Self::lead) that the room has reported.
+    pub fn record_lead(
+        &mut self,
+        sender: K,
+        traffic: Traffic,
+        lead: Duration,
+        limits: &Rooms,
+        now: Timestamp,
+    ) {
+        let key = (sender, traffic);
+        if let Some(Charge { bucket, .. }) = self.charge(&key, Cost { traffic, units: 0 }, limits, now) {
+            let full_at = Duration::from_millis(now.as_millis()) + bucket.capacity + lead;
+            self.put(key, Bucket { full_at, ..bucket }, now);
+        }
+    }
+
     /// For the sender's node: returns the time after which to ask again, or `None` if the stanza goes to the room now.
     pub fn pace(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> Option<Duration> {
-        let key = (sender, cost.traffic);
-        let Charge { bucket, excess } = self.charge(&key, cost, limits, now)?;
-        if excess.is_zero() {
-            self.put(key, bucket, now);
-            return None;
+        let delay = self.delay(sender.clone(), cost, limits, now);
+        if delay.is_none() {
+            self.count(sender, cost, limits, now);
         }
+        delay
+    }
+
+    /// As [`pace`](Self::pace), without counting the stanza.
+    pub(super) fn delay(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> Option<Duration> {
+        let excess = self.charge(&(sender, cost.traffic), cost, limits, now)?.excess;
         // The clock has whole milliseconds.
-        let pause = excess.max(Duration::from_millis(1));
-        let paused = &mut self.buckets.get_mut(&key)?.paused;
-        *paused = paused.saturating_add(pause);
-        (*paused <= MAX_PAUSE).then_some(pause)
+        (!excess.is_zero()).then(|| excess.max(Duration::from_millis(1)))
+    }
+
+    /// For the sender's node: counts a stanza that goes to the room now.
+    pub(super) fn count(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) {
+        if self.buckets.len() >= MAX_BUCKETS {
+            *self = Rates::default();
+        }
+        self.admit_paced(sender, cost, limits, now);
     }
 
     /// `None` if there is no limit.
@@ -147,15 +190,13 @@ impl<K: Hash + Eq + Clone> Rates<K> {
         let unit_nanos = 60_000_000_000_u64.checked_div(cost.traffic.per_minute(limits))?;
         let burst = u64::from(limits.message_burst) * cost.traffic.factor();
         let time_of = |units: u64| Duration::from_nanos(unit_nanos.saturating_mul(units));
-        let (now, before) =
-            (Duration::from_millis(now.as_millis()), self.buckets.get(key).copied().unwrap_or_default());
-        let used = before.full_at.saturating_sub(now);
-        // A burst is over when its bucket is half full again.
-        let paused = if used <= time_of(burst / 2) { Duration::ZERO } else { before.paused };
+        let (now, capacity) = (Duration::from_millis(now.as_millis()), time_of(burst));
+        let before = self.buckets.get(key).filter(|bucket| bucket.capacity == capacity);
+        let used = before.map_or(Duration::ZERO, |bucket| bucket.full_at.saturating_sub(now));
         let used = used + time_of(cost.units.min(burst));
         Some(Charge {
-            bucket: Bucket { full_at: now + used, paused },
-            excess: used.saturating_sub(time_of(burst)),
+            bucket: Bucket { full_at: now + used, capacity },
+            excess: used.saturating_sub(capacity),
         })
     }
 
@@ -193,23 +234,23 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_delayed_before_it_is_refused_and_the_next_one_is_delayed_again() {
+    fn a_flood_through_any_number_of_nodes_has_one_rate_and_is_not_rejected() {
         let (limits, text) = (Rooms::default(), cost("<body>b</body>"));
-        let (mut sender, mut room) = (Rates::default(), Rates::default());
-        let mut now = Timestamp::from_millis(1);
-        for _ in 0..2 {
-            let (start, mut accepted) = (now, 0);
-            loop {
-                while let Some(pause) = sender.pace((), text, &limits, now) {
-                    now = now.after(pause);
+        for count in [1, 3, 20] {
+            let mut nodes = Vec::from_iter((0..count).map(|_| Rates::default()));
+            let (mut room, mut accepted) = (Rates::default(), 0);
+            for now in (0..600_000).step_by(50).map(Timestamp::from_millis) {
+                for node in &mut nodes {
+                    if node.pace((), text, &limits, now).is_none() {
+                        assert!(room.admit_paced((), text, &limits, now));
+                        accepted += 1;
+                        if let Some(lead) = room.lead((), text.traffic, &limits, now) {
+                            node.record_lead((), text.traffic, lead, &limits, now);
+                        }
+                    }
                 }
-                if !room.admit((), text, &limits, now) {
-                    break;
-                }
-                accepted += 1;
             }
-            assert_eq!((accepted, now.since(start)), (155, MAX_PAUSE));
-            now = now.after(Duration::from_secs(60));
+            assert!((3_090..3_150).contains(&accepted), "{accepted} through {count} nodes");
         }
     }
 }

@@ -30,7 +30,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{SendKey, current_cause};
 
-use super::{failed_answer, host_of};
+use super::{failed_answer, host_of, record_lead};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::servers::refusals;
@@ -45,13 +45,13 @@ const MAX_STANZA_BYTES: usize = 512 << 10;
 const MAX_ROOM_BYTES: usize = 16 << 20;
 const MAX_NODE_BYTES: usize = 128 << 20;
 /// The memory that a request takes besides its stanza, in bytes.
-const REQUEST_OVERHEAD_BYTES: usize = 512;
+pub(super) const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// A batch ends when it has this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
 /// How long one attempt waits for the room's node.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, a request is not sent again. It is much longer than it takes to declare a node down.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A request to a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.
@@ -128,6 +128,24 @@ impl PostRefusal {
     }
 }
 
+/// How far the sender of a [`Request::Stanza`] is ahead of its rate. Nodes before version 6 ignore it.
+#[derive(Debug)]
+pub struct RateLead(pub Duration);
+
+impl RateLead {
+    const PREFIX: &str = "lead_ms=";
+
+    /// The entry in [`Refusals`].
+    #[must_use]
+    pub fn encode(self) -> String {
+        format!("{}{}", Self::PREFIX, self.0.as_millis())
+    }
+
+    fn decode(entry: &str) -> Option<Self> {
+        Some(RateLead(Duration::from_millis(entry.strip_prefix(Self::PREFIX)?.parse().ok()?)))
+    }
+}
+
 impl Request {
     /// The request inside [`Request::Caused`], or else this one.
     #[must_use]
@@ -164,7 +182,8 @@ pub struct Batch {
     pub requests: Vec<(u64, Request)>,
 }
 
-/// The numbers of the operators' requests in a batch that were refused, each with the reason.
+/// The numbers of the operators' requests in a batch that were refused, each with the reason. For a stanza, the entry is a
+/// [`RateLead`].
 pub type Refusals = Vec<(u64, String)>;
 
 /// Hands a batch to its room on this node. The result is `None` if the batch has to be sent again. The module of the rooms adds
@@ -383,7 +402,7 @@ async fn empty_queue(node: Arc<NodeContext>, room: BareJid) {
         let result = send_batch(&node, &room, &batch).await;
         for queued in batch {
             node.metrics.rooms.waiting.dec();
-            finish(&node, queued, &result).await;
+            finish(&node, &room, queued, &result).await;
         }
     }
 }
@@ -437,7 +456,12 @@ async fn attempt(node: &Arc<NodeContext>, batch: Batch) -> Option<Refusals> {
 }
 
 /// Passes the result of its batch to all who wait for a request.
-async fn finish(node: &Arc<NodeContext>, mut queued: Queued, result: &Result<Refusals, Failure>) {
+async fn finish(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    mut queued: Queued,
+    result: &Result<Refusals, Failure>,
+) {
     let refusal = match result {
         Ok(refusals) => {
             refusals.iter().find(|(number, _)| *number == queued.number).map(|(_, why)| why.clone())
@@ -458,6 +482,13 @@ async fn finish(node: &Arc<NodeContext>, mut queued: Queued, result: &Result<Ref
             error.text.clone()
         }
     };
+    if let Request::Stanza { stanza, .. } = &queued.request
+        && let Some(RateLead(lead)) = refusal.as_deref().and_then(RateLead::decode)
+        && let Some(stanza) = stanza.stanza()
+        && let Some(from) = stanza.from()
+    {
+        record_lead(node, &from.to_bare(), room, stanza, lead);
+    }
     if let Some(caller) = queued.waiters.caller.take() {
         // The caller may have stopped waiting.
         let _ = caller.send(refusal.map_or(Ok(()), Err));

@@ -25,7 +25,7 @@ use super::background::IncomingStanza;
 use crate::core::context::NodeContext;
 use crate::core::module::RoomText;
 use crate::core::pipeline::Effects;
-use crate::routing::rooms::{failed_answer, is_from_occupant, is_room, requests};
+use crate::routing::rooms::{MAX_PAUSE, delay_for, failed_answer, is_from_occupant, is_room, requests};
 use crate::session::handle::RoomEvents;
 
 /// How long a session tries to read missing events. After that, it leaves the room.
@@ -100,6 +100,24 @@ impl Session {
         }
         (Instant::now() < deadline)
             .then(|| FutureExt::map(timeout_at(deadline, handled), |_| Effects::new()).boxed())
+    }
+
+    /// Returns a pause if the client's `next` element would exceed its rate in a room. The element is not counted for XEP-0198
+    /// meanwhile, so the session can move immediately.
+    pub(super) fn pace_for_room(&self, next: &Element) -> Option<BoxFuture<'static, Effects>> {
+        // Most stanzas are for accounts, and need not be parsed twice.
+        let to = next.attr("to")?;
+        let (_, domain) = to.split('/').next()?.split_once('@')?;
+        if self.node.serves(domain) || self.node.config().rooms.messages_per_minute == 0 {
+            return None;
+        }
+        // An invalid stanza is rejected when it has its turn.
+        let room = Jid::new(to).ok().filter(|to| is_room(&self.node, to))?.to_bare();
+        let stanza = Stanza::received(next.clone(), self.state.jid()).ok()?;
+        let pause = delay_for(&self.node, self.state.account(), &room, &stanza)?;
+        // The client's acknowledgements are behind the stanzas that wait.
+        self.outbox.restart_timeout();
+        Some(FutureExt::map(sleep(pause.min(MAX_PAUSE)), |()| Effects::new()).boxed())
     }
 
     fn receive_room_events(&mut self, publication: Arc<Publication>, ctx: &mut Context<Self>) {

@@ -325,6 +325,11 @@ impl AckGuard {
         self.received.is_abandoned()
     }
 
+    /// Whether the stream has so many unhandled stanzas that it is not being read.
+    pub(crate) fn is_stream_full(&self) -> bool {
+        !self.received.has_capacity()
+    }
+
     /// The number of the stanza on its stream.
     #[must_use]
     pub fn number(&self) -> Count {

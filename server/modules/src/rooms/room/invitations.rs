@@ -43,7 +43,7 @@ impl Room {
     pub(super) fn forward_invitations(&mut self, incoming: &Incoming<'_>) -> Handled {
         let requests = requests_in(incoming.stanza)?;
         // First, since each request can have caused a search, even if it is refused.
-        requests.iter().try_for_each(|_| self.limit_rate(incoming))?;
+        self.limit_rate(incoming)?;
         limit_size("a message in a room", incoming.bytes, MAX_MESSAGE_BYTES)?;
         let is_banned = self.authority(&incoming.sender) == Affiliation::Outcast;
         require(!is_banned, StanzaCondition::Forbidden, "you are banned from this room")?;

@@ -146,6 +146,9 @@ impl Room {
         } else {
             has_lost_subject = self.retract_own(incoming)?;
         }
+        if element.has_child("body", ns::CLIENT) || new_subject(&element).is_some() {
+            self.show_speaker(&address);
+        }
         let id = self.publish_message(address, Some(sender), element);
         if has_lost_subject {
             self.broadcast(self.subject_message());

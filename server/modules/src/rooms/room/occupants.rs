@@ -16,6 +16,7 @@ use althing_proto::muc::{self, Affiliation, Role, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
@@ -33,6 +34,9 @@ pub(crate) struct Occupant {
     pub(super) is_shown: bool,
     /// Its clients. The last one has sent presence last.
     pub(super) devices: Vec<Device>,
+    /// When it last sent a message with a body or a subject.
+    #[serde(skip)]
+    pub(super) last_spoke: Option<Timestamp>,
     /// Its presence for new occupants, without and with the real address.
     #[serde(skip)]
     rendered: [OnceLock<SharedStanza>; 2],
@@ -50,7 +54,15 @@ pub(super) struct Device {
 
 impl Occupant {
     pub(super) fn new(address: FullJid, user: BareJid, role: Role) -> Self {
-        Occupant { address, user, role, is_shown: false, devices: Vec::new(), rendered: Default::default() }
+        Occupant {
+            address,
+            user,
+            role,
+            is_shown: false,
+            devices: Vec::new(),
+            last_spoke: None,
+            rendered: Default::default(),
+        }
     }
 
     pub(crate) fn nick(&self) -> &str {
@@ -69,7 +81,11 @@ impl Occupant {
     /// Removes a client. Returns the same occupant with only this client.
     pub(super) fn split_off(&mut self, jid: &Jid) -> Occupant {
         let devices = self.devices.extract_if(.., |device| device.jid == *jid).collect();
-        Occupant { devices, ..Occupant::new(self.address.clone(), self.user.clone(), self.role) }
+        Occupant {
+            devices,
+            last_spoke: self.last_spoke,
+            ..Occupant::new(self.address.clone(), self.user.clone(), self.role)
+        }
     }
 }
 
@@ -245,19 +261,11 @@ impl Room {
         });
     }
 
-    /// Whether the others are to see an occupant. In a large room, only moderators are added to those that they see already.
-    fn is_to_be_shown(&self, occupant: &Occupant) -> bool {
-        let others = self.occupants.len() - usize::from(self.occupants.contains_key(occupant.nick()));
-        let is_small = others < self.facts.config.rooms.broadcast_occupants;
-        self.settings.options.broadcast_roles.contains(&occupant.role)
-            && (is_small || occupant.is_shown || occupant.role == Role::Moderator)
-    }
-
     /// Puts a new or changed occupant into the room, and sends its presence to all but the client that is `entering`.
     pub(super) fn announce(&mut self, mut occupant: Occupant, cause: &Cause<'_>, entering: Option<&Jid>) {
         let is_shown = self.is_to_be_shown(&occupant);
         if occupant.is_shown && !is_shown {
-            self.broadcast_presence(&Occupant { role: Role::None, ..occupant.clone() }, &Cause::default());
+            self.hide(&mut occupant);
         }
         occupant.is_shown = is_shown;
         // Only the occupant itself is told that its nickname was modified (§7.6).
@@ -292,7 +300,7 @@ impl Room {
     /// Sends the unavailable presence of an occupant that was taken out of the room.
     fn dismiss(&mut self, mut occupant: Occupant, cause: &Cause<'_>) {
         occupant.role = Role::None;
-        self.may_show_more = true;
+        self.may_show_more |= occupant.is_shown;
         let presence = self.own_presence(&occupant, cause);
         for client in occupant.clients() {
             self.emit(Event::Direct {
@@ -333,19 +341,6 @@ impl Room {
         self.reviews.extend(reviews);
     }
 
-    /// §7.2.2: shows those who entered while the room was large, once it is small again.
-    pub(super) fn review_hidden(&mut self) {
-        self.may_show_more = false;
-        if (self.shown.len() + 1..=self.facts.config.rooms.broadcast_occupants)
-            .contains(&self.occupants.len())
-        {
-            let hidden = self.occupants.values().filter(|it| !it.is_shown && self.is_to_be_shown(it));
-            let reviews: Vec<_> =
-                hidden.map(|occupant| Review::Occupant(occupant.nick().to_owned())).collect();
-            self.reviews.extend(reviews);
-        }
-    }
-
     /// Compares the clients with the sessions that have their addresses now.
     pub(crate) fn check_sessions(&mut self, mut current_session: impl FnMut(&Jid) -> Option<BindIndex>) {
         let devices = self.occupants.values().flat_map(|occupant| &occupant.devices);
@@ -361,8 +356,8 @@ impl Room {
         if !self.is_served() {
             self.review_all();
         }
-        // The operator may have raised `rooms.broadcast_occupants`.
-        self.may_show_more = true;
+        // The operator may have raised `rooms.broadcast_occupants`, and earlier refills may have been put off.
+        (self.may_show_more, self.refills) = (true, 0);
     }
 
     fn is_served(&self) -> bool {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use althing_base::rules::room_events::Event;
-use althing_engine::routing::rooms::rates::{Cost, Traffic};
+use althing_engine::routing::rooms::rates::{Cost, Rates, Traffic};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Status;
 use althing_proto::ns;
@@ -25,6 +25,8 @@ pub(crate) const MAX_OUTBOX_EVENT_BYTES: usize = 256 << 10;
 /// A step takes no further request when it writes this many rows or bytes to outboxes.
 const STEP_OUTBOX_ROWS: usize = 512;
 const STEP_OUTBOX_BYTES: usize = 1 << 20;
+/// The same for stanzas to components. They have to fit into the free half of a component's queue.
+const STEP_COMPONENT_STANZAS: usize = 1_024;
 /// Maximum size of the copies of one message in all outboxes, in bytes.
 const MAX_COPIES_BYTES: usize = 4 << 20;
 /// Maximum size of the addresses of all remote clients of a room, in bytes. Each commit contains them.
@@ -39,6 +41,8 @@ const PING_ID: &str = "room-ping-";
 pub(super) struct RemoteClients {
     by_domain: BTreeMap<String, BTreeSet<Jid>>,
     address_bytes: usize,
+    /// The other clients without a session.
+    of_components: BTreeSet<Jid>,
     /// Only in memory: after a takeover, the times begin again.
     activity: HashMap<Jid, Activity>,
 }
@@ -59,16 +63,19 @@ impl Activity {
     }
 }
 
-/// The rows that a step writes to outboxes.
+/// The rows that a step writes to outboxes, and its stanzas for components.
 #[derive(Default)]
 pub(super) struct OutboxLoad {
     rows: usize,
     bytes: usize,
+    component_stanzas: usize,
 }
 
 impl OutboxLoad {
     pub(super) fn is_full(&self) -> bool {
-        self.rows >= STEP_OUTBOX_ROWS || self.bytes >= STEP_OUTBOX_BYTES
+        self.rows >= STEP_OUTBOX_ROWS
+            || self.bytes >= STEP_OUTBOX_BYTES
+            || self.component_stanzas >= STEP_COMPONENT_STANZAS
     }
 
     /// Whether even the current request has to leave further events to the next step.
@@ -90,9 +97,9 @@ impl Room {
     pub(super) fn add_remote_clients(&mut self, occupant: &Occupant) {
         for device in occupant.devices.iter().filter(|device| device.session.is_none()) {
             let (client, domain) = (&device.jid, device.jid.domain().as_str());
-            if self.is_remote(client)
-                && self.remote.by_domain.entry(domain.to_owned()).or_default().insert(client.clone())
-            {
+            if !self.is_remote(client) {
+                self.remote.of_components.insert(client.clone());
+            } else if self.remote.by_domain.entry(domain.to_owned()).or_default().insert(client.clone()) {
                 self.remote.address_bytes += client.as_str().len();
             }
         }
@@ -101,7 +108,8 @@ impl Room {
     pub(super) fn take_remote_clients(&mut self, occupant: &Occupant) {
         for client in occupant.clients() {
             let domain = client.domain().as_str();
-            let Some(clients) = self.remote.by_domain.get_mut(domain) else { return };
+            self.remote.of_components.remove(client);
+            let Some(clients) = self.remote.by_domain.get_mut(domain) else { continue };
             if clients.remove(client) {
                 self.remote.address_bytes -= client.as_str().len();
             }
@@ -118,6 +126,13 @@ impl Room {
 
     /// Adds an event to the load of the step.
     pub(super) fn count_outbox_load(&mut self, event: &Event) {
+        self.draft.outbox_load.component_stanzas += match event {
+            Event::Broadcast { .. } => self.remote.of_components.len(),
+            Event::Direct { to, notice, .. } if self.remote.of_components.contains(to) => {
+                notice.stanzas().len()
+            }
+            Event::Direct { .. } => 0,
+        };
         let (rows, bytes) = match event {
             Event::Broadcast { .. } => {
                 let domains = self.remote.by_domain.len();
@@ -179,7 +194,8 @@ impl Room {
         cost.traffic = Traffic::Requests;
         let payer =
             if is_occupant { sender.user.clone() } else { BareJid::from_parts(None, sender.jid.domain()) };
-        if !is_limited || self.rates.admit(payer, cost, &self.facts.config.rooms, self.facts.now) {
+        let admit = if is_occupant { Rates::admit_paced } else { Rates::admit };
+        if !is_limited || admit(&mut self.rates, payer, cost, &self.facts.config.rooms, self.facts.now) {
             return Ok(());
         }
         let text = "this room gets too many stanzas from your server: try again later";

@@ -192,8 +192,8 @@ async fn a_user_who_sends_too_fast_is_refused_for_a_while_and_others_are_not() {
         Fixture::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (60, 20))
             .await;
     fixture.enter("other").await;
-    // The join has taken one stanza of the burst, and the room tolerates one that is a second early.
-    for _ in 0..20 {
+    // The join has taken one stanza of the burst, and the room tolerates those that are 80 s early.
+    for _ in 0..19 + 80 {
         assert!(fixture.say("owner", "hello").await.contains("hello"));
     }
     assert!(fixture.say("owner", "hello").await.contains("<resource-constraint"));
@@ -297,7 +297,8 @@ async fn markers_and_requests_have_limits_of_their_own() {
     fixture.enter("other").await;
     let request =
         format!("<iq type='get' id='v' to='{}/other'><query xmlns='jabber:iq:version'/></iq>", address());
-    for _ in 0..200 {
+    // The burst, and the tolerance of 80 s.
+    for _ in 0..200 + 13 {
         assert!(fixture.post("owner", "m", MARKER).await.contains("<displayed"));
         assert_eq!(fixture.send("owner", &request).await, "");
     }

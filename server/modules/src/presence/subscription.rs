@@ -12,7 +12,7 @@ use althing_proto::roster::{
     Direction, MAX_REQUEST_BYTES, RosterChange, RosterError, SubscriptionEvent, SubscriptionKind,
 };
 use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
-use althing_storage::{ChangeRoster, GetAccount, GetRosterItem, StorageError};
+use althing_storage::{ChangeRoster, GetAccount, GetRosterItem, LoadRoster, StorageError};
 
 use crate::invitations;
 use crate::pubsub::last_items_for;
@@ -118,16 +118,30 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
         let request = (kind == SubscriptionKind::Subscribe).then(|| stanza.to_standalone());
         let change =
             RosterChange::Subscription(SubscriptionEvent { direction: Direction::Inbound, kind, request });
-        match node
-            .storage
-            .run(ChangeRoster {
-                owner: owner.clone(),
-                contact: contact.clone(),
-                change,
-                limits: node.roster_limits(),
-            })
-            .await
-        {
+        let mut command = ChangeRoster {
+            owner: owner.clone(),
+            contact: contact.clone(),
+            change,
+            limits: node.roster_limits(),
+        };
+        // A gateway brings a user's contacts by one request for each (XEP-0100), so components may fill a whole roster.
+        let is_from_component = is_of_component(&node, &contact);
+        if is_from_component {
+            command.limits.requests += command.limits.items;
+        }
+        let mut result = node.storage.run(command.clone()).await;
+        if !is_from_component && matches!(result, Ok(Err(RosterError::TooManyRequests))) {
+            // The store counts all requests together, but those of components must not lock other senders out.
+            match count_component_requests(&node, &owner).await {
+                Ok(0) => {}
+                Ok(count) => {
+                    command.limits.requests = command.limits.requests.saturating_add(count);
+                    result = node.storage.run(command).await;
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        match result {
             Ok(Ok(changed)) => {
                 let mut effects = Vec::new();
                 if let Some(reply) = changed.outcome.reply {
@@ -159,6 +173,19 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+fn is_of_component(node: &NodeContext, jid: &BareJid) -> bool {
+    node.config().components.external.iter().any(|component| component.domain == jid.domain().as_str())
+}
+
+/// The number of subscription requests from components that wait for the approval of `owner`.
+async fn count_component_requests(node: &NodeContext, owner: &BareJid) -> Result<u32, StorageError> {
+    if node.config().components.external.is_empty() {
+        return Ok(0);
+    }
+    let roster = node.storage.ask(LoadRoster { owner: owner.clone() }).await?;
+    Ok(roster.items.iter().map(|item| u32::from(!item.listed && is_of_component(node, &item.jid))).sum())
 }
 
 /// §3.1.3: a request is stored with all its content until the user answers it, so one that is too large is refused.

@@ -234,6 +234,8 @@ fn weight(child: &Element) -> ContentKind {
         // XEP-0424 §5: clients that have already received the message learn from the archive that it was retracted.
         ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => ContentKind::Lasting,
         (name, ns::CHAT_MARKERS) if MARKERS.contains(&name) => ContentKind::Lasting,
+        // XEP-0313 §4.2: an archive result is part of a response, and of no use to a later session.
+        ("result", ns::MAM) => ContentKind::None,
         // XEP-0045 §7.5: the mark of a private message in a room.
         ("x", ns::MUC_USER) if child.children().next().is_none() => ContentKind::None,
         // These elements request something or describe how to process the rest.

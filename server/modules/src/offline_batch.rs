@@ -19,7 +19,7 @@ use std::sync::Arc;
 use althing_engine::core::background::Capacity;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, SessionChange};
-use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View};
 use althing_engine::routing::messages::inbox::Reader;
 use althing_engine::session::state::SessionState;
 use althing_proto::stanza::{Kind, Stanza, StanzaCondition, StanzaError};
@@ -200,10 +200,6 @@ async fn describe_pending(reader: &Reader) -> Result<Element, StorageError> {
 
 /// Steps 4 and 5: sends the pages as fast as the client reads, and then the answer.
 async fn send(reader: &Reader, packet: &Packet, size: usize) -> Result<Effects, StorageError> {
-    if !reader.keeps_up().await {
-        let text = "what was sent before is not read yet";
-        return Ok(refusal(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text)));
-    }
     let (most, live) = (reader.most_bytes(), reader.live().await?);
     let (mut pages, mut messages, mut bytes, mut count, mut after) = (0, Vec::new(), 0, 0, None);
     loop {

@@ -1,5 +1,6 @@
 //! One client connection from accept to close. This file has the login; `established` reads after it, and `writer` writes.
 
+mod early_responses;
 mod established;
 mod portions;
 mod silence;

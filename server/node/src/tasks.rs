@@ -502,10 +502,10 @@ async fn deliver(
         return Ok(Begun::Done(reply(to_component::deliver_task(node, &task, &stanza).await)));
     }
     if let Some(session) = node.sessions.get(task.owner) {
-        let is_paced = room_pace::is_of_remote_room(node, &stanza);
+        let is_paced = room_pace::is_paced(node, &stanza);
         let found = deliver_to_session(node, Some(&session), &task, stanza, share);
         if is_paced
-            && found == SessionFound::Done
+            && matches!(found, SessionFound::Done | SessionFound::Slowly)
             && let Some(pause) = room_pace::pause_before_answer(node, session)
         {
             return Ok(Begun::Later(Box::pin(async move {

@@ -28,7 +28,8 @@ section! {
         /// this request, because a person has to fill in the form.
         registration_timeout_s: u64 = 600, in 1..=3600;
         /// Bytes that can wait to be sent to a client. If a client reads so slowly that more are waiting, its connection is
-        /// closed. A single answer can be larger, such as a long roster.
+        /// closed. A single answer can be larger, such as a long roster. Bursts from rooms, components and remote servers may use
+        /// 16 times as much for one client, and 256 times as much for all clients of a node.
         outbox_bytes: usize = 1_048_576, in 65536..=1073741824;
         /// Bytes of presence and chat states that can wait while a client is inactive (XEP-0352), at most a quarter of
         /// `outbox_bytes`. If there are more, they are sent. 0: they are always sent immediately.
@@ -84,7 +85,7 @@ section! {
         /// Maximum number of contacts in a roster.
         roster_items: usize = 1_000, in 1..=100000;
         /// Subscription requests that can wait for the answer of a user. Further ones are refused with
-        /// `resource-constraint`.
+        /// `resource-constraint`. Components may add `roster_items` more.
         pending_subscriptions: usize = 200, in 1..=100000;
         /// Maximum size of a vCard in bytes, including its photo (XEP-0054). The vCard must also fit into `stanza_bytes`.
         vcard_bytes: usize = 262_144, in 1024..=1048576;

@@ -176,10 +176,15 @@ fn has_capacity_for_stranger(node: &NodeContext, session: &SessionHandle, presen
 }
 
 /// Whether more than a small part of the mailbox is in use.
-pub(super) fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
+fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
+    let pressure = session.pressure();
+    pressure.mailbox_bytes().max(pressure.unprocessed_bytes()) >= small_mailbox_share(node)
+}
+
+/// A small part of a mailbox, in bytes.
+pub(super) fn small_mailbox_share(node: &NodeContext) -> usize {
     let config = node.config();
-    let share = (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
-    session.pressure().mailbox_bytes() >= share
+    (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4)
 }
 
 /// Delivers the presences that a session has asked for. If its mailbox is full, its stream is closed.

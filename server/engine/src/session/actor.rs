@@ -10,6 +10,7 @@ mod inline;
 mod occupants;
 pub mod offline_messages;
 pub mod order;
+mod pacing;
 mod privacy;
 pub mod receipts;
 mod remote;
@@ -37,12 +38,13 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
-use althing_proto::stanza::{Kind, Stanza};
+use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::SessionFeatures;
 use althing_proto::time::Timestamp;
 
 use super::account_rates::{AccountRate, AccountRates};
 use super::announcements::RowWriter;
+use super::credit::Credit;
 use super::outbox::Outbox;
 use super::{logouts, workload};
 use crate::core::context::NodeContext;
@@ -55,7 +57,9 @@ use crate::routing::nodes::account_events;
 use crate::routing::presence::{broadcast, probes};
 use crate::routing::router::Origin;
 use crate::routing::{Next, bounce};
-use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, SessionStart, Work};
+use crate::session::handle::{
+    ClientConnection, EndReason, Pacing, Progress, SessionHandle, SessionStart, Work,
+};
 use crate::session::state::SessionState;
 use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::remote::is_room_ping_answer;
@@ -81,6 +85,8 @@ pub struct Session {
     device: Option<DeviceId>,
     /// One permit for each running background job of the session's client. Created for the first job.
     background_jobs: Option<Arc<Semaphore>>,
+    /// Paces the client's requests.
+    credit: Credit,
     /// Stanzas that wait because a background job is processing an earlier stanza of the same sender.
     sender_queues: SenderQueues,
     /// On a stream with XEP-0198: counts the stanzas of the client.
@@ -133,6 +139,7 @@ impl Session {
             losses,
             device: None,
             background_jobs: None,
+            credit: Credit::default(),
             sender_queues,
             received: None,
             job_ack_guard: None,
@@ -222,7 +229,13 @@ impl Session {
                     effect => {
                         self.charge_work(workload::of_effect(&self.node, &effect));
                         self.mark_last(&effect, work.effects.iter().all(Effect::stores_nothing));
-                        self.perform(effect, EffectOrigin::Client)
+                        // Credit already limits these responses, so they need not delay the client's later stanzas.
+                        let has_credit = work.pacing != Pacing::Off
+                            && matches!(&effect, Effect::Deliver(stanza) if matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error)));
+                        self.perform(
+                            effect,
+                            if has_credit { EffectOrigin::Mailbox } else { EffectOrigin::Client },
+                        )
                     }
                 }
             } else if self.resumption.handing {
@@ -239,9 +252,13 @@ impl Session {
                 return Progress::Waiting(handled, work);
             } else if let Some(verdict) = self.wait_for_filters(&mut work) {
                 return Progress::Waiting(verdict, work);
+            } else if !self.reserve_credit(&work) {
+                return self.hold_request(work);
             } else if let Some(element) = work.elements.pop_front() {
                 followed = 0;
-                Next::Effects(self.on_client(element, work.screenings.pop_front().unwrap_or(Screening::PASS)))
+                let screening = work.screenings.pop_front().unwrap_or(Screening::PASS);
+                let element = if work.is_early { Some(element) } else { self.counted(element) };
+                Next::Effects(element.map(|element| self.on_client(element, screening)).unwrap_or_default())
             } else {
                 return Progress::Done;
             };
@@ -518,6 +535,9 @@ impl Session {
         left.extend(self.outbox.take_undelivered());
         let remaining = self.release_waiting();
         self.outbox.close(self.outbox.closing_bytes(error));
+        for _ in 0..self.outbox.discard_burst() {
+            self.node.metrics.dropped(Dropped::SessionGone);
+        }
         let mut effects = self.state.shutdown();
         self.end_announcement(&mut effects);
         // An invisible session (XEP-0186) was recorded as logged out when it became invisible.

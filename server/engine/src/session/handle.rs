@@ -23,6 +23,7 @@ use althing_base::runtime::wait;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
+use althing_proto::ns;
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
@@ -253,14 +254,13 @@ impl SessionHandle {
         if self.pressure.is_ending() && !matches!(share, OtherReceivers::Broadcast) {
             return Err(Refused::Ending);
         }
-        let bytes = stanza.to_bytes().len();
-        if !self.pressure.enter(bytes) {
+        if !self.pressure.enter_mailbox(&stanza) {
             return Err(Refused::Full);
         }
         let sent = self.actor.deliver(Deliver { stanza, share });
         self.close_presences();
-        if sent.is_err() {
-            self.pressure.leave(bytes);
+        if let Err(SendError::Full(refused) | SendError::Closed(refused)) = &sent {
+            self.pressure.leave_mailbox(&refused.stanza);
         }
         Ok(sent?)
     }
@@ -615,6 +615,37 @@ pub struct Work {
     pub elements: VecDeque<Element>,
     /// The verdicts of the filters on the first elements.
     pub screenings: VecDeque<Screening>,
+    /// Whether requests wait until the client has read earlier responses.
+    pub pacing: Pacing,
+    /// Whether the elements are ahead of their turn. Their [placeholders](Self::placeholder) are counted instead (XEP-0198).
+    pub is_early: bool,
+}
+
+/// The name of the only child of a placeholder.
+const PLACEHOLDER: &str = "processed";
+
+impl Work {
+    /// Stands for a stanza that was processed ahead of its turn. It is counted, and has no other effect.
+    #[must_use]
+    pub fn placeholder() -> Element {
+        Element::builder("iq", ns::CLIENT).append(Element::bare(PLACEHOLDER, ns::CLIENT)).build()
+    }
+
+    pub(crate) fn is_placeholder(element: &Element) -> bool {
+        element.name() == "iq" && element.attr("type").is_none() && element.has_child(PLACEHOLDER, ns::CLIENT)
+    }
+}
+
+/// Whether the requests of a client wait until it has read earlier responses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Pacing {
+    /// They do not wait.
+    #[default]
+    Off,
+    /// They wait if necessary.
+    On,
+    /// The first element is waiting. The connection has to keep reading acknowledgements and responses.
+    Held,
 }
 
 /// The result of processing the work.

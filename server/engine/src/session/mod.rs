@@ -6,6 +6,7 @@
 //! | `stream_management` | XEP-0198: counts of handled stanzas, their records in the store, the state that a resumption moves |
 //! | `handle`, `pressure` | what other parts of the node see of a session |
 //! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
+//! | `credit`, `bursts` | backpressure: the pace of a client's requests, and the node's budget for slow clients |
 //! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
 //! | `eviction` | which disconnected sessions give way at a limit |
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
@@ -20,6 +21,8 @@ pub mod admission;
 pub mod announcements;
 pub mod bans;
 pub mod bind;
+pub(crate) mod bursts;
+mod credit;
 pub mod ending;
 pub mod eviction;
 pub mod handle;

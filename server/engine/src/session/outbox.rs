@@ -4,6 +4,9 @@
 //!
 //! Rooms send their occupants and their history faster than a client can read them, and nothing slows them down. These stanzas are
 //! the *backlog*. It has a limit of its own, and does not make the client count as slow.
+//!
+//! Other stanzas whose senders do not wait for the client, such as responses and those of a gateway, are a *burst*. They raise the
+//! limit until the client has caught up.
 
 mod carbon_copies;
 mod queue;
@@ -16,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashSet;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
@@ -29,7 +32,7 @@ use althing_storage::{DeviceId, InboxAck};
 
 use crate::core::context::{Bound, NodeContext};
 use crate::routing::messages::inbox_acks::InboxAcks;
-use crate::session::pressure::Pressure;
+use crate::session::pressure::{BURST_FACTOR, Pressure};
 use crate::session::stream_management::handover::UnacknowledgedStanza;
 pub use carbon_copies::MAX_COPIES;
 use carbon_copies::{CarbonCopies, CopyState};
@@ -41,8 +44,8 @@ use stream_management::Managed;
 /// If more bytes are queued, broadcast presence is deferred.
 const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
 
-/// Bursts raise the limit by at most this many times its size.
-const MAX_BURST_FACTOR: usize = 8;
+/// One write takes about this many bytes at most, so that the rest of a burst can still be discarded.
+const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// The backlog may have this many times the limit.
 const BACKLOG_FACTOR: usize = 8;
@@ -95,9 +98,13 @@ pub struct Outbox {
     backlog: Cell<usize>,
     /// Whether the backlog must not grow, because the node is short of memory.
     is_backlog_frozen: Cell<bool>,
-    /// Extra bytes that are accepted until most of the queue is written: for the backlog of a resumed stream, or for one large
-    /// element.
+    /// Extra bytes that are accepted until most of the queue is written: for a burst, the stanzas of a resumed stream, or one
+    /// large element.
     allowance: Cell<usize>,
+    /// The total of the bytes that were written or discarded.
+    drained: Cell<u64>,
+    /// Dropped at the next change of the queue, which wakes a held request.
+    watcher: RefCell<Option<oneshot::Sender<()>>>,
     /// Shows other sessions whether the client keeps up.
     pressure: Arc<Pressure>,
     state: Cell<State>,
@@ -140,6 +147,8 @@ impl Outbox {
             backlog: Cell::new(0),
             is_backlog_frozen: Cell::new(false),
             allowance: Cell::new(0),
+            drained: Cell::new(0),
+            watcher: RefCell::default(),
             pressure,
             state: Cell::new(State::Open),
             final_bytes: RefCell::default(),
@@ -328,11 +337,64 @@ impl Outbox {
         self.is_backlog_frozen.set(is_frozen);
     }
 
-    /// Accepts `bytes` more than the limit until most of the queue is written. A client gets the events that it has missed in a
-    /// room faster than it can read them.
+    /// Accepts `bytes` more than the limit until most of the queue is written.
     pub fn allow_burst(&self, bytes: usize) {
-        let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(MAX_BURST_FACTOR));
+        let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(BURST_FACTOR));
         self.allowance.set(raised.max(self.allowance.get()));
+    }
+
+    /// As [`allow_burst`](Self::allow_burst), for one stanza.
+    pub(super) fn allow_burst_of(&self, stanza: &Bytes) {
+        self.allow_burst(self.framing.length(stanza));
+    }
+
+    /// Whether more than the limit is waiting, including the backlog.
+    pub(super) fn has_burst(&self) -> bool {
+        self.pressure.waiting() > self.limit.get()
+    }
+
+    /// Whether a burst has used up its space, and is about to fill the outbox.
+    pub(super) fn is_burst_full(&self) -> bool {
+        self.bytes.get() > self.limit.get().saturating_mul(BURST_FACTOR - 1)
+    }
+
+    /// Discards the stanzas beyond the limit when the session ends, because no budget covers them afterwards. Returns their number.
+    pub(super) fn discard_burst(&self) -> usize {
+        if !self.has_burst() {
+            return 0;
+        }
+        let length = |piece: &Piece| match piece {
+            Piece::Stanza(stanza) | Piece::Backlog(stanza) => self.framing.length(&stanza.bytes),
+            _ => 0,
+        };
+        let offset = Cell::new(0);
+        let is_beyond = |piece: &Piece| {
+            length(piece) > 0 && offset.replace(offset.get() + length(piece)) > self.limit.get()
+        };
+        let excess = self.change(|queue| queue.extract(is_beyond));
+        for piece in &excess {
+            self.discard(piece, length(piece));
+        }
+        excess.len()
+    }
+
+    /// The position up to which the client has been sent everything that is due, in bytes.
+    pub(super) fn read_position(&self) -> u64 {
+        // What is deferred for an inactive client does not drain.
+        if self.is_inactive() && !self.queue.borrow().is_due() { u64::MAX } else { self.drained.get() }
+    }
+
+    /// The [position](Self::read_position) of the end of the queue. `None` if the queue is short.
+    pub(super) fn end_position(&self) -> Option<u64> {
+        let waiting = self.pressure.waiting();
+        (waiting > PRESENCE_DEFERRAL_BYTES).then(|| self.drained.get() + waiting as u64)
+    }
+
+    /// Returns a future that completes when bytes are added or written. There is one at a time.
+    pub(super) fn watch(&self) -> oneshot::Receiver<()> {
+        let (watcher, changed) = oneshot::channel();
+        self.watcher.replace(Some(watcher));
+        changed
     }
 
     /// Whether the client is inactive (XEP-0352).
@@ -360,7 +422,10 @@ impl Outbox {
 
     fn count(&self, bytes: usize) {
         self.bytes.set(bytes);
-        self.pressure.set_waiting(bytes + self.backlog.get());
+        let waiting = bytes + self.backlog.get();
+        self.drained.set(self.drained.get() + self.pressure.waiting().saturating_sub(waiting) as u64);
+        self.pressure.set_waiting(waiting);
+        self.watcher.take();
     }
 
     /// Closes the outbox. The queue and `last` are written, then the socket is closed.
@@ -442,7 +507,7 @@ impl Outbox {
                     // Only a stream with XEP-0198 has these.
                     Piece::Answer => {}
                 }
-                true
+                out.len() - before < MAX_WRITE_BYTES
             });
         }
         out.len() > before

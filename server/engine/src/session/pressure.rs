@@ -10,6 +10,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use althing_base::runtime::wait;
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 
 use crate::core::context::Bound;
 
@@ -22,6 +24,22 @@ const PRESENCE_LIMIT_FACTOR: usize = 4;
 
 /// Presence of occupants may use this many times `limits.mailbox_bytes`.
 const OCCUPANT_LIMIT_FACTOR: usize = 8;
+
+/// A burst may use this many times `limits.mailbox_bytes` and `limits.outbox_bytes`.
+pub(super) const BURST_FACTOR: usize = 16;
+
+/// Whether a stanza is of a kind that arrives in bulk, and that its sender does not retry: a response, an archive result, a room
+/// message or a pubsub notification.
+pub(super) fn is_bulk(stanza: &Stanza) -> bool {
+    match stanza.kind() {
+        Kind::Iq(IqType::Result | IqType::Error) | Kind::Message(MessageType::Groupchat) => true,
+        Kind::Message(MessageType::Normal | MessageType::Headline) => stanza
+            .element()
+            .children()
+            .any(|child| child.is("result", ns::MAM) || child.is("event", ns::PUBSUB_EVENT)),
+        _ => false,
+    }
+}
 
 /// Adds `bytes` to a counter, unless it would exceed `limit`. A single item of any size is accepted if the counter is 0.
 fn enter(counter: &AtomicUsize, bytes: usize, limit: usize) -> bool {
@@ -37,6 +55,10 @@ fn enter(counter: &AtomicUsize, bytes: usize, limit: usize) -> bool {
 #[derive(Debug)]
 pub struct Pressure {
     mailbox_bytes: AtomicUsize,
+    /// The single stanzas that the actor has not taken yet. Unlike `mailbox_bytes`, this includes [bulk](is_bulk) stanzas, and
+    /// nothing that waits for the client.
+    unprocessed_bytes: AtomicUsize,
+    processed: Notify,
     shown_bytes: AtomicUsize,
     occupant_bytes: AtomicUsize,
     mailbox_limit: Bound,
@@ -61,6 +83,8 @@ impl Pressure {
     pub fn new(mailbox_limit: impl Into<Bound>) -> Self {
         Pressure {
             mailbox_bytes: AtomicUsize::new(0),
+            unprocessed_bytes: AtomicUsize::new(0),
+            processed: Notify::new(),
             shown_bytes: AtomicUsize::new(0),
             occupant_bytes: AtomicUsize::new(0),
             mailbox_limit: mailbox_limit.into(),
@@ -94,6 +118,40 @@ impl Pressure {
     /// Removes a stanza of `bytes` from the mailbox.
     pub fn leave(&self, bytes: usize) {
         self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// As [`Pressure::enter`], for a stanza that is sent to the actor. [Bulk](is_bulk) stanzas have a higher limit, and take no space
+    /// from the others.
+    pub(super) fn enter_mailbox(&self, stanza: &Stanza) -> bool {
+        let bytes = stanza.to_bytes().len();
+        if is_bulk(stanza) {
+            return enter(
+                &self.unprocessed_bytes,
+                bytes,
+                self.mailbox_limit.get().saturating_mul(BURST_FACTOR),
+            );
+        }
+        self.enter(bytes) && enter(&self.unprocessed_bytes, bytes, usize::MAX)
+    }
+
+    /// Removes what [`Pressure::enter_mailbox`] has added.
+    pub(super) fn leave_mailbox(&self, stanza: &Stanza) {
+        let bytes = stanza.to_bytes().len();
+        if !is_bulk(stanza) {
+            self.leave(bytes);
+        }
+        self.unprocessed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.processed.notify_waiters();
+    }
+
+    /// The size of the single stanzas that the actor has not taken yet, in bytes.
+    pub(crate) fn unprocessed_bytes(&self) -> usize {
+        self.unprocessed_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Waits until fewer than `bytes` are unprocessed, or the session starts to end.
+    pub(crate) async fn wait_for_mailbox(&self, bytes: usize) {
+        wait::until(&self.processed, || self.unprocessed_bytes() < bytes || self.is_ending()).await;
     }
 
     /// As [`Pressure::enter`], for presence that the session has asked for. It has a separate limit, which is [`PRESENCE_LIMIT_FACTOR`] times
@@ -179,6 +237,7 @@ impl Pressure {
     /// The session has started to end and accepts nothing for its client any more.
     pub fn set_ending(&self) {
         self.ending.store(true, Ordering::Release);
+        self.processed.notify_waiters();
         self.relieved.notify_waiters();
     }
 

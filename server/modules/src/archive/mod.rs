@@ -2,7 +2,7 @@
 //! decided when they are stored, by `rules/delivery_rules.rs` and the preferences of the user (XEP-0441).
 //!
 //! Pages are in the order of commits, so a client that reads one page after the other misses no message. A page has a limited
-//! number of messages and bytes. A background job reads it, and first waits a moment if the client reads slowly.
+//! number of messages and bytes. A background job reads it.
 
 pub(super) mod preferences;
 pub(super) mod query;
@@ -17,7 +17,6 @@ use futures_util::future::join;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Verdict, View, refusal};
-use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::state::SessionState;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -112,11 +111,8 @@ impl Module for Archive {
 /// §4: sends the requested page, and then the answer.
 fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
     let (node, packet) = (Arc::clone(node), packet.clone());
-    let (jid, own) = (session.jid().clone(), node.sessions.get(session.index()));
+    let jid = session.jid().clone();
     Outcome::background(async move {
-        if let Err(error) = wait_for_reader(own).await {
-            return refusal(&packet, error);
-        }
         let (storage, account) = (&node.storage, jid.to_bare());
         let (page, counted) = join(
             ArchiveOf::User(&account).read(storage, &query.archive, &query.words),
@@ -139,17 +135,6 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
             Err(error) => failed(&packet, &error),
         }
     })
-}
-
-/// A client that asks for page after page gets them only as fast as it reads.
-pub(super) async fn wait_for_reader(session: Option<Arc<SessionHandle>>) -> Result<(), StanzaError> {
-    let Some(session) = session else { return Ok(()) };
-    let pressure = session.pressure();
-    pressure.brake().await;
-    match pressure.is_congested() {
-        true => Err(StanzaError::new(StanzaCondition::ResourceConstraint, "earlier pages are not read yet")),
-        false => Ok(()),
-    }
 }
 
 /// XEP-0059 §2.6: returns how many messages match the filter of a query. Without a filter, the page contains this number.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use althing_base::rules::own_xml;
 use althing_engine::core::effect::Effect;
-use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::rsm::{self, PageRequest};
@@ -65,11 +65,8 @@ impl Module for Inbox {
                 Err(error) => return Outcome::refuse(packet, error),
             };
         let (node, packet) = (Arc::clone(view.node), packet.clone());
-        let (jid, own) = (session.jid().clone(), node.sessions.get(session.index()));
+        let jid = session.jid().clone();
         Outcome::background(async move {
-            if let Err(error) = super::archive::wait_for_reader(own).await {
-                return refusal(&packet, error);
-            }
             match conversations::list(&node, &jid.to_bare(), &selection, |_| true).await {
                 Ok(found) => {
                     let id = packet.stanza.id();

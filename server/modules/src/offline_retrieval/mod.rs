@@ -227,9 +227,6 @@ async fn view(
     packet: &Packet,
     positions: &[InboxPosition],
 ) -> Result<Effects, StorageError> {
-    if !reader.keeps_up().await {
-        return Ok(refuse_slow_client(packet));
-    }
     let Some(entries) = found(reader, positions).await? else { return Ok(unknown(packet)) };
     let mut copies = Copies::default();
     if !copies.add(reader, &entries).await? {
@@ -240,9 +237,6 @@ async fn view(
 
 /// §2.6: sends all messages, as fast as the client reads.
 async fn fetch(reader: &Reader, packet: &Packet) -> Result<Effects, StorageError> {
-    if !reader.keeps_up().await {
-        return Ok(refuse_slow_client(packet));
-    }
     let live = reader.live().await?;
     let (mut copies, mut after) = (Copies::default(), None);
     loop {
@@ -332,11 +326,6 @@ fn copy(stanza: &Stanza, position: InboxPosition) -> Stanza {
 
 fn unknown(packet: &Packet) -> Effects {
     refusal(packet, StanzaError::new(StanzaCondition::ItemNotFound, "no such message waits"))
-}
-
-fn refuse_slow_client(packet: &Packet) -> Effects {
-    let text = "what was sent before is not read yet";
-    refusal(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::task::JoinHandle;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use minidom::Element;
 use tokio::io::ReadHalf;
 use tokio::time::{Instant, sleep_until};
@@ -21,22 +22,32 @@ use althing_base::runtime::connections::ByAddress;
 use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
+use althing_engine::core::pipeline::Effects;
 use althing_engine::routing;
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
-use althing_engine::session::handle::{EndReason, Progress, SessionHandle, Work};
+use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::Outbox;
 use althing_proto::stream::{Action, Input, StreamMachine};
 
+use super::early_responses::EarlyResponses;
 use super::portions::Portion;
 use super::silence::{Silence, ask};
 use super::{Connection, read, writer};
 use crate::login;
 use crate::socket::{Socket, linger};
 
-/// While the session waits, at most this many bytes are read from the client to find its acknowledgements.
+/// While the session waits, at most this many bytes are read from the client to find its acknowledgements and responses.
 const MAX_READ_AHEAD_BYTES: usize = 256 * 1024;
 /// Interval of the checks during a pause. It is shorter than any `limits.ack_timeout_s`.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The search for responses behind a held request.
+#[derive(Default)]
+struct Search {
+    responses: EarlyResponses,
+    /// How many actions of `Established::read_ahead` it has seen.
+    examined: usize,
+}
 
 /// A connection with a session. The fields that [`Connection`] has too are explained there.
 pub(super) struct Established {
@@ -134,7 +145,7 @@ impl Established {
             if self.node.lease.holds() {
                 elements.retain(|element| !self.outbox.take_acknowledgement(element));
             }
-            let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
+            let (node, mut search) = (Arc::clone(&self.node), None);
             let mut bytes = std::mem::take(&mut self.uncharged_bytes);
             loop {
                 let limit = AccountLimit::of(&node.config().limits);
@@ -148,17 +159,85 @@ impl Established {
                 if has_only_bytes {
                     return true;
                 }
-                let is_alive = tokio::select! {
-                    biased;
-                    is_alive = advance(&node, &session, work) => is_alive,
-                    never = self.read_acknowledgements() => match never {},
-                };
+                let is_alive = self.process(work, &mut elements, &mut search).await;
                 if !is_alive || elements.is_empty() {
                     return is_alive;
                 }
             }
         })
         .await
+    }
+
+    /// Lets the session process a portion, which `later` follows. Returns `false` if the session has ended.
+    async fn process(
+        &mut self,
+        mut work: Work,
+        later: &mut VecDeque<Element>,
+        search: &mut Option<Search>,
+    ) -> bool {
+        work.pacing = Pacing::On;
+        loop {
+            let (retry, mut held) = match self.advance_reading(work).await {
+                Progress::Done => return true,
+                Progress::Ended => return false,
+                Progress::Waiting(retry, held) => (retry, held),
+            };
+            let search = search.get_or_insert_with(|| {
+                let mut search = Search::default();
+                for element in held.elements.iter_mut().chain(later.iter_mut()) {
+                    search.responses.examine(element);
+                }
+                search
+            });
+            for action in self.read_ahead.iter_mut().skip(search.examined) {
+                if let Action::Element(element) = action {
+                    search.responses.examine(element);
+                }
+            }
+            search.examined = self.read_ahead.len();
+            if let Some(responses) = search.responses.take_work()
+                && matches!(self.advance_reading(responses).await, Progress::Ended)
+            {
+                return false;
+            }
+            held.pacing = self.wait_for_credit(retry).await;
+            work = held;
+        }
+    }
+
+    /// As [`advance_until_held`], and reads acknowledgements meanwhile.
+    async fn advance_reading(&mut self, work: Work) -> Progress {
+        let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
+        tokio::select! {
+            biased;
+            progress = advance_until_held(&node, &session, work) => progress,
+            never = self.read_acknowledgements() => match never {},
+        }
+    }
+
+    /// Waits until a held request can be retried, or the client has sent more. Returns how the request continues.
+    async fn wait_for_credit(&mut self, retry: BoxFuture<'static, Effects>) -> Pacing {
+        if self.machine.is_ended() {
+            return Pacing::Off;
+        }
+        if self.uncharged_bytes < MAX_READ_AHEAD_BYTES {
+            tokio::select! {
+                biased;
+                is_connected = self.read_on() => if !is_connected {
+                    self.outbox.hang_up();
+                },
+                _ = retry => {}
+            }
+            return Pacing::On;
+        }
+        // The client's acknowledgements, or its next BOSH request, are behind more stanzas than can be kept. If it gets nothing more
+        // without them, the requests have to proceed, and the outbox buffers their responses.
+        self.outbox.restart_timeout();
+        self.silence.note_activity();
+        tokio::select! {
+            _ = retry => if self.outbox.is_fetched() { Pacing::Off } else { Pacing::On },
+            () = self.outbox.stalled() => Pacing::Off,
+        }
     }
 
     /// Waits until the given time, or until a reload changes `limit`. Returns `false` if a managed stream has ended. The remaining
@@ -187,17 +266,36 @@ impl Established {
     /// Reads on whenever the outbox needs an acknowledgement (XEP-0198). A session that waits until its client has read enough
     /// would otherwise wait forever, because the acknowledgement is behind the stanza that waits. Cancel safe.
     async fn read_acknowledgements(&mut self) -> Infallible {
-        let Established { node, machine, reader, outbox, silence, kept, read_ahead, uncharged_bytes, .. } =
-            self;
-        while *uncharged_bytes < MAX_READ_AHEAD_BYTES && !machine.is_ended() {
-            outbox.stalled().await;
-            let Ok(count @ 1..) = read(node, reader, machine, kept, read_ahead).await else { break };
-            *uncharged_bytes += count;
-            silence.note_activity();
-            read_ahead
-                .retain(|it| !matches!(it, Action::Element(element) if outbox.take_acknowledgement(element)));
+        while self.uncharged_bytes < MAX_READ_AHEAD_BYTES && !self.machine.is_ended() {
+            self.outbox.stalled().await;
+            if !self.read_on().await {
+                break;
+            }
         }
         std::future::pending().await
+    }
+
+    /// Reads once while the session waits. Processes acknowledgements and WebSocket pings, and keeps the rest. Returns `false` if
+    /// the connection is closed. Cancel safe.
+    async fn read_on(&mut self) -> bool {
+        let Established { node, machine, reader, outbox, kept, read_ahead, .. } = self;
+        let known = read_ahead.len();
+        let Ok(count @ 1..) = read(node, reader, machine, kept, read_ahead).await else { return false };
+        for action in read_ahead.split_off(known) {
+            let is_processed = match &action {
+                Action::Element(element) => outbox.take_acknowledgement(element),
+                Action::Send(pong) if !machine.is_ended() => {
+                    outbox.push_ready(Bytes::copy_from_slice(pong)).is_ok()
+                }
+                _ => false,
+            };
+            if !is_processed {
+                read_ahead.push(action);
+            }
+        }
+        self.uncharged_bytes += count;
+        self.silence.note_activity();
+        true
     }
 
     /// Waits for the client. Returns the actions of the state machine, or `None` if the stream ends for another reason.
@@ -274,23 +372,27 @@ fn log_arrival(element: &Element, session: &SessionHandle) {
     debug!(stop = "stream.connection", direction = "in", kind, id, %jid);
 }
 
-/// Lets the session process the work, and awaits the futures that it returns. Returns `false` if the session has ended.
-pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> bool {
+/// Lets the session process work without [pacing](Pacing). Returns `false` if the session has ended.
+pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, work: Work) -> bool {
+    matches!(advance_until_held(node, session, work).await, Progress::Done)
+}
+
+/// Lets the session process the work, and awaits the futures that it returns, except for that of a held request.
+async fn advance_until_held(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> Progress {
     loop {
         match session.advance(work).await {
-            Ok(Progress::Done) => return true,
-            Ok(Progress::Waiting(future, mut rest)) => {
+            Ok(Progress::Waiting(future, mut rest)) if rest.pacing != Pacing::Held => {
                 for effect in future.await.into_iter().rev() {
                     rest.effects.push_front(effect);
                 }
                 if node.sessions.get(session.index).is_none() {
                     // The mailbox of the session may be closed, and the effects would be lost with it.
                     Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
-                    return false;
+                    return Progress::Ended;
                 }
                 work = rest;
             }
-            Ok(Progress::Ended) | Err(_) => return false,
+            progress => return progress.unwrap_or(Progress::Ended),
         }
     }
 }

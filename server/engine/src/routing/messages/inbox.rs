@@ -299,6 +299,7 @@ impl Reader {
 
     /// Waits for a slow client, with a timeout, and returns whether it keeps up now. So a client that requests more and more gets
     /// it only as fast as it reads.
+    #[deprecated(since = "0.5.0", note = "the session paces the requests of its client")]
     pub async fn keeps_up(&self) -> bool {
         let Some(own) = self.node.sessions.get(self.bind) else { return false };
         own.pressure().brake().await;

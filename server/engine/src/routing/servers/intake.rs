@@ -26,7 +26,7 @@ use super::strangers::StrangerFilter;
 use super::{refusals, room_pace};
 use crate::core::background::Job;
 use crate::core::context::NodeContext;
-use crate::core::effect::Effect;
+use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
 use crate::routing::components::privileges::{self, RepeatedCopies};
@@ -61,7 +61,7 @@ struct Shared {
     lane_bytes: Cell<usize>,
     /// Notified when `lane_bytes` has fallen.
     progress: Notify,
-    /// One permit for each background job of a request.
+    /// One permit for each background job of a request, and for each subscription stanza of a component.
     request_jobs: Arc<Semaphore>,
     repeated_copies: RefCell<RepeatedCopies>,
 }
@@ -74,8 +74,6 @@ struct Routing {
     is_started: bool,
     /// Whether the stanza has passed the limits for strangers.
     is_admitted: bool,
-    /// Whether the stanza has had its chance to wait for space in the session of an occupant.
-    is_paced: bool,
     /// The verdict of the operator's filters, until it is performed.
     screening: Screening,
     effects: VecDeque<Effect>,
@@ -140,7 +138,6 @@ impl Intake {
             since,
             is_started: false,
             is_admitted: false,
-            is_paced: false,
             effects: VecDeque::new(),
             performed: 0,
         };
@@ -245,6 +242,17 @@ impl Shared {
                 Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
             }
             Some(stranger_filter) => stranger_filter.check(&self.node, stanza),
+            // A gateway brings all contacts of a user at once. The events of so many roster changes would overflow a mailbox.
+            None if matches!(stanza.kind(), Kind::Presence(kind) if kind.is_subscription()) => {
+                let permit = Arc::clone(&self.request_jobs).acquire_owned();
+                Next::Wait(Box::pin(permit.map(|permit| {
+                    let release = Later(Box::pin(async move {
+                        drop(permit);
+                        Effects::new()
+                    }));
+                    vec![Effect::Route(stanza), Effect::Later(release)]
+                })))
+            }
             None => Next::Effects(vec![Effect::Route(stanza)]),
         }
     }
@@ -257,9 +265,8 @@ impl Shared {
                 if let Some(verdict) = routing.screening.pending() {
                     return Next::Wait(verdict.map(|()| vec![Effect::Route(stanza)]).boxed());
                 }
-                if !std::mem::replace(&mut routing.is_paced, true)
-                    && let Some(pause) = room_pace::pause_before(&self.node, &stanza, routing.since)
-                {
+                let is_paced = room_pace::is_paced(&self.node, &stanza);
+                if is_paced && let Some(pause) = room_pace::pause_before(&self.node, &stanza, routing.since) {
                     return Next::Wait(pause.map(|()| vec![Effect::Route(stanza)]).boxed());
                 }
                 let screening = std::mem::replace(&mut routing.screening, Screening::PASS);
@@ -267,8 +274,9 @@ impl Shared {
                     Ok(stanza) => stanza,
                     Err(error) => return Next::Effects(error.map(Effect::Route).into_iter().collect()),
                 };
-                let is_braked =
-                    self.stranger_filter.is_some() && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
+                let is_braked = !is_paced
+                    && self.stranger_filter.is_some()
+                    && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
                 let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
                 from_peer(&self.node, stanza, Origin::Server(origin))
             }

@@ -9,7 +9,7 @@
 //! | `checks.rs` | pings the servers and rooms on which sessions depend |
 //! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
 //! | `refusals.rs` | stores the errors with which a server refuses messages, on both sides |
-//! | `room_pace.rs` | lets the stanzas of remote rooms wait for a session that is behind |
+//! | `room_pace.rs` | lets the stanzas of remote servers and components wait for a session that is behind |
 //! | `strangers.rs` | limits for senders that are not contacts |
 
 pub mod checks;

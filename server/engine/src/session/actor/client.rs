@@ -37,6 +37,8 @@ use crate::session::stream_management::handover::{Ticket, UnacknowledgedStanza};
 impl Session {
     /// Writes a stanza that the modules have accepted for this session.
     pub(crate) fn write(&mut self, stanza: &Stanza) {
+        let replacement = self.replace_excess_response(stanza);
+        let stanza = replacement.as_ref().unwrap_or(stanza);
         match stanza.kind() {
             Kind::Message(MessageType::Groupchat) => self.announce_room_text(stanza),
             _ => self.push_if_away(stanza),
@@ -52,6 +54,7 @@ impl Session {
         debug!(stop = "stream.connection", direction = "out", bytes = bytes.len());
         self.watch_call(stanza, &bytes);
         let entry = self.choose_entry(stanza);
+        self.admit_burst(stanza);
         let pushed = match self.inbox_id(stanza) {
             Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
             Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
@@ -73,6 +76,7 @@ impl Session {
                 }
                 self.node.metrics.stanza(stanza.kind(), Direction::Out);
                 self.see(stanza);
+                self.record_queued(stanza, entry);
             }
             Err(Full) if matches!(entry, Entry::Occupant(..) | Entry::OccupantEvent { .. }) => {
                 self.drop_occupant(entry);
@@ -101,7 +105,10 @@ impl Session {
     /// Writes a copy of a message that stays in the store.
     pub(crate) fn write_copy(&mut self, stanza: &Stanza) {
         match self.outbox.push(Entry::Stanza(None), stanza.to_bytes()) {
-            Ok(_) => self.node.metrics.stanza(stanza.kind(), Direction::Out),
+            Ok(_) => {
+                self.node.metrics.stanza(stanza.kind(), Direction::Out);
+                self.record_queued(stanza, Entry::Stanza(None));
+            }
             Err(Full) => self.end_slow_client(),
         }
     }
@@ -168,7 +175,9 @@ impl Session {
     /// `None`.
     fn redelivery_time(&self, stanza: &Stanza) -> Option<Timestamp> {
         let matters = match stanza.kind() {
-            Kind::Message(kind) => kind != MessageType::Error,
+            Kind::Message(kind) => {
+                kind != MessageType::Error && !stanza.element().has_child("result", ns::MAM)
+            }
             Kind::Iq(kind) => matches!(kind, IqType::Get | IqType::Set),
             Kind::Presence(_) => false,
         };
@@ -283,7 +292,7 @@ impl Session {
             let ack_guard = received.begin();
             self.state.replace_ack_guard(Some(ack_guard));
         }
-        Some(element)
+        (!Work::is_placeholder(&element)).then_some(element)
     }
 
     fn manage(&mut self, element: &Element) {
@@ -407,7 +416,6 @@ pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, 
 impl Session {
     /// Passes an element from the client through the modules, on behalf of the sender.
     pub(crate) fn on_client(&mut self, element: Element, screening: Screening) -> Effects {
-        let Some(element) = self.counted(element) else { return Effects::new() };
         let Some(element) = self.legacy_receipt(element) else { return Effects::new() };
         let stanza = match Stanza::received(element, self.state.jid()) {
             Ok(stanza) => stanza,

@@ -79,7 +79,7 @@ impl Handler<Deliver> for Session {
     type Result = ();
 
     fn handle(&mut self, Deliver { stanza, share }: Deliver, ctx: &mut Self::Context) {
-        self.outbox.pressure().leave(stanza.to_bytes().len());
+        self.outbox.pressure().leave_mailbox(&stanza);
         let incoming = IncomingStanza { stanza, share };
         if self.over().is_some() {
             self.forward_or_reroute(incoming);
@@ -203,8 +203,8 @@ impl Handler<End> for Session {
 }
 
 impl Session {
-    /// Processes presence that the session has asked for, one after another, as fast as the client reads: it can be more than the
-    /// outbox accepts. The writer runs on the same arbiter and continues in the meantime.
+    /// Processes presence that the session has asked for. It does not wait for the client, because the mailbox would overflow
+    /// meanwhile: the outbox takes it as a burst.
     fn receive_all(&mut self, mut stanzas: VecDeque<IncomingStanza>, ctx: &mut Context<Self>) {
         while let Some(incoming) = stanzas.pop_front() {
             let pressure = Arc::clone(self.outbox.pressure());
@@ -219,13 +219,9 @@ impl Session {
             if pressure.is_ending() && !self.resumption.handing {
                 return;
             }
-            if pressure.is_congested() || !self.node.lease.holds() {
+            if !self.node.lease.holds() {
                 stanzas.push_front(incoming);
-                let room = async move { pressure.relieved().await };
-                ctx.wait(room.into_actor(self).map(|(), session, ctx| {
-                    session.when_serving(ctx, |session, ctx| session.receive_all(stanzas, ctx));
-                }));
-                return;
+                return self.when_serving(ctx, |session, ctx| session.receive_all(stanzas, ctx));
             }
             pressure.leave_presence(incoming.stanza.to_bytes().len());
             let effects = self.receive(incoming);

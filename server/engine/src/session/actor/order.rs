@@ -16,6 +16,7 @@ use althing_base::rules::delivery_rules;
 use althing_base::rules::delivery_rules::Presence;
 use althing_base::rules::own_xml;
 use althing_proto::jid::Jid;
+use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::time::Timestamp;
 use althing_storage::{InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
@@ -30,6 +31,7 @@ use crate::core::pipeline::Effects;
 use crate::routing::messages::{inbox, notifications};
 use crate::routing::rooms;
 use crate::session::handle::NewMessage;
+use crate::session::pressure::is_bulk;
 use crate::session::reorder_buffer::{Item, ReorderBuffer};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
@@ -207,12 +209,13 @@ impl Session {
     ) -> Option<IncomingStanza> {
         let is_stored = || message_entry::id_of(&incoming.stanza, self.state.account()).is_some();
         let queues = match incoming.stanza.kind() {
-            Kind::Message(_) => {
+            // Archive results follow the rule of the response that ends their page.
+            Kind::Message(_) if !incoming.stanza.element().has_child("result", ns::MAM) => {
                 self.is_draining() || self.order.has_pending() || self.is_early() && is_stored()
             }
             // Requests stay in order with messages (RFC 6120 §10.1). But before the client has sent presence, its messages can
             // wait for seconds, and it needs answers at once.
-            Kind::Iq(_) => {
+            Kind::Iq(_) | Kind::Message(_) => {
                 (self.order.buffer.has_pending() || !self.order.has_sent(self.order.last_late_notification))
                     && !self.is_early()
             }
@@ -236,7 +239,7 @@ impl Session {
         }
         let is_full = self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS;
         // A client without a connection reads its stored messages only when it is back, which can take a day.
-        let overtakes = may_overtake(&incoming.stanza);
+        let overtakes = may_overtake(&incoming.stanza, self.outbox.is_open());
         if is_full || overtakes && !self.outbox.is_open() || !self.outbox.pressure().enter(bytes) {
             match overtakes {
                 true => self.overtake_messages(Some(incoming), ctx),
@@ -254,8 +257,9 @@ impl Session {
 
     /// Sends the queued stanzas that [may overtake](may_overtake) stored messages, and then `last`.
     pub(super) fn overtake_messages(&mut self, last: Option<IncomingStanza>, ctx: &mut Context<Self>) {
+        let is_connected = self.outbox.is_open();
         let earlier = self.order.buffer.extract_unnumbered(
-            |item| matches!(item, Unnumbered::IncomingStanza(incoming) if may_overtake(&incoming.stanza)),
+            |item| matches!(item, Unnumbered::IncomingStanza(incoming) if may_overtake(&incoming.stanza, is_connected)),
         );
         let mut effects = Effects::new();
         for item in earlier {
@@ -548,9 +552,10 @@ impl Session {
 }
 
 /// Whether a stanza that cannot wait for stored messages is sent before them, and not refused. Refused presence would end the
-/// session, and a room removes an occupant that refuses its messages.
-fn may_overtake(stanza: &Stanza) -> bool {
+/// session, and a room removes an occupant that refuses its messages. Responses and notifications would be lost.
+fn may_overtake(stanza: &Stanza, is_connected: bool) -> bool {
     matches!(stanza.kind(), Kind::Presence(_) | Kind::Message(MessageType::Groupchat))
+        || is_connected && is_bulk(stanza)
 }
 
 #[cfg(test)]

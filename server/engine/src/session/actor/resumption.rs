@@ -136,6 +136,7 @@ impl Session {
             (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone()),
             node.metrics.streams.unacknowledged(),
         ));
+        outbox.allow_burst(outbox.held_bytes().saturating_sub(bounds.outbox_bytes.get()));
         outbox.set_acknowledger(session.acknowledger());
         let (index, since) = (handed.index, handed.since);
         session.resumption.ticket = Some(handed.ticket());

@@ -17,7 +17,7 @@ use althing_base::rules::room_events::{Event, Notice, Occupancy, Publication, St
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 
 use super::Session;
@@ -25,7 +25,7 @@ use super::background::IncomingStanza;
 use crate::core::context::NodeContext;
 use crate::core::module::RoomText;
 use crate::core::pipeline::Effects;
-use crate::routing::rooms::{MAX_PAUSE, delay_for, failed_answer, is_from_occupant, is_room, requests};
+use crate::routing::rooms::{MAX_PAUSE, delay_for, is_from_occupant, is_room, requests};
 use crate::session::handle::RoomEvents;
 
 /// How long a session tries to read missing events. After that, it leaves the room.
@@ -36,8 +36,6 @@ pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room. Its commit
 /// could not count it as handled before (XEP-0198), so its client might send it twice.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
-/// An answer of an occupant with up to this many bytes is hardly larger than an error in its place.
-const SMALL_ANSWER_BYTES: usize = 2 << 10;
 
 impl Handler<RoomEvents> for Session {
     type Result = ();
@@ -208,26 +206,15 @@ impl Session {
         true
     }
 
-    /// Keeps the requests and large answers of occupants out of a crowded outbox, since every visitor of a room could otherwise
+    /// Keeps the requests of occupants out of a crowded outbox, since every visitor of a room could otherwise
     /// end the session (XEP-0045 §14.6). Returns the stanza for the client.
     pub(super) fn limit_occupant_traffic(&mut self, incoming: IncomingStanza) -> Option<IncomingStanza> {
-        let Kind::Iq(kind) = incoming.stanza.kind() else { return Some(incoming) };
-        if !self.outbox.is_crowded() || !is_from_occupant(&self.node, &incoming.stanza) {
-            return Some(incoming);
-        }
-        if matches!(kind, IqType::Get | IqType::Set) {
+        let is_request = matches!(incoming.stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
+        if is_request && self.outbox.is_crowded() && is_from_occupant(&self.node, &incoming.stanza) {
             self.congested(&incoming);
             return None;
         }
-        if incoming.stanza.to_bytes().len() <= SMALL_ANSWER_BYTES {
-            return Some(incoming);
-        }
-        self.node.metrics.mailbox_full();
-        let error = StanzaError::new(
-            StanzaCondition::ResourceConstraint,
-            "earlier stanzas are not read yet: ask again",
-        );
-        Some(IncomingStanza { stanza: failed_answer(&incoming.stanza, &error), ..incoming })
+        Some(incoming)
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
 pub(crate) mod push;
+pub(crate) mod receipts;
 pub(crate) mod reports;
 pub(crate) mod reset_links;
 pub(crate) mod retention;
@@ -211,6 +212,7 @@ concerns! {
         91 MoveToInbox,
     } { 50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary }
     shares since 4 { 60 StoreOfflineMessage } {}
+    receipts since 6 { 680 StoreReceipt } { 680 GetInboxUsage }
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages } { 57 FindDue }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }

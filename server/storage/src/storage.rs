@@ -17,9 +17,10 @@ use crate::metered::{Meter, Work, measure};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
-    EmbeddedOptions, Engine, GetInvitation, Handled, InboxShares, ListPushMarks, ListTokenDevices,
-    MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreMessageOnce,
-    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, postgres, replicated,
+    EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, GetInvitation, Handled, InboxShares, InboxUsage,
+    ListPushMarks, ListTokenDevices, MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey,
+    StorageError, StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt,
+    StoreStreamMessage, embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -27,6 +28,8 @@ pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcom
 
 /// The first version of the protocol between nodes that has [`StoreOfflineMessage`].
 pub(crate) const SHARES_VERSION: u16 = 4;
+/// The first version that has [`StoreReceipt`].
+pub(crate) const RECEIPTS_VERSION: u16 = 6;
 
 /// How a message is stored.
 #[derive(Debug, Clone)]
@@ -182,6 +185,35 @@ impl Storage {
     /// As [`store_outbound`](Self::store_outbound), unless the request `key` has stored a message already.
     pub fn store_outbound_once(&self, key: SendKey, change: StoreOutbound) -> StoreMessageFuture {
         self.submit_message(StoreMessageOnce { key, change: MessageChange::Outbound(change) }.into(), true)
+    }
+
+    /// Stores a [receipt](StoreReceipt), once for each request `key`. It counts as a message if it is too large, or while a node
+    /// runs an older release.
+    pub fn store_receipt(
+        &self,
+        key: Option<SendKey>,
+        message: StoreMessage,
+        options: StoreOptions,
+    ) -> StoreMessageFuture {
+        if message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.has_version(RECEIPTS_VERSION) {
+            let StoreOptions { handled, is_durable, shares } = options;
+            return self.submit_message(StoreReceipt { message, handled, key, shares }.into(), is_durable);
+        }
+        match key {
+            Some(key) => self.store_message_once(key, message, options.shares),
+            None => self.store_stream_message(message, options),
+        }
+    }
+
+    /// How much of its quotas the inbox of `user` uses.
+    ///
+    /// # Errors
+    /// The same as for every query.
+    pub async fn inbox_usage(&self, user: BareJid) -> Result<InboxUsage, StorageError> {
+        match self.engine.has_version(RECEIPTS_VERSION) {
+            true => self.ask(GetInboxUsage { user }).await,
+            false => Ok(InboxUsage { pending: self.ask(GetInboxSummary { user }).await?, receipts: 0 }),
+        }
     }
 
     /// Whether the shares of an inbox apply to a message.

@@ -153,6 +153,7 @@ section! {
         /// Whether messages for absent users are stored. If not, the senders get an error.
         enabled: bool = true;
         /// Maximum number of pending messages of a user. For further ones, the sender gets `resource-constraint`.
+        /// As many delivery receipts and chat markers can be pending in addition.
         messages: u32 = 1_000, in 1..=100000;
         /// Maximum size of the pending messages of a user, in bytes.
         bytes: u64 = 16_777_216, in 65536..=1073741824;
@@ -160,6 +161,7 @@ section! {
         /// fill this part of the share of all strangers.
         sender_percent: u32 = 50, in 1..=100;
         /// The part that all strangers together can fill, in percent. Strangers are senders that are not in the user's roster.
+        /// Senders behind a component have the share of a contact.
         strangers_percent: u32 = 40, in 1..=100;
         /// Maximum number of different users to whom an account can write in an hour without a subscription, whether they are
         /// absent or not. Each node counts by itself. Administrators and components have no limit. 0: no limit.

@@ -195,6 +195,15 @@ pub fn is_chat_state(stanza: &Stanza) -> bool {
         && !message.has_child("store", ns::HINTS)
 }
 
+/// Whether a message has no content other than delivery receipts (XEP-0184) and chat markers (XEP-0333).
+#[must_use]
+pub fn is_receipt(message: &Element) -> bool {
+    let mut content =
+        message.children().filter(|child| !matches!(weight(child), ContentKind::None)).peekable();
+    content.peek().is_some()
+        && content.all(|child| child.has_ns(ns::RECEIPTS) || child.has_ns(ns::CHAT_MARKERS))
+}
+
 /// Whether a chat room archives a message to all occupants. Any content counts, such as a reaction, because no message stays
 /// pending for absent occupants.
 #[must_use]

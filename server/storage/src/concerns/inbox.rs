@@ -93,7 +93,7 @@ pub struct InboxEntry {
     pub stamp: Timestamp,
     /// When it expires.
     pub expires: Timestamp,
-    /// Size of its XML in bytes.
+    /// Size of its XML in bytes; 0 for a [receipt](crate::StoreReceipt).
     pub size: u32,
     /// The sessions for which it is pending, including ended ones.
     pub sessions: Vec<DeliverySession>,
@@ -129,7 +129,7 @@ pub(crate) fn is_pending<'a>(
 pub struct InboxSummary {
     /// Number of messages.
     pub messages: u32,
-    /// Size of their XML in bytes.
+    /// Size of their XML in bytes, without the [receipts](crate::StoreReceipt).
     pub bytes: u64,
 }
 
@@ -553,9 +553,10 @@ impl Apply for MoveToInbox {
                 return Ok(true);
             }
             let Some((seq, archived)) = find_archived(&**rows, user, *id)? else { return Ok(false) };
+            let inbox = rows.exempt_receipts(user, inbox)?;
             let Some(head) = rows.head(user)? else { return Ok(false) };
-            head.takes(inbox, usize::try_from(archived.size).unwrap_or(usize::MAX))?;
-            let row = archived.waits(user, inbox, head);
+            head.takes(&inbox, usize::try_from(archived.size).unwrap_or(usize::MAX))?;
+            let row = archived.waits(user, &inbox, head);
             head.wait(&row);
             rows.put(INBOXES.numbered(user, seq), &row)?;
             Ok(true)

@@ -113,6 +113,11 @@ pub struct InboxQuota {
     pub bytes: u64,
 }
 
+impl InboxQuota {
+    /// Admits every message.
+    pub(crate) const UNLIMITED: InboxQuota = InboxQuota { messages: u32::MAX, bytes: u64::MAX };
+}
+
 /// How a message waits in the inbox of its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxDelivery {
@@ -260,8 +265,9 @@ impl Scope<'_, '_, '_> {
                 outcomes.push(OwnerOutcome::Refused);
                 continue;
             }
+            let inbox = owner.inbox.as_ref().map(|inbox| self.exempt_receipts(user, inbox)).transpose()?;
             let Some(head) = self.head(user)? else { continue };
-            owner.inbox.as_ref().map_or(Ok(()), |inbox| head.takes(inbox, xml.len()))?;
+            inbox.as_deref().map_or(Ok(()), |inbox| head.takes(inbox, xml.len()))?;
             let preferences = head.preferences;
             let archives = self.archives(owner, preferences)?;
             if (!archives && owner.inbox.is_none()) || body.owners.len() >= MAX_TEXT_OWNERS {
@@ -271,7 +277,7 @@ impl Scope<'_, '_, '_> {
             let Some(head) = self.head(user)? else { continue };
             let seq = head.take_number();
             let stamped = archives.then(|| head.archive(*stamp, size));
-            let waiting = owner.inbox.as_ref().map(|inbox| {
+            let waiting = inbox.as_deref().map(|inbox| {
                 let row = InboxRow::new(*id, *stamp, size, owner, inbox, head);
                 head.wait(&row);
                 row
@@ -325,7 +331,11 @@ impl Scope<'_, '_, '_> {
     }
 
     /// Whether the message goes into the owner's archive.
-    fn archives(&self, owner: &MessageOwner, preferences: PreferencesSummary) -> Result<bool, Fault> {
+    pub(crate) fn archives(
+        &self,
+        owner: &MessageOwner,
+        preferences: PreferencesSummary,
+    ) -> Result<bool, Fault> {
         let Some(default) = owner.archive else { return Ok(false) };
         let policy = match preferences {
             PreferencesSummary::Unset => default,
@@ -595,6 +605,9 @@ impl<'t, 'a, 'v> Scope<'t, 'a, 'v> {
         self.remove(INBOXES.numbered(user, seq));
         if let Some(head) = self.head(user)? {
             head.arrive(row.size);
+        }
+        if row.is_receipt() {
+            self.uncount_receipt(user)?;
         }
         self.release_text(user, seq, row.id)
     }

@@ -209,7 +209,7 @@ impl Tally {
         }
         if self.is_partial && !is_stranger {
             // The rest may be a flood, which must not count against a contact.
-            return InboxQuota { messages: u32::MAX, bytes: u64::MAX };
+            return InboxQuota::UNLIMITED;
         }
         let contacts = self.senders.iter().filter(|sender| !sender.is_stranger);
         let excess = contacts.map(|contact| contact.fill.beyond(limits.contact));
@@ -241,9 +241,13 @@ fn count(
     let uncounted = waiting_after(rows, user, tally.through, MAX_EXAMINED_ROWS)?;
     tally.is_partial = uncounted.len() == MAX_EXAMINED_ROWS;
     for (seq, row) in uncounted {
+        tally.through = seq;
+        if row.is_receipt() {
+            tally.counted += 1;
+            continue;
+        }
         let (sender, added) = (row.from.to_bare(), Fill { messages: 1, bytes: row.size.into() });
         tally.add(sender_id(&sender), is_stranger(rows, user, &sender)?, added);
-        tally.through = seq;
     }
     if before.as_ref() != Some(&tally) {
         rows.put(TALLIES.of(user), &tally)?;
@@ -256,7 +260,7 @@ fn sender_id(sender: &BareJid) -> u64 {
 }
 
 /// Whether `sender` is neither in the roster of `user`, nor that account, nor its server.
-fn is_stranger(rows: &Tx<'_, '_>, user: &BareJid, sender: &BareJid) -> Result<bool, Fault> {
+pub(super) fn is_stranger(rows: &Tx<'_, '_>, user: &BareJid, sender: &BareJid) -> Result<bool, Fault> {
     if sender == user || sender.node().is_none() && sender.domain() == user.domain() {
         return Ok(false);
     }

@@ -59,6 +59,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetEventLog(_)
         | Query::GetEventSwitch(_)
         | Query::GetInboxSummary(_)
+        | Query::GetInboxUsage(_)
         | Query::GetLastNumber(_)
         | Query::GetLogout(_)
         | Query::GetMailboxes(_)

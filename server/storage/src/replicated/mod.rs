@@ -55,7 +55,7 @@
 //! - `SweepMessages` deletes further expired messages.
 //! - `StoreStreamMessage` leaves the number of handled stanzas unchanged. A message with the same position in its stream is
 //!   not stored again, even if it was deleted since. Otherwise it has the effect of `StoreMessage`.
-//! - `StoreOfflineMessage` has the effect of one of these two.
+//! - `StoreOfflineMessage` and `StoreReceipt` have the effect of one of these two.
 //! - `ChangeStreams` leads to the same records, since numbers only increase. Without reading first, it could restore
 //!   the record of a stream that has ended since.
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
@@ -325,6 +325,7 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
         Command::StoreMessage(_)
             | Command::StoreStreamMessage(_)
             | Command::StoreOfflineMessage(_)
+            | Command::StoreReceipt(_)
             | Command::StoreOutbound(_)
             | Command::StoreMessageOnce(_)
             | Command::ChangeStreams(_)

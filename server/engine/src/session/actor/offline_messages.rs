@@ -283,15 +283,20 @@ impl Session {
         }
         let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
         let count = async move {
-            let pending = node.storage.ask(GetInboxSummary { user: account }).await;
-            pending.map(|pending| (pending, node.config().offline.quota()))
+            let usage = node.storage.inbox_usage(account).await;
+            usage.map(|usage| (usage, node.config().offline.quota()))
         };
+        let is_receipt = althing_base::rules::delivery_rules::is_receipt(incoming.stanza.element());
         ctx.spawn(count.into_actor(self).map(move |counted, session, _| match counted {
-            Ok((pending, quota)) if pending.is_beyond(quota) => session.congested(&incoming),
-            Ok((pending, quota)) => {
+            Ok((usage, quota))
+                if usage.pending.is_beyond(quota) || is_receipt && usage.receipts > quota.messages =>
+            {
+                session.congested(&incoming);
+            }
+            Ok((usage, quota)) => {
                 session.draining.room = InboxQuota {
-                    messages: quota.messages - pending.messages,
-                    bytes: quota.bytes - pending.bytes,
+                    messages: quota.messages.saturating_sub(usage.pending.messages.max(usage.receipts)),
+                    bytes: quota.bytes - usage.pending.bytes,
                 };
             }
             Err(error) => debug!(jid = %session.state.jid(), %error, "pending messages are not counted"),

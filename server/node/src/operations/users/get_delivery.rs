@@ -27,7 +27,7 @@ pub struct GetDelivery {
 pub struct UserDelivery {
     /// The number of messages that wait.
     pub waiting: u32,
-    /// Their size.
+    /// Their size, without delivery receipts and chat markers.
     pub waiting_bytes: u64,
     /// The oldest 100 of them.
     pub messages: Vec<WaitingMessage>,
@@ -46,7 +46,7 @@ pub struct WaitingMessage {
     pub time: Time,
     /// When it is deleted unless a client has acknowledged it.
     pub expires: Time,
-    /// Its size.
+    /// Its size; 0 for a delivery receipt or a chat marker.
     pub bytes: u32,
     /// The number of the user's present sessions that have it, and have not acknowledged it.
     pub sessions: usize,

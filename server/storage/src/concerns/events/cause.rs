@@ -64,6 +64,7 @@ impl Command {
                 | Command::UpdateGroupRosters(_)
                 | Command::StoreMessage(_)
                 | Command::StoreOfflineMessage(_)
+                | Command::StoreReceipt(_)
                 | Command::StoreOutbound(_)
                 | Command::StoreMessageOnce(_)
                 | Command::RetractMessage(_)

@@ -4,10 +4,11 @@
 //! Pages are in the order of commits, so a client that reads one page after the other misses no message. A page has a limited
 //! number of messages and bytes. A background job reads it.
 
+pub(super) mod corrections;
 pub(super) mod preferences;
 pub(super) mod query;
 pub(super) mod results;
-mod retraction;
+pub(super) mod retraction;
 pub(super) mod search;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec, Stage};
 use query::Query;
 pub use results::json_payload;
+pub use retraction::ChatMessage;
 use search::{ArchiveOf, FULL_TEXT};
 
 /// The module.

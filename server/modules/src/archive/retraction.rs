@@ -1,12 +1,14 @@
-//! XEP-0424 §5: replaces a message that its sender retracts by a tombstone in all archives. If the message is still
-//! pending for an absent user, it is not delivered any more.
+//! XEP-0424 §5: replaces a retracted chat message and its corrections by tombstones in all archives. Versions that are still
+//! pending for an absent user are no longer delivered.
 //!
-//! The retraction contains the `id` that the sender's client gave to the message. The store finds the message in the
-//! sender's archive by a hash of this id ([`MessageName`]), however old the message is.
+//! A message is identified by its archive id. A client's retraction usually has the `id` attribute instead, which the store
+//! indexes by a hash ([`MessageName`]). That id is unique only within a stream (RFC 6120 §8.1.3), so it means its latest use.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use tracing::{debug, warn};
 
 use althing_base::rules::delivery_rules::policy_of;
@@ -16,15 +18,26 @@ use althing_engine::core::pipeline::{Packet, Pass, Verdict, View, is_of_account}
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{ArchiveQuery, MessageName, ReadArchive, RetractMessage, StorageError};
+use althing_storage::{
+    ArchiveQuery, ArchivedMessage, MAX_PAGE, MessageName, ReadArchive, RetractMessage, StorageError,
+};
 
-/// Maximum number of pages that are searched for a message with the right hash.
-const PAGES: usize = 10;
-/// Number of messages in each of these pages.
-const PAGE: u32 = 50;
+use super::corrections::{CORRECTION, Version, versions_of};
+
+/// Maximum number of pages of a conversation that one search reads.
+const MAX_PAGES: usize = 10;
+/// Number of messages in a page when searching for an id.
+const NAME_PAGE_MESSAGES: u32 = 50;
+/// Number of tombstones that are stored concurrently.
+const CONCURRENT_TOMBSTONES: usize = 16;
+/// Each tombstone has a copy of the retraction's id, unless the id is longer than this.
+const MAX_COPIED_ID_BYTES: usize = 1_024;
+
+type ChatVersion = Version<ArchivedMessage>;
 
 /// Removes the message that the packet retracts from the archives. Then the packet continues through the pipeline.
 pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
@@ -59,7 +72,7 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     }))
 }
 
-/// Replaces the message by a tombstone. Returns `false` if the message is not found.
+/// Retracts the message that a client calls `retracted`. Returns `false` if it is unknown or already retracted.
 async fn replace(
     node: &NodeContext,
     account: &BareJid,
@@ -69,42 +82,185 @@ async fn replace(
 ) -> Result<bool, StorageError> {
     // The client may have sent the message just before, so it may not be committed yet.
     node.storage.wait_for_messages_of(account).await?;
-    let name = Some(MessageName::of(&peer.to_bare(), retracted));
-    let mut query =
-        ArchiveQuery { with: Some(peer), name, limit: PAGE, backwards: true, ..ArchiveQuery::default() };
-    for _ in 0..PAGES {
-        let Ok(page) = node.storage.ask(ReadArchive { user: account.clone(), query: query.clone() }).await?
-        else {
-            return Ok(false);
-        };
-        let own = page.messages.iter().rev().filter(|message| !message.retracted);
-        let mut own = own.filter_map(|message| {
-            let stanza = own_xml::read_stanza(&message.xml)?;
-            is_retracted_message(&stanza, account, retracted).then_some((message.id, stanza))
-        });
-        if let Some((id, stanza)) = own.next() {
-            return node
-                .storage
-                .run(RetractMessage { sender: account.clone(), id, tombstone: tombstone(&stanza, by, now) })
-                .await;
+    let chat = Chat { node, sender: account, peer: &peer.to_bare() };
+    let Some(named) = chat.find_by_name(retracted).await?.filter(|it| !it.message.retracted) else {
+        return Ok(false);
+    };
+    chat.with_versions(named).await?.retract(by, now).await.map(|()| true)
+}
+
+/// A chat message with all its versions (XEP-0308), from its sender's archive.
+pub struct ChatMessage<'a> {
+    chat: Chat<'a>,
+    /// The version by which it was found.
+    id: StanzaId,
+    /// Oldest first.
+    versions: Vec<ChatVersion>,
+}
+
+impl<'a> ChatMessage<'a> {
+    /// Finds a message from `sender` to `peer` by the archive id of any version, even if that version is already retracted.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn find(
+        node: &'a NodeContext,
+        sender: &'a BareJid,
+        peer: &'a BareJid,
+        id: StanzaId,
+    ) -> Result<Option<Self>, StorageError> {
+        let chat = Chat { node, sender, peer };
+        let Some(named) = chat.find_by_id(id).await? else { return Ok(None) };
+        chat.with_versions(named).await.map(Some)
+    }
+
+    /// The id that a retraction has to name: normally the `id` attribute of the original. If the sender has reused that, clients
+    /// and remote servers would remove the wrong message, so it is the origin-id or the archive id instead.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn unambiguous_name(&self) -> Result<String, StorageError> {
+        for name in self.versions.first().map(|original| original.names.as_slice()).unwrap_or_default() {
+            let meant = self.chat.find_by_name(name).await?;
+            if meant.is_none_or(|meant| self.versions.iter().any(|version| version.id == meant.id)) {
+                return Ok(name.clone());
+            }
         }
-        match page.messages.first() {
-            Some(first) if !page.complete => query.before = vec![first.id],
-            _ => return Ok(false),
+        Ok(self.id.to_string())
+    }
+
+    /// Replaces all versions by tombstones that refer to the retraction with the id `by`.
+    ///
+    /// # Errors
+    /// The store is unavailable. A retry completes the work.
+    pub async fn retract(&self, by: &str, now: Timestamp) -> Result<(), StorageError> {
+        let Chat { node, sender, .. } = self.chat;
+        let mark = retraction_mark(Some(by), now);
+        store_tombstones(node, sender, self.id, &self.versions, |original| tombstone(original, mark.clone()))
+            .await
+    }
+}
+
+/// The messages from `sender` to `peer` in the sender's archive.
+#[derive(Clone, Copy)]
+struct Chat<'a> {
+    node: &'a NodeContext,
+    sender: &'a BareJid,
+    peer: &'a BareJid,
+}
+
+impl<'a> Chat<'a> {
+    async fn find_by_id(self, id: StanzaId) -> Result<Option<ChatVersion>, StorageError> {
+        self.read(ArchiveQuery { ids: vec![id], limit: 1, ..ArchiveQuery::default() }, 1, ControlFlow::Break)
+            .await
+    }
+
+    /// The latest message with this name. Tombstones count, or a resent retraction would hit an older message.
+    async fn find_by_name(self, name: &str) -> Result<Option<ChatVersion>, StorageError> {
+        if let Ok(id) = name.parse::<StanzaId>()
+            && let Some(found) = self.find_by_id(id).await?
+        {
+            return Ok(Some(found));
+        }
+        let select = |version: ChatVersion| match version.is_named(name) {
+            true => ControlFlow::Break(version),
+            false => ControlFlow::Continue(()),
+        };
+        let latest = ArchiveQuery { limit: NAME_PAGE_MESSAGES, backwards: true, ..ArchiveQuery::default() };
+        let indexed = ArchiveQuery { name: Some(MessageName::of(self.peer, name)), ..latest.clone() };
+        match self.read(indexed, MAX_PAGES, select).await? {
+            // Earlier versions of XEP-0424 name the origin-id, which has no index.
+            None => self.read(latest, 1, select).await,
+            found => Ok(found),
         }
     }
-    Ok(false)
+
+    /// Reads the conversation back to the original of `named`, and forward for corrections.
+    async fn with_versions(self, named: ChatVersion) -> Result<ChatMessage<'a>, StorageError> {
+        let (id, mut wanted) = (named.id, named.replaces.clone());
+        let all = ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() };
+        let mut messages = vec![named];
+        if wanted.is_some() {
+            let query = ArchiveQuery { before: vec![id], backwards: true, ..all.clone() };
+            self.read(query, MAX_PAGES, |earlier| {
+                let next = earlier.trace_original(&mut wanted);
+                messages.push(earlier);
+                next
+            })
+            .await?;
+            messages.reverse();
+        }
+        self.read(ArchiveQuery { after: vec![id], ..all }, MAX_PAGES, |later| {
+            messages.push(later);
+            ControlFlow::<()>::Continue(())
+        })
+        .await?;
+        Ok(ChatMessage { chat: self, id, versions: versions_of(id, messages) })
+    }
+
+    /// Visits the matching messages in the direction of the query, until `visit` returns a result.
+    async fn read<T>(
+        self,
+        mut query: ArchiveQuery,
+        max_pages: usize,
+        mut visit: impl FnMut(ChatVersion) -> ControlFlow<T>,
+    ) -> Result<Option<T>, StorageError> {
+        query.with = Some(self.peer.clone().into());
+        for _ in 0..max_pages {
+            let page = self.node.storage.ask(ReadArchive { user: self.sender.clone(), query: query.clone() });
+            // The archive does not have an id of the query, or no longer has it.
+            let Ok(mut page) = page.await? else { break };
+            if query.backwards {
+                page.messages.reverse();
+            }
+            let last = page.looked.or(page.messages.last().map(|message| message.id));
+            let is_own = |stanza: &Stanza| stanza.from().is_some_and(|from| is_of_account(from, self.sender));
+            let mut own = page.messages.into_iter().filter_map(|message| Version::in_chat(message, is_own));
+            if let ControlFlow::Break(found) = own.try_for_each(&mut visit) {
+                return Ok(Some(found));
+            }
+            let Some(last) = last.filter(|_| !page.complete) else { break };
+            *(if query.backwards { &mut query.before } else { &mut query.after }) = vec![last];
+        }
+        Ok(None)
+    }
 }
 
-fn is_retracted_message(stanza: &Stanza, account: &BareJid, id: &str) -> bool {
-    stanza.id() == Some(id) && stanza.from().is_some_and(|from| is_of_account(from, account))
+/// Replaces the versions of a message from `sender` by tombstones. The version `named` goes last, so that a retry after a failure
+/// does not take the work for done.
+pub(crate) async fn store_tombstones(
+    node: &NodeContext,
+    sender: &BareJid,
+    named: StanzaId,
+    versions: &[Version<ArchivedMessage>],
+    tombstone: impl Fn(&Stanza) -> Bytes,
+) -> Result<(), StorageError> {
+    let (last, others): (Vec<_>, Vec<_>) =
+        versions.iter().rev().filter(|it| !it.message.retracted).partition(|it| it.id == named);
+    for batch in others.chunks(CONCURRENT_TOMBSTONES).chain([last.as_slice()]) {
+        let mut changes = Vec::new();
+        for version in batch {
+            let Some(original) = own_xml::read_stanza(&version.message.xml) else { continue };
+            let change =
+                RetractMessage { sender: sender.clone(), id: version.id, tombstone: tombstone(&original) };
+            changes.push(node.storage.run(change));
+        }
+        try_join_all(changes).await?;
+    }
+    Ok(())
 }
 
-/// Creates the tombstone. It keeps the addresses, the type and the id of the message, and contains the id and the time
-/// of the retraction.
-fn tombstone(original: &Stanza, by: &str, now: Timestamp) -> Bytes {
-    let retracted = Element::builder("retracted", ns::RETRACTION).set(name!("stamp"), now.to_xep0082());
-    let retracted = retracted.set(name!("id"), by).build();
+/// The content of a tombstone: the id and the time of the retraction.
+pub(crate) fn retraction_mark(by: Option<&str>, now: Timestamp) -> Element {
+    Element::builder("retracted", ns::RETRACTION)
+        .attr(name!("id").to_owned(), by.filter(|id| id.len() <= MAX_COPIED_ID_BYTES))
+        .set(name!("stamp"), now.to_xep0082())
+        .build()
+}
+
+/// Creates a tombstone. It keeps the addresses, the type and the id of the message. A correction also keeps its reference, so
+/// that a retried request still finds the original.
+fn tombstone(original: &Stanza, retracted: Element) -> Bytes {
     let mut element = Element::bare("message", ns::CLIENT);
     for (attribute, value) in [(name!("type"), original.element().attr("type")), (name!("id"), original.id())]
     {
@@ -113,6 +269,9 @@ fn tombstone(original: &Stanza, by: &str, now: Timestamp) -> Bytes {
         }
     }
     element.append_child(retracted);
+    if let Some(id) = original.element().get_child("replace", CORRECTION).and_then(|it| it.attr("id")) {
+        element.append_child(Element::builder("replace", CORRECTION).set(name!("id"), id).build());
+    }
     let stanza =
         Stanza::from_parts(original.kind(), original.from().cloned(), original.to().cloned(), element);
     Bytes::from(stanza.to_standalone())
@@ -120,7 +279,6 @@ fn tombstone(original: &Stanza, by: &str, now: Timestamp) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use althing_proto::stanza_id::StanzaId;
     use althing_storage::{
         ArchiveDefault, EmbeddedOptions, MessageOwner, Storage, StoreMessage, StoreMessageFuture,
     };

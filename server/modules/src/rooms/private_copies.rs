@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use althing_base::rules::own_xml;
+use althing_base::rules::delivery_rules::is_receipt;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::messages::notifications::notify_sessions;
@@ -14,14 +14,14 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc;
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
 use althing_storage::{
     ArchiveQuery, DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, ReadArchive,
-    RetractMessage, StorageError, StoreMessage, StoreOptions,
+    StorageError, StoreMessage, StoreOptions,
 };
 
 use super::room::{PrivateCopy, Room, tombstone_of};
+use crate::archive::corrections::{Version, versions_of};
+use crate::archive::retraction::{retraction_mark, store_tombstones};
 
 /// Stores the private messages of the room's current step. The room takes back those that the store refuses.
 ///
@@ -43,7 +43,10 @@ pub(super) async fn store(
         let message = command(node, copy, sessions.clone());
         let is_durable = needs_durable_commit(node, &copy.message, Some(&copy.account), false);
         let options = StoreOptions { handled: None, is_durable, shares: node.config().offline.shares() };
-        let stored = node.storage.store_stream_message(message, options);
+        let stored = match is_receipt(copy.message.element()) {
+            true => node.storage.store_receipt(None, message, options),
+            false => node.storage.store_stream_message(message, options),
+        };
         async move { stored.await.map(|outcomes| (outcomes, sessions)) }
     });
     for (copy, result) in copies.iter().zip(join_all(storing).await) {
@@ -126,8 +129,8 @@ fn announce(node: &Arc<NodeContext>, copy: &PrivateCopy, number: u64, has_sessio
     }
 }
 
-/// XEP-0424 §5: if the message retracts an earlier one, replaces that in the receiver's archive. The module `archive` does the
-/// same for the sender's.
+/// XEP-0424 §5: if the message retracts an earlier one, replaces all its versions in the receiver's archive. The module
+/// `archive` does the same for the sender's.
 async fn retract_earlier(node: &NodeContext, room: &BareJid, copy: &PrivateCopy) -> Result<(), StorageError> {
     let Some(id) = id_in(&copy.message, "retract", ns::RETRACTION) else { return Ok(()) };
     let query = ArchiveQuery {
@@ -141,21 +144,18 @@ async fn retract_earlier(node: &NodeContext, room: &BareJid, copy: &PrivateCopy)
     };
     // By the occupant id, because another user can have had the nickname.
     let author = id_in(&copy.message, "occupant-id", ns::OCCUPANT_ID);
-    let earlier = page.messages.iter().rev().filter(|message| !message.retracted && message.id != copy.id);
-    let mut earlier = earlier.filter_map(|message| Some((message.id, own_xml::read_stanza(&message.xml)?)));
-    let is_meant =
-        |stanza: &Stanza| stanza.id() == Some(id) && id_in(stanza, "occupant-id", ns::OCCUPANT_ID) == author;
-    let Some((id, original)) = earlier.find(|(_, stanza)| is_meant(stanza)) else { return Ok(()) };
-    let mark = Element::builder("retracted", ns::RETRACTION)
-        .attr(name!("id").to_owned(), copy.message.id())
-        .set(name!("stamp"), node.now().to_xep0082());
-    let tombstone = tombstone_of(&original, room, &[mark.build(), muc::user_element([], &[])]);
-    match node.storage.run(RetractMessage { sender: room.clone(), id, tombstone }).await {
+    let is_by_author = |stanza: &Stanza| id_in(stanza, "occupant-id", ns::OCCUPANT_ID) == author;
+    let earlier = page.messages.into_iter().take_while(|message| message.id != copy.id);
+    let earlier: Vec<_> = earlier.filter_map(|message| Version::in_chat(message, is_by_author)).collect();
+    let Some(named) = earlier.iter().rfind(|it| it.is_named(id)).map(|it| it.id) else { return Ok(()) };
+    let marks = [retraction_mark(copy.message.id(), node.now()), muc::user_element([], &[])];
+    let tombstone = |original: &Stanza| tombstone_of(original, room, &marks);
+    match store_tombstones(node, room, named, &versions_of(named, earlier), tombstone).await {
         Err(error) if !error.is_transient() => {
             tracing::warn!(jid = %copy.account, %error, "a message that was retracted stays in the archive");
             Ok(())
         }
-        result => result.map(drop),
+        result => result,
     }
 }
 

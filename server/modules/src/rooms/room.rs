@@ -11,7 +11,6 @@
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
 //! | `purge.rs` | the moderation of several messages by an operator |
 //! | `erasure.rs` | the removal of one user from all rows |
-//! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
 //! | `private.rs` | private messages (§7.5) |
 //! | `invitations.rs` | invitations and their refusals (§7.8.2) |
 //! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
@@ -28,7 +27,6 @@
 //! | `event_log.rs` | the facts for the event log of applications |
 
 mod applications;
-mod corrections;
 mod erasure;
 mod event_log;
 mod followers;
@@ -72,7 +70,6 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
 use super::stored::Interruption;
-pub(super) use corrections::{Version, versions_of};
 pub use erasure::Erasure;
 pub(super) use followers::Text;
 pub use import::{ImportedRoom, RoomImportError};

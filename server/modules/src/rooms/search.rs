@@ -17,8 +17,9 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
-use super::room::{Crowding, Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
+use super::room::{Crowding, Found, Incoming, Retracted, Room, invitees, retracted_id};
 use super::stored;
+use crate::archive::corrections::{Version, versions_of};
 
 /// The versions of a message are searched for in this many pages before it and after it. A page covers 2,000 messages, or 500 of
 /// the author. The room waits meanwhile.
@@ -105,7 +106,7 @@ async fn find_message(
     if found.is_none() && matches!(incoming.stanza.kind(), Kind::Message(_)) {
         let query = ArchiveQuery { backwards: true, ..messages_of(&incoming.sender.user) };
         stored::read_pages(node, room, query, 1, |message| {
-            found = Some(Version::new(message)).filter(|it| it.is_named(id)).map(|it| it.message);
+            found = Some(Version::in_room(message)).filter(|it| it.is_named(id)).map(|it| it.message);
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })
         .await?;
@@ -120,29 +121,27 @@ async fn find_versions(
     message: &RoomMessage,
 ) -> Result<Vec<RoomMessage>, StorageError> {
     let Some(author) = &message.author else { return Ok(Vec::new()) };
-    let (id, named) = (message.archived.id, Version::new(message.clone()));
+    let (id, named) = (message.archived.id, Version::in_room(message.clone()));
     let mut wanted = named.replaces.clone();
     let mut messages = vec![named];
     if wanted.is_some() {
         let query = ArchiveQuery { before: vec![id], backwards: true, ..messages_of(author) };
         stored::read_pages(node, room, query, MAX_VERSION_PAGES, |earlier| {
-            let earlier = Version::new(earlier);
-            if wanted.as_deref().is_some_and(|id| earlier.is_named(id)) {
-                wanted.clone_from(&earlier.replaces);
-            }
+            let earlier = Version::in_room(earlier);
+            let next = earlier.trace_original(&mut wanted);
             messages.push(earlier);
-            if wanted.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            next
         })
         .await?;
         messages.reverse();
     }
     let query = ArchiveQuery { after: vec![id], ..messages_of(author) };
     stored::read_pages(node, room, query, MAX_VERSION_PAGES, |later| {
-        messages.push(Version::new(later));
+        messages.push(Version::in_room(later));
         ControlFlow::Continue(())
     })
     .await?;
-    Ok(versions_of(message.number(), messages))
+    Ok(versions_of(id, messages).into_iter().filter(|it| it.id != id).map(|it| it.message).collect())
 }
 
 /// The address that gets an invitation to `to`, or the condition of the error for the inviter (XEP-0045 §7.8.2).

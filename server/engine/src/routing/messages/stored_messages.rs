@@ -30,8 +30,9 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::time::Timestamp;
 use althing_storage as storage;
 use althing_storage::{
-    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,
-    MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions, StoreOutbound,
+    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares, MAX_MESSAGE_BYTES,
+    MessageName, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions,
+    StoreOutbound,
 };
 
 use super::in_flight::{InFlightGuard, StorePermit};
@@ -160,6 +161,8 @@ pub(super) struct Submitter {
     pub(super) key: Option<SendKey>,
     /// The name of its API key. Another task repeats the command, so it is kept here.
     pub(super) cause: Option<String>,
+    /// Whether the message is a retraction that the server has composed.
+    pub(super) is_retraction: bool,
     /// `None` once it has the result.
     pub(super) reply: Option<oneshot::Sender<Result<Vec<OwnerOutcome>, StorageError>>>,
 }
@@ -290,6 +293,7 @@ impl PreparedMessage {
     ) -> storage::StoreMessageFuture {
         let (Some(ticket), Some(from)) = (&self.outbox, self.stanza.from()) else {
             return match self.key() {
+                key if self.has_receipt_quota() => node.storage.store_receipt(key, message, options),
                 Some(key) => node.storage.store_message_once(key, message, options.shares),
                 None => node.storage.store_stream_message(message, options),
             };
@@ -302,6 +306,24 @@ impl PreparedMessage {
         }
     }
 
+    /// Whether the message counts against the recipient's quota for receipts. An application's retraction does, because the
+    /// sender whose messages it removes may have used up its share.
+    fn has_receipt_quota(&self) -> bool {
+        self.submitter.as_ref().is_some_and(|submitter| submitter.is_retraction)
+            || delivery_rules::is_receipt(self.stanza.element())
+    }
+
+    /// The inbox shares for this sender. The users behind a bridge are rarely in a roster, but the operator has chosen to run it,
+    /// so they are not limited as strangers. What they store beyond the strangers' share does not count against contacts.
+    fn shares(&self, node: &NodeContext) -> InboxShares {
+        let config = node.config();
+        let domain = self.stanza.from().map(|from| from.domain().as_str());
+        match config.components.external.iter().any(|component| Some(component.domain.as_str()) == domain) {
+            true => InboxShares { strangers: 100, ..config.offline.shares() },
+            false => config.offline.shares(),
+        }
+    }
+
     fn needs_durable_commit(&self, node: &NodeContext) -> bool {
         self.outbox.is_some()
             || self.submitter.is_some()
@@ -309,11 +331,7 @@ impl PreparedMessage {
     }
 
     fn options(&self, node: &NodeContext, handled: Option<Handled>) -> StoreOptions {
-        StoreOptions {
-            handled,
-            is_durable: self.needs_durable_commit(node),
-            shares: node.config().offline.shares(),
-        }
+        StoreOptions { handled, is_durable: self.needs_durable_commit(node), shares: self.shares(node) }
     }
 
     /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies

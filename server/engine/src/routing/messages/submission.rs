@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -134,7 +135,32 @@ fn repeated(record: SendRecord, key: SendKey) -> Result<Sent, SendError> {
 ///
 /// # Errors
 /// The reason why it is not sent.
-pub async fn submit(node: &Arc<NodeContext>, mut submission: Submission) -> Result<Sent, SendError> {
+pub async fn submit(node: &Arc<NodeContext>, submission: Submission) -> Result<Sent, SendError> {
+    submit_after(node, submission, None).await
+}
+
+/// Removes a retracted message from the archives.
+pub type Removal<'a> = BoxFuture<'a, Result<(), StorageError>>;
+
+/// As [`submit`], for a retraction (XEP-0424) that the server has composed. `removal` runs after the checks, and before anybody
+/// gets the retraction. Moderators need this most after abuse, so neither a disabled account nor the sender's block list stops it.
+///
+/// # Errors
+/// The reason why it is not sent.
+pub async fn submit_retraction(
+    node: &Arc<NodeContext>,
+    submission: Submission,
+    removal: Removal<'_>,
+) -> Result<Sent, SendError> {
+    submit_after(node, submission, Some(removal)).await
+}
+
+async fn submit_after(
+    node: &Arc<NodeContext>,
+    mut submission: Submission,
+    removal: Option<Removal<'_>>,
+) -> Result<Sent, SendError> {
+    let is_retraction = removal.is_some();
     submission.stanza = submission.stanza.without_forgeries(|domain| node.serves(domain));
     let stanza = &submission.stanza;
     let (Some(from), Some(to)) = (stanza.from(), stanza.to()) else { return Err(SendError::NoReceiver) };
@@ -147,8 +173,11 @@ pub async fn submit(node: &Arc<NodeContext>, mut submission: Submission) -> Resu
     if !node.lease.holds() && !node.lease.serving().await {
         return Err(SendError::Unavailable("this node has lost the other nodes of its cluster"));
     }
-    if let Some(sent) = check_parties(node, &submission, from, to).await? {
-        return Ok(sent);
+    match check_parties(node, &submission, from, to).await {
+        Ok(Some(sent)) => return Ok(sent),
+        Ok(None) => {}
+        Err(SendError::Disabled(_) | SendError::Blocked) if is_retraction => {}
+        Err(error) => return Err(error),
     }
     let is_for_room = rooms::is_room(node, to);
     if is_for_room && !to.is_bare() {
@@ -160,11 +189,15 @@ pub async fn submit(node: &Arc<NodeContext>, mut submission: Submission) -> Resu
     }
     let (from, to) = (from.clone(), to.clone());
     submission.stanza = pass_filters(node, &submission).await?;
-    pass_modules(node, &submission.stanza).await?;
+    match removal {
+        // The archive module would look the message up again, by an id that its client may have reused.
+        Some(removal) => removal.await?,
+        None => pass_modules(node, &submission.stanza).await?,
+    }
     node.metrics.stanza(submission.stanza.kind(), Direction::In);
     match is_for_room {
         true => post(node, &submission, &to.to_bare()).await,
-        false => send(node, &submission, &from, &to).await,
+        false => send(node, &submission, &from, &to, is_retraction).await,
     }
 }
 
@@ -299,6 +332,7 @@ async fn send(
     submission: &Submission,
     from: &Jid,
     to: &Jid,
+    is_retraction: bool,
 ) -> Result<Sent, SendError> {
     let Submission { stanza, id, application, key, is_delivered } = submission;
     let turn = match node.routing().turns.take(Sender::Application(*application), stanza.to_bytes().len()) {
@@ -318,7 +352,12 @@ async fn send(
     let message =
         PreparedMessage::new(node, stanza, policy, account, (None, permit)).with_turn(turn).with_submitter(
             *id,
-            Submitter { key: *key, cause: althing_storage::current_cause(), reply: Some(reply) },
+            Submitter {
+                key: *key,
+                cause: althing_storage::current_cause(),
+                is_retraction,
+                reply: Some(reply),
+            },
         );
     let sent = Sent { id: *id, stamp: message.stamp(), is_repeated: false };
     let is_delivered_by_commit = match &destination {

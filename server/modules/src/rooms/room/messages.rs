@@ -15,7 +15,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{ErrorType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
 
@@ -208,6 +208,10 @@ impl Room {
             true => RoomMessage::id_for(self.head.messages.end, self.unique_id().as_bytes()),
             false => self.unique_id(),
         };
+        // An application, which posts from a bare address, learns only this id. Its corrections must be able to name it (XEP-0308 §4).
+        if element.attr("id").is_none() && author.is_some_and(|author| author.jid.is_bare()) {
+            element.set(name!("id"), id.to_string());
+        }
         // Clients continue their queries of the archive from such an id. Without an archive, they need it only to refer to a message.
         if is_stored || is_history && !self.is_archived() {
             element.append_child(stanza_id(&self.jid, id));

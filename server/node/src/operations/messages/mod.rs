@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use althing_engine::routing::messages::stored_messages::random_id;
-use althing_engine::routing::messages::submission::{self, SendError, Sent, Submission};
+use althing_engine::routing::messages::submission::{SendError, Sent};
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::Jid;
-use althing_proto::stanza::{Stanza, StanzaCondition};
+use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::SendKey;
 
@@ -128,15 +128,4 @@ fn send_key(call: &Call<'_>, text: Option<&str>, content: &Value) -> Result<Opti
 
 fn new_id(call: &Call<'_>) -> Result<StanzaId, Error> {
     random_id(call.node).ok_or_else(|| Error::unavailable("the system gives no random bytes"))
-}
-
-async fn submit(
-    call: &Call<'_>,
-    stanza: Stanza,
-    id: StanzaId,
-    key: Option<SendKey>,
-    is_delivered: bool,
-) -> Result<SentMessage, Error> {
-    let submission = Submission { stanza, id, application: application(call), key, is_delivered };
-    Ok(submission::submit(call.node, submission).await?.into())
 }

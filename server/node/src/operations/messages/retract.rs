@@ -4,17 +4,15 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use althing_base::rules::own_xml;
-use althing_engine::routing::messages::submission::find_sent;
-use althing_proto::jid::Jid;
+use althing_engine::routing::messages::submission::{Submission, find_sent, submit_retraction};
+use althing_modules::archive::ChatMessage;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{ArchiveQuery, ReadArchive};
 
-use super::{ERRORS, Parties, SentMessage, new_id, send_key, submit};
+use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// XEP-0428.
@@ -24,8 +22,9 @@ const FALLBACK_TEXT: &str = "An earlier message was retracted.";
 
 /// Retract a message
 ///
-/// The archives of this server keep a tombstone in place of the message, and it is no longer delivered if it still waits.
-/// Clients are asked to remove it by a further message, which the result describes.
+/// The archives of this server keep tombstones in place of the message and its corrections, which are no longer delivered if
+/// they are pending. An additional message, which the response describes, asks clients to remove it. This also works if the
+/// sender or the recipient is disabled.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetractMessage {
@@ -33,7 +32,7 @@ pub struct RetractMessage {
     pub from: String,
     /// The user or the room that has got the message.
     pub to: String,
-    /// The id of the message in the archive of the sender or of the room.
+    /// The id of the message, or of one of its corrections, in the archive of the sender or of the room.
     pub id: String,
     /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
     /// sends nothing and gets the first result, on any node.
@@ -68,42 +67,43 @@ impl Operation for RetractMessage {
         let retracted: StanzaId = self.id.parse().map_err(|_| no_message())?;
         // Each attempt has the same `id`, because the tombstone of the first one refers to it.
         let name = StanzaId::derived(b"retraction", &[retracted.as_bytes()]).to_string();
-        let (kind, element) = if !is_for_room {
-            let original = client_id(call, &from, &to, retracted).await?;
-            retraction(MessageType::Chat, &name, &original)
+        let (sender, peer) = (from.to_bare(), to.to_bare());
+        let chat = if is_for_room {
+            None
+        } else if call.node.config().archive.enabled {
+            Some(ChatMessage::find(call.node, &sender, &peer, retracted).await?.ok_or_else(no_message)?)
+        } else {
+            return Err(Error::conflict("retractions need archive.enabled"));
+        };
+        let (kind, element) = if let Some(message) = &chat {
+            retraction(MessageType::Chat, &name, &message.unambiguous_name().await?)
         } else if from == to {
             moderation(&name, &retracted.to_string())
         } else {
             retraction(MessageType::Groupchat, &name, &retracted.to_string())
         };
-        let retraction = Stanza::from_parts(kind, Some(from), Some(to), element);
-        submit(call, retraction, new_id(call)?, key, false).await
+        let stanza = Stanza::from_parts(kind, Some(from), Some(to), element);
+        let submission = Submission {
+            stanza,
+            id: new_id(call)?,
+            application: application(call),
+            key,
+            is_delivered: false,
+        };
+        let node = call.node;
+        let removal = Box::pin(async move {
+            match chat {
+                Some(message) => message.retract(&name, node.now()).await,
+                // A room removes the message when it commits the retraction.
+                None => Ok(()),
+            }
+        });
+        Ok(submit_retraction(node, submission, removal).await?.into())
     }
 }
 
 fn no_message() -> Error {
     Error::not_found("the archive has no message with this id from this sender to this receiver")
-}
-
-/// The `id` attribute of an archived message, by which clients know it.
-async fn client_id(call: &Call<'_>, from: &Jid, to: &Jid, id: StanzaId) -> Result<String, Error> {
-    if !call.node.config().archive.enabled {
-        return Err(Error::conflict("retractions need archive.enabled"));
-    }
-    let query = ArchiveQuery { ids: vec![id], limit: 1, ..ArchiveQuery::default() };
-    let page = call
-        .node
-        .storage
-        .ask(ReadArchive { user: from.to_bare(), query })
-        .await?
-        .map_err(|_| no_message())?;
-    let is_same =
-        |party: Option<&Jid>, wanted: &Jid| party.is_some_and(|jid| jid.to_bare() == wanted.to_bare());
-    let message = page.messages.first().and_then(|message| own_xml::read_stanza(&message.xml));
-    let message =
-        message.filter(|it| is_same(it.from(), from) && is_same(it.to(), to)).ok_or_else(no_message)?;
-    let name = message.id().map(str::to_owned);
-    name.ok_or_else(|| Error::conflict("the message has no id attribute, so clients cannot retract it"))
 }
 
 fn retraction(kind: MessageType, name: &str, retracted: &str) -> (Kind, Element) {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use althing_engine::assembly::stream_limits;
+use althing_engine::routing::messages::submission::{Submission, submit};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::xml::build::ElementExt;
@@ -12,7 +13,7 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::{Element, name};
 use althing_storage::MAX_MESSAGE_BYTES;
 
-use super::{ERRORS, Parties, SentMessage, new_id, send_key, submit};
+use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
 use crate::operations::values::check_text;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
@@ -21,6 +22,8 @@ const JSON: &str = "urn:xmpp:json:0";
 /// XEP-0490 §5.2: the receiver must not see this, and only a session can publish it.
 const DISPLAYED_STATE: &str = "urn:xmpp:mds:displayed:0";
 const MAX_ID_BYTES: usize = 255;
+/// The first version of the cluster protocol in which rooms give posts an `id` attribute.
+const ROOM_IDS_VERSION: u16 = 6;
 
 /// Send a message
 ///
@@ -46,7 +49,7 @@ pub struct SendMessage {
     /// Further child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
     pub xml: Option<String>,
     /// The `id` attribute, to which receipts, corrections and retractions refer. Up to 255 bytes, and unique in the
-    /// conversation. The default is random.
+    /// conversation. The default is the `id` of the response.
     pub id: Option<String>,
     /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
     /// sends nothing and gets the first result, on any node.
@@ -108,15 +111,27 @@ impl Operation for SendMessage {
         let (key, id) = (send_key(call, self.idempotency_key.as_deref(), &content)?, new_id(call)?);
 
         let mut message = self.content(call, kind)?;
-        let name = self.id.unwrap_or_else(|| id.to_string());
-        if !(1..=MAX_ID_BYTES).contains(&name.len()) {
-            return Err(Error::invalid(format!("an id has 1 to {MAX_ID_BYTES} bytes")));
+        // A room fills in the archive id, which it chooses itself. The tombstones of a retraction need an id before that.
+        let is_named_by_room = is_for_room
+            && call.node.storage.engine.has_version(ROOM_IDS_VERSION)
+            && !message.has_child("retract", ns::RETRACTION);
+        if let Some(name) = self.id.or_else(|| (!is_named_by_room).then(|| id.to_string())) {
+            if !(1..=MAX_ID_BYTES).contains(&name.len()) {
+                return Err(Error::invalid(format!("an id has 1 to {MAX_ID_BYTES} bytes")));
+            }
+            check_text(&name)?;
+            message.set(name!("id"), name);
         }
-        check_text(&name)?;
-        message.set(name!("id"), name);
         message.set(name!("type"), kind.name());
         let message = Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message);
-        submit(call, message, id, key, self.is_delivered).await
+        let submission = Submission {
+            stanza: message,
+            id,
+            application: application(call),
+            key,
+            is_delivered: self.is_delivered,
+        };
+        Ok(submit(call.node, submission).await?.into())
     }
 }
 

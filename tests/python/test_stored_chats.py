@@ -1,0 +1,230 @@
+"""What a retraction removes, and what counts against the inbox of an absent user."""
+
+import secrets
+from xml.etree.ElementTree import tostring
+
+import pytest
+
+from harness.api import API, Api, create_key
+from harness.client import Client, register, session
+from harness.endpoint import DOMAIN
+from harness.node import SECRET, Cluster
+from harness.postgres import store_config
+from harness.wait import until
+from harness.xmpp import PING, bind2, outcome
+
+# A contact can leave 10 messages, all strangers 8, and one stranger 4.
+CONFIG = API + "offline.messages = 20\n"
+RECEIPTS = [
+    "<received xmlns='urn:xmpp:receipts' id='x'/><store xmlns='urn:xmpp:hints'/>",
+    "<displayed xmlns='urn:xmpp:chat-markers:0' id='x'/><thread>t</thread>",
+]
+RETRACT = "{urn:xmpp:message-retract:1}retract"
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with store_config() as store, Cluster(tmp_path_factory.mktemp("stored-chats"), store + CONFIG) as cluster:
+        cluster.nodes[0].run("events", "enable", "message")
+        yield cluster.nodes
+
+
+@pytest.fixture(scope="module")
+def api(nodes):
+    return Api(nodes[2], create_key(nodes[0]))
+
+
+@pytest.fixture
+def ann(nodes):
+    return register(Client(nodes[0]).open(), "ann")
+
+
+@pytest.fixture
+def ben(nodes):
+    return register(Client(nodes[0]).open(), "ben")
+
+
+@pytest.fixture
+def sender(nodes, ann):
+    return session(nodes[0], ann, bind2())
+
+
+def body(text):
+    return f"<body>{text}</body>"
+
+
+def replace(id):
+    return f"<replace xmlns='urn:xmpp:message-correct:0' id='{id}'/>"
+
+
+def retraction(id):
+    return f"<retract xmlns='urn:xmpp:message-retract:1' id='{id}'/>"
+
+
+def origin(id):
+    return f"<origin-id xmlns='urn:xmpp:sid:0' id='{id}'/>"
+
+
+def write(client, to, *messages, source=""):
+    """Sends pairs of id and content, and returns the ids that are refused."""
+    source = source and f"from='{source}'"
+    client.send(*(f"<message {source} to='{to}' type='chat' id='{id}'>{xml}</message>" for id, xml in messages))
+    # A request to the same account waits until the messages are committed.
+    client.send(f"<iq {source} to='{to.split('/')[0]}/absent' type='get' id='done'>{PING}</iq>")
+    refused = []
+    while (stanza := client.receive()).get("id") != "done":
+        refused += [stanza.get("id")] * (stanza.get("type") == "error")
+    return refused
+
+
+def texts(count):
+    return [(f"t{number}", body("text")) for number in range(count)]
+
+
+def receipts(count):
+    return [(f"r{number}", RECEIPTS[number % 2]) for number in range(count)]
+
+
+def archive(api, user):
+    return api.items(f"/v1/users/{user.jid}/messages")
+
+
+def retract(api, sender, to, id):
+    api.post("/v1/retractions", {"from": sender.jid, "to": getattr(to, "jid", to), "id": id})
+
+
+def online(node, user, *features):
+    client = session(node, user, bind2(*features))
+    client.send("<presence/>")
+    client.next("presence", skip=("r", "a"))
+    return client
+
+
+def pending(node, user):
+    """The messages that a user gets at login."""
+    client = session(node, user, bind2())
+    client.send("<presence/>")
+    client.chat(user.jid, "end")
+    messages = []
+    while (message := client.message()).findtext("{*}body") != "end":
+        messages.append(message)
+    return messages
+
+
+def enter(client, room, nick):
+    client.send(f"<presence to='{room}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    client.wait_for("{jabber:client}subject")
+    return client
+
+
+@pytest.fixture
+def room(nodes, ben):
+    room = f"room-{secrets.token_hex(4)}@conference.{DOMAIN}"
+    nodes[0].run("room", "create", room, "--owner", ben.jid)
+    return room
+
+
+@pytest.mark.parametrize("named", ["a", "origin", "c", "archive id", "api"])
+def test_a_retraction_removes_all_versions_and_nothing_else(nodes, api, sender, ann, ben, named):
+    api.put(f"/v1/users/{ben.jid}/contacts/{ann.jid}")
+    secret = secrets.token_hex(8)
+    versions = [("a", origin("origin")), ("b", replace("a")), ("c", replace("b")), ("d", replace("origin"))]
+    write(sender, ben.jid, ("a", body("kept")), *((id, body(secret) + more) for id, more in versions))
+    api.post("/v1/messages", {"from": ben.jid, "to": ann.jid, "body": "reply", "xml": replace("a")})
+    id = archive(api, ann)[3]["id"]
+    # The second time must not hit the earlier message with the same id.
+    for _ in range(2):
+        if named == "api":
+            retract(api, ann, ben, id)
+        else:
+            write(sender, ben.jid, ("r", retraction(id if named == "archive id" else named)))
+    delivered = pending(nodes[1], ben)
+    for place in (archive(api, ann), archive(api, ben), list(map(tostring, delivered))):
+        assert secret not in str(place) and "kept" in str(place)
+    assert "reply" in str(archive(api, ann)) and secret not in str(api.get("/v1/events"))
+    if named == "api":
+        assert [message.find(RETRACT).get("id") for message in delivered[1:]] == ["a", "a"]
+
+
+def test_a_correction_is_found_beyond_the_first_page(api, sender, ann, ben):
+    write(sender, ben.jid, ("a", body("secret")), *receipts(520), ("b", body("secret") + replace("a")))
+    assert str(archive(api, ben)[-1]).count("secret")
+    write(sender, ben.jid, ("r", retraction("a")))
+    assert "secret" not in str(archive(api, ben))
+
+
+def test_the_api_spares_a_later_message_with_the_same_id(nodes, api, sender, ann, ben):
+    client = online(nodes[1], ben)
+    later = [("1", body("kept")), ("2", body("kept too") + replace("1"))]
+    write(sender, ben.jid, ("1", body("one")), ("1", body("two") + origin("unique")), *later)
+    first, second = (message["id"] for message in archive(api, ann)[:2])
+    for id, named in ((first, first), (second, "unique")):
+        retract(api, ann, ben, id)
+        assert client.wait_for(RETRACT).find(RETRACT).get("id") == named
+    assert [message.get("body") for message in archive(api, ben)[:4]] == [None, None, "kept", "kept too"]
+
+
+def test_a_sender_cannot_prevent_a_retraction_by_the_api(nodes, api, sender, ann, ben):
+    client = online(nodes[1], ben)
+    write(sender, ben.jid, ("scam", body("scam")))
+    assert client.body() == "scam"
+    client.send("<presence type='unavailable'/>")
+    client.sync()
+    until(lambda: write(sender, ben.jid, *texts(1)), "a full share")
+    assert outcome(sender.ask("set", f"<block xmlns='urn:xmpp:blocking'><item jid='{ben.jid}'/></block>")) == "result"
+    id = archive(api, ann)[0]["id"]
+    retract(api, ann, ben, id)
+    api.put(f"/v1/users/{ann.jid}", {"disabled": True})
+    retract(api, ann, ben, id)
+    assert [message.find(RETRACT).get("id") for message in pending(nodes[1], ben)[-2:]] == ["scam"] * 2
+    disguised = {"from": ann.jid, "to": ben.jid, "body": "more", "xml": retraction("scam")}
+    assert api.request("POST", "/v1/messages", disguised).error == "conflict"
+
+
+@pytest.mark.parametrize("own", [{}, {"id": "own"}])
+def test_a_post_is_corrected_by_the_id_of_the_response(nodes, api, ann, ben, room, own):
+    client = enter(online(nodes[1], ben), room, "ben")
+    post = {"from": ann.jid, "to": room, "body": "secret"}
+    id = api.post("/v1/messages", post | own)["id"]
+    assert client.message().get("id") == own.get("id", id)
+    api.post("/v1/messages", post | {"xml": replace(id)})
+    api.put(f"/v1/users/{ann.jid}", {"disabled": True})
+    retract(api, ann, room, id)
+    until(lambda: "secret" not in str(api.items(f"/v1/rooms/{room}/messages")), "the tombstones")
+
+
+def test_a_private_message_in_a_room_goes_with_its_corrections(nodes, api, sender, ann, ben, room):
+    client = enter(online(nodes[1], ben), room, "ben")
+    messages = [("a", body("secret")), ("k", body("kept")), ("b", body("secret") + replace("a"))]
+    write(enter(sender, room, "ann"), f"{room}/ben", *messages, ("r", retraction("a")))
+    client.wait_for(RETRACT)
+    for user in (ann, ben):
+        assert [message.get("body") for message in archive(api, user)[:3]] == [None, "kept", None]
+
+
+@pytest.mark.parametrize(("is_contact", "kept", "share"), [(True, 20, 10), (False, 8, 4)])
+def test_receipts_have_their_own_quota(nodes, api, sender, ann, ben, is_contact, kept, share):
+    if is_contact:
+        api.put(f"/v1/users/{ben.jid}/contacts/{ann.jid}")
+    assert write(sender, ben.jid, *receipts(30), *texts(share + 1)) == [f"t{share}"]
+    disguised = [("text", RECEIPTS[0] + body("text")), ("large", RECEIPTS[0] * 40)]
+    assert sorted(write(sender, ben.jid, *disguised)) == ["large", "text"]
+    assert len(archive(api, ben)) == 30 + share
+    assert [message.get("id") for message in pending(nodes[1], ben)] == [id for id, _ in receipts(kept) + texts(share)]
+
+
+def test_receipts_for_a_disconnected_session_have_their_own_quota(nodes, api, sender, ben):
+    online(nodes[1], ben, "<enable xmlns='urn:xmpp:sm:3' resume='true'/>").drop()
+    until(lambda: write(sender, ben.jid, *receipts(1)), "a refused receipt")
+    refused = write(sender, ben.jid, *texts(10))
+    while "last" not in refused:
+        refused += write(sender, ben.jid, ("last", RECEIPTS[0]))
+    assert set(refused) <= {"r0", "last"}
+
+
+def test_a_bridge_is_no_stranger_and_leaves_space_for_contacts(nodes, api, sender, ann, ben):
+    api.put(f"/v1/users/{ben.jid}/contacts/{ann.jid}")
+    bridge = Client(nodes[0], "component", f"gateway.{DOMAIN}").handshake(SECRET)
+    refused = [len(write(bridge, ben.jid, *texts(11), source=f"{name}@gateway.{DOMAIN}")) for name in "abc"]
+    assert refused == [1, 1, 11]
+    assert write(sender, ben.jid, *texts(10)) == []

@@ -210,6 +210,19 @@ def test_errors_say_what_is_wrong(cluster):
     assert client.request(" " * 600_000).condition() == held.condition() == "policy-violation"
 
 
+def test_only_a_named_origin_may_send_credentials(own_node):
+    own_node.configure('web.allowed_origins = ["*", "https://page.example"]')
+    own_node.run("reload")
+    for host, allowed in (("page.example", "true"), (f"{DOMAIN}:8080", "true"), ("other.example", None)):
+        headers = {"Origin": f"https://{host}", "Access-Control-Request-Headers": "authorization,content-type"}
+        preflight = Request(own_node, "", headers, "OPTIONS").response().headers
+        assert preflight["access-control-allow-headers"] == "authorization,content-type"
+        post = Request(own_node, f"<body xmlns='{BOSH}' rid='1' {CREATION}/>", headers).response().headers
+        for response in (preflight, post):
+            assert response["access-control-allow-origin"] == headers["Origin"]
+            assert response["access-control-allow-credentials"] == allowed
+
+
 def test_origins_proxies_tls_bans_and_limits(cluster):
     node, creation = cluster.nodes[0], f"<body xmlns='{BOSH}' rid='1' {CREATION}/>"
     for suffix in ("", ".json"):

@@ -67,13 +67,20 @@ pub(crate) async fn answer(
     let fields = response.headers_mut();
     if let Some(origin) = head.headers.get(header::ORIGIN) {
         fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        // With `*`, any page could otherwise pass a reverse proxy with its visitor's cookies.
+        if origin.to_str().is_ok_and(|origin| request::is_named_origin(&node.config(), origin)) {
+            fields.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        }
     }
     if head.method != Method::POST {
         fields.insert(header::ALLOW, HeaderValue::from_static(METHODS));
     }
     if head.method == Method::OPTIONS {
         fields.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
-        fields.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("*"));
+        // Fetch standard, "CORS protocol and credentials": `*` is no wildcard with credentials, and never covers `Authorization`.
+        let requested = head.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+        fields
+            .insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.unwrap_or(HeaderValue::from_static("*")));
         fields.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
     }
     (kind, response)

@@ -177,14 +177,16 @@ pub(crate) fn is_for_bosh(path: &str) -> bool {
 /// Whether a request comes from no web page, or from one that may open a stream.
 pub(crate) fn has_allowed_origin(config: &Config, headers: &HeaderMap) -> bool {
     !headers.contains_key(header::ORIGIN)
-        || Fields(headers).one(&header::ORIGIN).is_some_and(|origin| may_come_from(config, origin))
+        || Fields(headers).one(&header::ORIGIN).is_some_and(|origin| {
+            config.web.allowed_origins.iter().any(|allowed| allowed == "*") || is_named_origin(config, origin)
+        })
 }
 
-/// Whether a page of this origin may open a stream (RFC 6455 §10.2). The host of the request does not count: an attacker can make
-/// a browser connect to this server under another name.
-fn may_come_from(config: &Config, origin: &str) -> bool {
+/// Whether the configuration allows this origin by name, and not just by `*` (RFC 6455 §10.2). The host of the request does not
+/// count: an attacker can make a browser connect to this server under another name.
+pub(crate) fn is_named_origin(config: &Config, origin: &str) -> bool {
     let web = &config.web;
-    if web.allowed_origins.iter().any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin)) {
+    if web.allowed_origins.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
         return true;
     }
     let Some((_, authority)) = origin.split_once("://") else { return false };

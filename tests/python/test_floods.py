@@ -3,6 +3,7 @@
 import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -61,11 +62,15 @@ def ask_all(client, kind, payload, count):
     assert [(answer.get("id"), answer.get("type")) for answer in answers] == [(id, "result") for id in ids]
 
 
-def repeat_until_slowed(node, account, work):
+def repeat_until_slowed(node, prepare, count=2):
+    """Each of `count` accounts repeats the work that `prepare` returns for it. Two of them make the node busy."""
+    accounts = [node.add_user() for _ in range(count)]
+    jobs = [prepare(account) for account in accounts]
     with quiet_user(node):
-        until(lambda: (work(), node.metric(PAUSES))[1], "the account pauses")
-        first = top(node)[0]
-    assert first["account"] == account.jid and first["slowed"] and first["work_ms_per_second"]
+        until(lambda: ([work() for work in jobs], node.metric(PAUSES))[1], "an account pauses")
+        first = top(node)[:count]
+    assert {row["account"] for row in first} == {account.jid for account in accounts}
+    assert any(row["slowed"] and row["work_ms_per_second"] for row in first)
 
 
 @pytest.mark.parametrize(
@@ -74,30 +79,39 @@ def repeat_until_slowed(node, account, work):
     ids=["archive", "publication"],
 )
 def test_requests_are_slowed_and_answered(small_node, payload):
-    account = small_node.add_user()
-    client = log_in(small_node, account)
-    repeat_until_slowed(small_node, account, lambda: ask_all(client, "set", payload, 200))
+    repeat_until_slowed(small_node, lambda account: partial(ask_all, log_in(small_node, account), "set", payload, 200))
+
+
+def test_a_heavy_account_does_not_pause_on_an_idle_node(tmp_path):
+    with Node(tmp_path, "runtime.workers = 4") as node, quiet_user(node):
+        client = log_in(node, node.add_user())
+        # Twice the allowance, at 4 ms each.
+        client.send(xmpp.iq("set", "<query xmlns='urn:xmpp:mam:2'/>", f"room@conference.{node.domain}") * 250)
+        for _ in range(250):
+            client.next("iq")
+        assert not node.metric(PAUSES)
 
 
 def test_logins_are_slowed_and_succeed(small_node):
-    account = small_node.add_user()
-    repeat_until_slowed(small_node, account, lambda: [log_in(small_node, account).close() for _ in range(20)])
+    def log_in_often(account):
+        for _ in range(20):
+            log_in(small_node, account).close()
+
+    repeat_until_slowed(small_node, lambda account: partial(log_in_often, account), count=1)
 
 
 def test_texts_to_rooms_are_slowed_and_arrive(small_node):
-    account = small_node.add_user()
-    client = log_in(small_node, account)
-    rooms = (f"room{number}@conference.{account.domain}" for number in range(100))
+    rooms = (f"room{number}@conference.{small_node.domain}" for number in range(100))
     texts = [str(number) for number in range(80)]
 
-    def write():
+    def write(client):
         room = next(rooms)
         client.send(f"<presence to='{room}/me'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
         client.wait_for("{*}subject")
         client.send(*(f"<message to='{room}' type='groupchat'><body>{text}</body></message>" for text in texts))
         assert [client.body() for _ in texts] == texts
 
-    repeat_until_slowed(small_node, account, write)
+    repeat_until_slowed(small_node, lambda account: partial(write, log_in(small_node, account)))
 
 
 def test_a_burst_of_presence_is_counted_and_disconnects_no_receiver(small_node):

@@ -286,6 +286,7 @@ impl Connection {
     async fn pace_login(&self, user: BareJid) {
         let (node, now) = (&self.node, tokio::time::Instant::now());
         let rate = node.state::<AccountRates>().register(user, now);
+        rate.suspend_borrowing();
         rate.charge_work(LOGIN_WORK, node.state(), now);
         if let Pace::Heavy { pause_until: Some(until) } = rate.begin_work(node.state(), now) {
             node.metrics.turns.count_account_pause();

@@ -107,6 +107,11 @@ impl AccountRate {
         meter.workload.charge(work, share, now);
     }
 
+    /// Holds a heavy account to its share for a moment, even if this node is not busy. For work that burdens all nodes.
+    pub fn suspend_borrowing(&self) {
+        self.0.lock().workload.suspend_borrowing();
+    }
+
     /// Whether the account has used up its allowance of work.
     pub(super) fn is_heavy(&self, now: Instant) -> bool {
         self.0.lock().workload.is_heavy(now)

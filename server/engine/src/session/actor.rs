@@ -346,6 +346,9 @@ impl Session {
                 if to.len() > 1 && matches!(stanza.kind(), Kind::Presence(_)) {
                     // Silent contacts feel it too, and no commit limits its rate.
                     self.node.state::<workload::HeavyShare>().mark_contended(tokio::time::Instant::now());
+                    if let Some(rate) = self.account_rate() {
+                        rate.suspend_borrowing();
+                    }
                 }
                 broadcast::to_accounts(&self.node, stanza, &to, hidden.as_deref());
             }

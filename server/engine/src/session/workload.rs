@@ -1,16 +1,20 @@
 //! The work that an account causes with presence, requests, texts to rooms and logins, and the share of a node that it gets.
 //!
-//! Each account has an allowance. One that has used it up is *heavy*. While other accounts are active, the heavy ones share a part
-//! of the node's time equally: their connections pause between stanzas. Nothing is held during the work, so a job that waits for a
-//! client or for another server delays nobody.
+//! Each account has an allowance. One that has used it up is *heavy*. While the node is busy and other accounts are active, the
+//! heavy ones share a part of the node's time equally: their connections pause between stanzas. Nothing is held during the work, so
+//! a job that waits for a client or for another server delays nobody.
 //!
-//! Work is processor time, estimated from the effects of a stanza. It cannot be measured, because it is spread over threads and
+//! The node is *busy* if its processors are nearly saturated, or if heavy accounts compete with each other. Otherwise a heavy account
+//! *borrows* the idle time. The loan is bounded, because a node cannot see the load on the database and on other nodes.
+//!
+//! Work is processor time, estimated from the effects of a stanza. It cannot be measured per account, because it is spread over threads and
 //! nodes, and waiting times would blame the victims of a flood.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use althing_proto::stanza::{IqType, Kind, Stanza};
@@ -35,12 +39,20 @@ const COPY_WORK: Duration = Duration::from_micros(5);
 /// A stanza counts once more for each this many bytes.
 const BYTES_PER_UNIT: usize = 4_096;
 
-/// After a quiet time, an account can cause this much work at once. It covers the first login of a device.
+/// After a quiet time, an account can cause this much work at once, even on a busy node.
 const BURST_WORK: Duration = Duration::from_millis(500);
 /// An account earns one part in this many of the time that passes.
 const ALLOWANCE_DIVISOR: u32 = 500;
 /// The heavy accounts together get one part in this many of each thread. Queues stay short only while threads are mostly idle.
 const SHARE_DIVISOR: u32 = 8;
+/// The processors are saturated if the process uses this percentage of them for a [`SAMPLE_INTERVAL`].
+const SATURATED_PERCENT: u32 = 75;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// A heavy account has competition if the other heavy accounts use one part in this many of the share. Throttled floods still use
+/// more than that, so the throttle does not turn itself off.
+const COMPETITION_DIVISOR: u32 = 4;
+/// How far an account can get ahead of the share on a node that is not busy.
+const MAX_BORROWED_WORK: Duration = Duration::from_secs(15);
 /// An account counts as heavy, or as active, for this long after its last work.
 const MEMORY_DURATION: Duration = Duration::from_secs(2);
 /// Shorter pauses add up first, because timers count in milliseconds.
@@ -102,22 +114,96 @@ pub struct HeavyShare {
     started: Instant,
     /// From this second on, only heavy accounts are active, and nobody needs them to pause.
     contended_until: AtomicU64,
-    counts: Mutex<HeavyCounts>,
+    /// Reads the processor time that the process has used.
+    cpu_clock: fn() -> Duration,
+    load: Mutex<Load>,
 }
 
-/// The number of heavy accounts that have caused work in one second, and in the one before.
+fn process_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
+/// The recent load of the node. It is only measured while there are heavy accounts.
+#[derive(Debug)]
+struct Load {
+    heavy: RecentUsage,
+    /// When the processor time was last read, and its value.
+    sampled_at: Instant,
+    cpu_time: Duration,
+    saturated_until: Instant,
+}
+
+impl Load {
+    fn sample_cpu(&mut self, share: &HeavyShare, now: Instant) {
+        let elapsed = now.duration_since(self.sampled_at);
+        if elapsed < SAMPLE_INTERVAL {
+            return;
+        }
+        let cpu_time = (share.cpu_clock)();
+        if cpu_time.saturating_sub(self.cpu_time) / share.threads >= elapsed / 100 * SATURATED_PERCENT {
+            self.saturated_until = now + MEMORY_DURATION;
+        }
+        (self.sampled_at, self.cpu_time) = (now, cpu_time);
+    }
+}
+
+/// The work beyond allowances in one second, and the number of accounts that have caused it.
+#[derive(Debug, Default, Clone, Copy)]
+struct Usage {
+    work: Duration,
+    accounts: u32,
+}
+
+/// The usage in one second, and in the one before.
 #[derive(Debug, Default)]
-struct HeavyCounts {
+struct RecentUsage {
     second: u64,
-    current: u32,
-    previous: u32,
+    current: Usage,
+    previous: Usage,
+}
+
+impl RecentUsage {
+    fn add(&mut self, work: Duration, second: u64) {
+        if second > self.second {
+            let previous = if second == self.second + 1 { self.current } else { Usage::default() };
+            *self = RecentUsage { second, current: Usage::default(), previous };
+        }
+        self.current.work += work;
+    }
+
+    /// The work per second, apart from `own`.
+    fn work_of_others(&self, own: &RecentUsage) -> Duration {
+        let current = self.current.work.saturating_sub(own.current.work);
+        current.max(self.previous.work.saturating_sub(own.previous.work))
+    }
 }
 
 impl HeavyShare {
     /// The share of a node with this many threads for sessions.
     pub(crate) fn new(threads: usize, now: Instant) -> Self {
+        Self::with_clock(threads, process_cpu_time, now)
+    }
+
+    fn with_clock(threads: usize, cpu_clock: fn() -> Duration, now: Instant) -> Self {
         let threads = u32::try_from(threads).unwrap_or(u32::MAX).max(1);
-        HeavyShare { threads, started: now, contended_until: AtomicU64::new(0), counts: Mutex::default() }
+        let load = Load {
+            heavy: RecentUsage::default(),
+            sampled_at: now,
+            cpu_time: cpu_clock(),
+            saturated_until: now,
+        };
+        HeavyShare {
+            threads,
+            started: now,
+            contended_until: AtomicU64::new(0),
+            cpu_clock,
+            load: Mutex::new(load),
+        }
+    }
+
+    /// The time in which the whole share pays for `work`.
+    fn time_to_pay(&self, work: Duration) -> Duration {
+        work.saturating_mul(SHARE_DIVISOR) / self.threads
     }
 
     fn second(&self, at: Instant) -> u64 {
@@ -133,18 +219,24 @@ impl HeavyShare {
         }
     }
 
-    /// The time in which a heavy account gets `work` done. `counted` is the last second in which it was counted.
-    fn time_for(&self, work: Duration, counted: &mut Option<u64>, now: Instant) -> Duration {
-        let (second, mut counts) = (self.second(now), self.counts.lock());
-        if second > counts.second {
-            let previous = if second == counts.second + 1 { counts.current } else { 0 };
-            *counts = HeavyCounts { second, current: 0, previous };
-        }
-        counts.current += u32::from(counted.replace(second) != Some(second));
-        if second >= self.contended_until.load(Ordering::Relaxed) {
+    /// Counts `work` of a heavy account, also in its `own` usage. Returns the time in which the account gets it done.
+    fn charge(&self, work: Duration, own: &mut RecentUsage, may_borrow: bool, now: Instant) -> Duration {
+        let mut load = self.load.lock();
+        // Another thread may have begun the next second.
+        let second = self.second(now).max(load.heavy.second);
+        load.sample_cpu(self, now);
+        load.heavy.add(work, second);
+        own.add(work, second);
+        load.heavy.current.accounts += 1 - std::mem::replace(&mut own.current.accounts, 1);
+        let has_competition =
+            self.time_to_pay(load.heavy.work_of_others(own)) >= Duration::from_secs(1) / COMPETITION_DIVISOR;
+        let is_busy = has_competition || now < load.saturated_until;
+        if (may_borrow && !is_busy) || second >= self.contended_until.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
-        let time = work.saturating_mul(counts.current.max(counts.previous) * SHARE_DIVISOR) / self.threads;
+        let time = self
+            .time_to_pay(work)
+            .saturating_mul(load.heavy.current.accounts.max(load.heavy.previous.accounts));
         time.min(work.saturating_mul(ALLOWANCE_DIVISOR))
     }
 }
@@ -166,38 +258,72 @@ pub enum Pace {
 pub(super) struct Workload {
     /// When the account has its whole burst again.
     full_at: Instant,
-    /// When its share has paid for the work beyond the allowance.
-    paid_at: Option<Instant>,
-    counted_second: Option<u64>,
+    /// Set once the account has exceeded its allowance, which most never do.
+    excess: Option<Box<Excess>>,
+}
+
+/// The work of an account beyond its allowance.
+#[derive(Debug)]
+struct Excess {
+    usage: RecentUsage,
+    /// When its share has paid for the work that was not borrowed.
+    paid_at: Instant,
+    /// When the whole share would have paid for all of it.
+    repaid_at: Instant,
+    /// The account cannot borrow before this time.
+    borrows_from: Instant,
 }
 
 impl Workload {
     pub(super) fn new(now: Instant) -> Self {
-        Workload { full_at: now, paid_at: None, counted_second: None }
+        Workload { full_at: now, excess: None }
     }
 
     /// Takes `work` from the allowance, and the rest from the share.
     pub(super) fn charge(&mut self, work: Duration, share: &HeavyShare, now: Instant) {
         let used = self.full_at.duration_since(now) / ALLOWANCE_DIVISOR + work;
         self.full_at = now + used.min(BURST_WORK) * ALLOWANCE_DIVISOR;
-        if let Some(excess) = used.checked_sub(BURST_WORK) {
-            let owed = self.paid_at.map_or(Duration::ZERO, |at| at.duration_since(now));
-            let time = share.time_for(excess, &mut self.counted_second, now);
-            self.paid_at = Some(now + owed.saturating_add(time).min(MAX_PAUSE));
+        let Some(work) = used.checked_sub(BURST_WORK) else { return };
+        let excess = self.excess.get_or_insert_with(|| {
+            Box::new(Excess {
+                usage: RecentUsage::default(),
+                paid_at: now,
+                repaid_at: now,
+                borrows_from: now,
+            })
+        });
+        let debt = excess.repaid_at.duration_since(now).saturating_add(share.time_to_pay(work));
+        let max_debt = share.time_to_pay(MAX_BORROWED_WORK);
+        excess.repaid_at = now + debt.min(max_debt);
+        if debt > max_debt {
+            excess.borrows_from = excess.borrows_from.max(now + MEMORY_DURATION);
         }
+        let time = share.charge(work, &mut excess.usage, now >= excess.borrows_from, now);
+        excess.paid_at = now + excess.paid_at.duration_since(now).saturating_add(time).min(MAX_PAUSE);
+    }
+
+    /// Keeps a heavy account from borrowing for a moment.
+    pub(super) fn suspend_borrowing(&mut self) {
+        if let Some(excess) = &mut self.excess {
+            excess.borrows_from = excess.paid_at + MEMORY_DURATION;
+        }
+    }
+
+    fn paid_at(&self) -> Option<Instant> {
+        self.excess.as_ref().map(|excess| excess.paid_at)
     }
 
     /// Records that the account is active, and returns its pace.
     pub(super) fn begin(&self, share: &HeavyShare, now: Instant) -> Pace {
         if self.is_heavy(now) {
-            return Pace::Heavy { pause_until: self.paid_at.filter(|at| *at > now + MIN_PAUSE) };
+            return Pace::Heavy { pause_until: self.paid_at().filter(|at| *at > now + MIN_PAUSE) };
         }
         share.mark_contended(now);
         Pace::Light
     }
 
     pub(super) fn is_heavy(&self, now: Instant) -> bool {
-        self.paid_at.is_some_and(|at| now < at + MEMORY_DURATION)
+        self.paid_at().is_some_and(|at| now < at + MEMORY_DURATION)
     }
 
     /// Whether a new workload would behave the same.
@@ -212,11 +338,55 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    fn idle_node(now: Instant) -> HeavyShare {
+        HeavyShare::with_clock(2, || Duration::ZERO, now)
+    }
+
+    /// An account causes 1 ms of work in each of 10,000 ms, beside a quiet user. Returns the millisecond of its first pause.
+    fn first_pause(share: &HeavyShare, mut each_tick: impl FnMut(&mut Workload, Instant)) -> Option<u32> {
+        let mut account = Workload::new(share.started);
+        (0..10_000).find(|tick| {
+            let now = share.started + MS * *tick;
+            share.mark_contended(now);
+            each_tick(&mut account, now);
+            account.charge(MS, share, now);
+            matches!(account.begin(share, now), Pace::Heavy { pause_until: Some(_) })
+        })
+    }
+
+    #[test]
+    fn a_lone_heavy_account_pauses_only_if_the_processors_are_saturated() {
+        static CPU_MICROS: AtomicU64 = AtomicU64::new(0);
+        for (micros_per_tick, pauses) in [(1_200, false), (1_800, true)] {
+            let clock = || Duration::from_micros(CPU_MICROS.load(Ordering::Relaxed));
+            let pause = first_pause(&HeavyShare::with_clock(2, clock, Instant::now()), |_, _| {
+                CPU_MICROS.fetch_add(micros_per_tick, Ordering::Relaxed);
+            });
+            assert_eq!(pause.is_some(), pauses);
+        }
+    }
+
+    #[test]
+    fn a_flood_is_competition_but_a_modest_bot_is_not() {
+        for (work, pauses) in [(MS / 50, false), (MS / 8, true)] {
+            let share = idle_node(Instant::now());
+            let mut other = Workload::new(share.started);
+            other.charge(BURST_WORK, &share, share.started);
+            assert_eq!(first_pause(&share, |_, now| other.charge(work, &share, now)).is_some(), pauses);
+        }
+    }
+
+    #[test]
+    fn work_for_the_whole_cluster_cannot_be_borrowed() {
+        let pause = first_pause(&idle_node(Instant::now()), |account, _| account.suspend_borrowing());
+        assert!(pause.is_some_and(|tick| (500..510).contains(&tick)), "{pause:?}");
+    }
+
     /// Each account has a number of sessions, which repeat a stanza with some milliseconds of work as soon as they may. Returns the
     /// milliseconds of work that each gets per second on two threads, once the bursts are over.
     fn compete(accounts: &[(usize, u32)], has_quiet_user: bool) -> Vec<u32> {
         let start = Instant::now();
-        let (share, quiet) = (HeavyShare::new(2, start), Workload::new(start));
+        let (share, quiet) = (idle_node(start), Workload::new(start));
         let mut floods: Vec<_> =
             accounts.iter().map(|(sessions, _)| (Workload::new(start), vec![start; *sessions], 0)).collect();
         for tick in 0..60_000 {

@@ -3,7 +3,7 @@
 import dns from "node:dns";
 import { randomUUID } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
-import { client, xml } from "@xmpp/client";
+import * as xmppJs from "@xmpp/client";
 import ws from "ws";
 
 export const DOMAIN = "localhost";
@@ -82,11 +82,14 @@ class Person {
 
 /**
  * With xmpp.js; `service` is `xmpp://HOST:PORT` or `wss://HOST:PORT/PATH`. The password is sent by PLAIN, because the
- * library's SCRAM takes seconds on a busy machine. With `scram`, the library chooses the mechanism.
+ * library's SCRAM takes seconds on a busy machine. With `scram`, the library chooses the mechanism. `library` is
+ * another release of xmpp.js.
  */
 export class XmppJs extends Person {
-  constructor(service, username, password, fail, { scram = false, device = randomUUID() } = {}) {
+  constructor(service, username, password, fail, { scram = false, device = randomUUID(), library = xmppJs } = {}) {
     super(username);
+    const { client, xml } = library;
+    this.xml = xml;
     const userAgent = xml("user-agent", { id: device }, xml("software", {}, "xmpp.js"));
     const plain = async (authenticate, _, fast) =>
       authenticate({ username, password, token: await fast?.fetch() }, "PLAIN", userAgent);
@@ -96,6 +99,13 @@ export class XmppJs extends Person {
     // A write that fails is also an error of the socket.
     const write = this.xmpp.write.bind(this.xmpp);
     this.xmpp.write = async (text) => void write(text).catch(() => {});
+    // 0.13 cannot be told to use PLAIN, and does not await the proof of the current sasl-scram-sha-1.
+    if (library !== xmppJs) {
+      this.xmpp.prependListener("element", (element) => {
+        const offer = element.getChild("mechanisms");
+        if (offer) offer.children = offer.children.filter((mechanism) => mechanism.text() === "PLAIN");
+      });
+    }
     this.xmpp.reconnect.stop();
     this.xmpp.on("error", fail);
     this.xmpp.on("stanza", (stanza) => {
@@ -107,10 +117,12 @@ export class XmppJs extends Person {
 
   /** Logs in, asks for the roster if `asks`, and is available. */
   async arrive({ asks = true } = {}) {
+    const { xml } = this;
     this.jid = (await within(`login of ${this.bare}`, this.xmpp.start())).toString();
     // Without Bind 2 it is turned on later, and xmpp.js does not count the stanzas that come before.
     await until(`stream management of ${this.bare}`, () => this.xmpp.streamManagement.enabled);
-    const secured = this.xmpp.socket?.encrypted || this.xmpp.socket?.socket?.encrypted || this.xmpp.socket?.secure;
+    const { socket } = this.xmpp;
+    const secured = socket.encrypted || socket.socket?.encrypted || socket.secure || socket.url?.startsWith("wss:");
     if (!secured) throw new Error(`${this.bare} is not under TLS`);
     if (asks) await this.xmpp.iqCaller.request(xml("iq", { type: "get" }, xml("query", "jabber:iq:roster")));
     await this.xmpp.send(xml("presence"));
@@ -118,8 +130,8 @@ export class XmppJs extends Person {
   }
 
   send(name, attributes, children = {}) {
-    const elements = Object.entries(children).map(([name, text]) => xml(name, {}, text));
-    return this.xmpp.send(xml(name, attributes, ...elements));
+    const elements = Object.entries(children).map(([name, text]) => this.xml(name, {}, text));
+    return this.xmpp.send(this.xml(name, attributes, ...elements));
   }
 
   leave() {

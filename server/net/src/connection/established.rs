@@ -38,6 +38,8 @@ use crate::socket::{Socket, linger};
 
 /// While the session waits, at most this many bytes are read from the client to find its acknowledgements and responses.
 const MAX_READ_AHEAD_BYTES: usize = 256 * 1024;
+/// If these bytes have no acknowledgement and the session still waits after this time, the next window is written without one.
+const FORCED_WINDOW_DELAY: Duration = Duration::from_millis(100);
 /// Interval of the checks during a pause. It is shorter than any `limits.ack_timeout_s`.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -272,7 +274,15 @@ impl Established {
                 break;
             }
         }
-        std::future::pending().await
+        if self.uncharged_bytes < MAX_READ_AHEAD_BYTES {
+            return std::future::pending().await;
+        }
+        // The acknowledgements are out of reach, behind more stanzas than are buffered.
+        loop {
+            self.outbox.stalled().await;
+            tokio::time::sleep(FORCED_WINDOW_DELAY).await;
+            self.outbox.force_window_open();
+        }
     }
 
     /// Reads once while the session waits. Processes acknowledgements and WebSocket pings, and keeps the rest. Returns `false` if

@@ -12,7 +12,7 @@ use actix::{Context, Handler, ResponseActFuture, WrapFuture};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::{Instant, timeout};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use althing_base::metrics::Waiting;
 use althing_base::rules::alerts::{is_alert_for, is_call};
@@ -474,10 +474,10 @@ impl Handler<CloseIfIdle> for Session {
     fn handle(&mut self, _: CloseIfIdle, ctx: &mut Self::Context) -> bool {
         let is_connected = self.over().is_none() && self.outbox.is_open() && !self.resumption.handing;
         let is_idle = !self.shown.is_used(self.node.now()) && !self.outbox.has_unreceived();
-        let ticket = self
-            .resumption
-            .ticket
-            .filter(|ticket| is_connected && is_idle && ticket.seconds >= MIN_RESUME_SECONDS);
+        let resumes_cleanly = self.outbox.can_resend() && !self.outbox.is_miscounting();
+        let ticket = self.resumption.ticket.filter(|ticket| {
+            is_connected && is_idle && resumes_cleanly && ticket.seconds >= MIN_RESUME_SECONDS
+        });
         if ticket.is_some() {
             // Without a stream error or a closing tag: after these, many clients do not try to resume.
             self.detach(ctx);
@@ -491,7 +491,7 @@ impl Handler<CanMove> for Session {
     type Result = bool;
 
     fn handle(&mut self, _: CanMove, _: &mut Self::Context) -> bool {
-        self.over().is_none() && self.resumption.ticket.is_some()
+        self.over().is_none() && self.resumption.ticket.is_some() && self.outbox.can_resend()
     }
 }
 
@@ -539,6 +539,13 @@ impl Handler<Prepare> for Session {
                 self.outbox.detach(Bytes::new());
                 self.mark_detached(Duration::ZERO);
             }
+            if !self.outbox.can_resend() {
+                info!(jid = %self.state.jid(), "resumption refused: the client's count is behind the resend buffer");
+                // The client will bind again, and its new session needs the pending messages of this one.
+                self.resumption.handing = true;
+                self.expire_after(Duration::ZERO, ctx);
+                return Box::pin(std::future::ready(Err(TransferError::Moving)).into_actor(self));
+            }
             // Ends the session if the client does not complete the resumption.
             self.expire_after(Duration::from_secs(ticket.seconds).max(HANDLED_TIMEOUT * 2), ctx);
             delivery_timeout = self.node.config().cluster.close() + DELIVERED_TIMEOUT;
@@ -560,7 +567,7 @@ impl Handler<HandOver> for Session {
     type Result = ();
 
     fn handle(&mut self, hand_over: HandOver, _: &mut Self::Context) {
-        let ticket = self.resumption.ticket;
+        let ticket = self.resumption.ticket.filter(|_| self.outbox.can_resend());
         if let (None, Some(ticket)) = (self.over(), ticket) {
             self.transfer(ticket, hand_over);
         } else {

@@ -1,4 +1,8 @@
 //! The stanzas that the client of a stream with XEP-0198 has not acknowledged yet.
+//!
+//! They stay in the *resend buffer*, and the newest of them form the *window*: while it is full, nothing more is written. Normally
+//! the two are the same. But the acknowledgements of a client that miscounts never catch up, so the window also moves past what
+//! such a client has evidently read. Stanzas behind the window are dropped when the buffer is full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,6 +22,13 @@ use super::{Entry, Full, Outbox, Piece, State, StoredAs};
 use crate::core::context::Bound;
 use crate::session::stream_management::acknowledgements::ReceivedStanzas;
 use crate::session::stream_management::handover::UnacknowledgedStanza;
+
+/// The messages that a miscounting client has read may take one part in this many of `offline.messages`. By default, that is half
+/// of the smallest share of a sender.
+const INBOX_DIVISOR: usize = 10;
+
+/// The window is not forced past more stored messages than this, because their ids are kept until they are acknowledged.
+const MAX_STORED_BEHIND_WINDOW: usize = 10_000;
 
 /// The effect of an acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,19 +59,54 @@ pub(super) struct Managed {
     most: (Bound, Bound),
     /// Counts unacknowledged stanzas, for all outboxes of the node.
     unacknowledged: Waiting,
+    /// Whether the window was full after the last change.
+    was_full: bool,
+    /// The stored messages behind the window, by their position in the stream. They stay pending even if their stanzas are dropped.
+    stored_behind: VecDeque<(u64, StoredAs)>,
 }
 
 impl Managed {
+    /// The state after `<enabled/>`, for a client that has acknowledged all stanzas up to `last`.
+    fn new(
+        received: &Arc<ReceivedStanzas>,
+        last: Count,
+        most: (Bound, Bound),
+        unacknowledged: Waiting,
+    ) -> Self {
+        Managed {
+            received: Arc::clone(received),
+            sent: SentStanzas::after(last),
+            counting: true,
+            most,
+            unacknowledged,
+            was_full: false,
+            stored_behind: VecDeque::new(),
+        }
+    }
+
     /// Changes the unacknowledged stanzas, and updates their metric.
     fn change<T>(&mut self, how: impl FnOnce(&mut SentStanzas<UnacknowledgedStanza>) -> T) -> T {
         let before = self.sent.count();
         let result = how(&mut self.sent);
         self.unacknowledged.changed(before, self.sent.count());
+        self.was_full = self.is_full();
         result
     }
 
+    /// Whether the window is full. It then stays closed until half of it is free. Otherwise a client whose count is short by nearly
+    /// a window would get a few stanzas per round trip, and would always seem to make progress.
     fn is_full(&self) -> bool {
-        self.sent.count() >= self.most.0.get() || self.sent.bytes() >= self.most.1.get()
+        let is_over = |used: usize, most: usize| if self.was_full { used > most / 2 } else { used >= most };
+        is_over(self.sent.window_count, self.most.0.get())
+            || is_over(self.sent.window_bytes, self.most.1.get())
+    }
+
+    /// Moves the window past the stanzas that need no acknowledgement for that.
+    fn advance_window(&mut self) {
+        self.sent.advance_window(|position, stanza| {
+            self.stored_behind.extend(StoredAs::of(stanza).map(|stored| (position, stored)));
+        });
+        self.was_full = self.is_full();
     }
 }
 
@@ -85,9 +131,8 @@ impl Outbox {
         let length = self.framing.length(&enabled);
         self.append(Entry::Stanza(None), Piece::Enabled(enabled), length)?;
         let received = ReceivedStanzas::new(Count::default(), Arc::clone(&self.filled));
-        let sent = SentStanzas::after(Count::default());
-        let managed =
-            Managed { received: Arc::clone(&received), sent, counting: false, most, unacknowledged };
+        let mut managed = Managed::new(&received, Count::default(), most, unacknowledged);
+        managed.counting = false;
         *self.managed.borrow_mut() = Some(managed);
         Ok(received)
     }
@@ -104,9 +149,8 @@ impl Outbox {
         unacknowledged: Waiting,
     ) -> Arc<ReceivedStanzas> {
         let received = ReceivedStanzas::new(handled, Arc::clone(&self.filled));
-        let sent = SentStanzas::after(acknowledged);
         let most_bytes = most.1.get();
-        let managed = Managed { received: Arc::clone(&received), sent, counting: true, most, unacknowledged };
+        let managed = Managed::new(&received, acknowledged, most, unacknowledged);
         *self.managed.borrow_mut() = Some(managed);
         self.add_stored(&waiting);
         let now = Instant::now();
@@ -145,6 +189,7 @@ impl Outbox {
         let mut managed = self.managed.borrow_mut();
         let Some(managed) = managed.as_mut() else { return HandedOver::default() };
         let mut stanzas = managed.change(SentStanzas::take_for_resending);
+        managed.stored_behind.clear();
         let sent = stanzas.len();
         let acknowledged = managed.sent.last();
         self.change(Queue::forget_inactive);
@@ -189,12 +234,17 @@ impl Outbox {
         let was_full = managed.is_full();
         let mut stanzas = 0;
         managed.change(|sent| {
-            sent.acknowledged(handled, |stanza: UnacknowledgedStanza| {
+            sent.acknowledged(handled, Instant::now(), |stanza: UnacknowledgedStanza| {
                 stanzas += 1;
                 self.stored.arrived(StoredAs::of(&stanza));
             })
         })?;
-        if was_full || managed.sent.count() > 0 {
+        let end = managed.sent.acknowledged_to;
+        let covered = managed.stored_behind.partition_point(|(position, _)| *position <= end);
+        for (_, stored) in managed.stored_behind.drain(..covered) {
+            self.stored.arrived(Some(stored));
+        }
+        if was_full || !managed.sent.is_settled() {
             // The writer can continue, or has to ask for the next acknowledgement.
             self.filled.notify_one();
         }
@@ -211,6 +261,45 @@ impl Outbox {
     /// Waits until nothing more is written without an acknowledgement.
     pub async fn stalled(&self) {
         wait::until(&self.stalled, || self.managed.borrow().as_ref().is_some_and(Managed::is_full)).await;
+    }
+
+    /// Opens the window without an acknowledgement, because the server cannot read the client's acknowledgements at the moment.
+    pub fn force_window_open(&self) {
+        if let Some(managed) = self.managed.borrow_mut().as_mut()
+            && managed.stored_behind.len() < MAX_STORED_BEHIND_WINDOW
+        {
+            managed.sent.read_to = managed.sent.position;
+            managed.sent.restart_timeout(Instant::now());
+            self.filled.notify_one();
+        }
+    }
+
+    /// Whether all unacknowledged stanzas can be resent. Otherwise the stream cannot be resumed.
+    #[must_use]
+    pub fn can_resend(&self) -> bool {
+        self.managed.borrow().as_ref().is_none_or(|managed| managed.sent.dropped() == 0)
+    }
+
+    /// Whether the client acknowledges fewer stanzas than it reads. It would get some of them twice after a resumption.
+    #[must_use]
+    pub fn is_miscounting(&self) -> bool {
+        self.managed.borrow().as_ref().is_some_and(|managed| managed.sent.is_miscounting())
+    }
+
+    /// Counts the older messages that a miscounting client has read as received, so that they do not fill its inbox.
+    fn release_read_messages(&self, managed: &mut Managed) {
+        let quota = self
+            .stored
+            .acknowledger
+            .borrow()
+            .as_ref()
+            .map_or(0, |it| it.node.config().offline.quota().messages);
+        let kept =
+            (usize::try_from(quota).unwrap_or(usize::MAX) / INBOX_DIVISOR).min(MAX_STORED_BEHIND_WINDOW / 2);
+        let excess = managed.stored_behind.len().saturating_sub(kept);
+        for (_, stored) in managed.stored_behind.drain(..excess) {
+            self.stored.arrived(Some(stored));
+        }
     }
 
     /// The bytes that wait to be written or acknowledged, without the backlog.
@@ -253,7 +342,7 @@ impl Outbox {
         self.ended.notify_one();
     }
 
-    /// The messages that the client has not acknowledged or was not sent, in order.
+    /// The messages that the client has not acknowledged or was not sent, in order. Omits those that a miscounting client has read.
     #[must_use]
     pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
         let mut stanzas = self.unacknowledged_stanzas();
@@ -265,7 +354,7 @@ impl Outbox {
     #[must_use]
     pub fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
         let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
-        let sent = managed.iter().flat_map(|managed| &managed.sent.unacknowledged).map(|(stanza, _)| stanza);
+        let sent = managed.iter().flat_map(|managed| managed.sent.unread());
         let waiting = queue.ready().filter_map(|piece| match piece {
             Piece::Stanza(stanza) => Some(stanza),
             _ => None,
@@ -289,6 +378,7 @@ impl Outbox {
             self.unfetched.take().into_iter().map(|(_, stanza)| stanza).collect();
         if let Some(managed) = managed.as_mut() {
             undelivered.extend(managed.change(SentStanzas::take_all));
+            managed.stored_behind.clear();
         }
         undelivered.retain(|stanza| stanza.elsewhere.is_some());
         let waiting = self.change(|queue| {
@@ -313,6 +403,15 @@ impl Outbox {
         // If the stream is ending, stanzas that are delivered elsewhere were already removed. The limits do not apply to the
         // others.
         let is_open = self.state.get() == State::Open;
+        if is_open {
+            // The writer only returns here when the socket has taken all earlier bytes. So a client that responds without reading
+            // does not move the window for long.
+            managed.sent.mark_written(now);
+            managed.advance_window();
+            if managed.sent.is_miscounting() {
+                self.release_read_messages(managed);
+            }
+        }
         if !(is_open && managed.is_full()) {
             self.take_pieces(|piece| {
                 match piece {
@@ -339,7 +438,10 @@ impl Outbox {
                 !(is_open && managed.is_full())
             });
         }
-        if managed.is_full() {
+        let most_bytes = managed.most.1.get();
+        managed.change(|sent| sent.trim(most_bytes));
+        let is_full = managed.is_full();
+        if is_full {
             self.stalled.notify_waiters();
         }
         let mut write = |element: &[u8]| {
@@ -350,7 +452,7 @@ impl Outbox {
             if let Some(handled) = managed.received.take_due() {
                 write(&management::answer(handled));
             }
-            if managed.sent.request_if_due(now) {
+            if managed.sent.request_if_due(now, is_full) {
                 write(&management::ask());
             }
         }
@@ -363,125 +465,265 @@ pub(super) const STANZAS_PER_REQUEST: usize = 16;
 /// The server asks for an acknowledgement at this time after a stanza, if it has not done so earlier.
 pub(super) const REQUEST_DELAY: Duration = Duration::from_secs(1);
 
-/// The server's stanzas, kept until the client has acknowledged them. `T` is a stanza.
+/// Requests to an idle client that miscounts are repeated with exponential backoff, up to this delay.
+const MAX_REPEAT_DELAY: Duration = Duration::from_secs(120);
+
+/// An `<r/>` that the client has not responded to.
+#[derive(Debug, Clone, Copy)]
+struct OpenRequest {
+    /// When the client's time to respond began.
+    since: Instant,
+    /// The position of the last stanza before the request.
+    position: u64,
+    /// Whether the socket has taken the request.
+    is_written: bool,
+}
+
+/// What the client's responses to `<r/>` show about its count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientCount {
+    /// It advances. It may be short of a request, because clients also acknowledge without being asked (§4).
+    Advancing,
+    /// It has been too low and unchanged since this time.
+    Stuck(Instant),
+    /// It was still unchanged in the response to a request [`REQUEST_DELAY`] later, and has not caught up with a request since.
+    Wrong,
+}
+
+/// The server's stanzas, kept until the client has acknowledged them. `T` is a stanza. A *position* is the number of a stanza on
+/// this connection; unlike `h`, it does not wrap.
 #[derive(Debug)]
 pub(super) struct SentStanzas<T> {
-    last: Count,
+    /// The client's last valid `h`, and its position.
+    handled: Count,
+    acknowledged_to: u64,
+    /// The window may move past this position.
+    read_to: u64,
+    /// The position of the last stanza.
+    position: u64,
+    /// The resend buffer, which ends with the last stanza.
     unacknowledged: VecDeque<(T, usize)>,
     bytes: usize,
-    /// When the server has asked for an acknowledgement, if the client has not answered.
-    requested: Option<Instant>,
-    /// When the first stanza after this request was sent, and how many there are.
+    /// The stanzas at the end of the buffer that form the window, and their size.
+    window_count: usize,
+    window_bytes: usize,
+    client_count: ClientCount,
+    requested: Option<OpenRequest>,
+    /// When the first stanza after the last request was sent, and how many there are.
     since_request: Option<(Instant, usize)>,
+    /// When to ask again, because the last response has left stanzas unacknowledged.
+    repeat_at: Option<Instant>,
+    repeat_delay: Duration,
 }
 
 impl<T> SentStanzas<T> {
-    /// Starts with a client that has acknowledged all stanzas up to `last`.
+    /// Starts with a client that has acknowledged all stanzas up to `handled`.
     #[must_use]
-    pub(super) fn after(last: Count) -> Self {
-        SentStanzas { last, unacknowledged: VecDeque::new(), bytes: 0, requested: None, since_request: None }
+    pub(super) fn after(handled: Count) -> Self {
+        SentStanzas {
+            handled,
+            acknowledged_to: 0,
+            read_to: 0,
+            position: 0,
+            unacknowledged: VecDeque::new(),
+            bytes: 0,
+            window_count: 0,
+            window_bytes: 0,
+            client_count: ClientCount::Advancing,
+            requested: None,
+            since_request: None,
+            repeat_at: None,
+            repeat_delay: REQUEST_DELAY,
+        }
     }
 
     /// Records that a stanza is sent.
     pub(super) fn push(&mut self, stanza: T, bytes: usize, now: Instant) {
-        self.last = self.last.next();
+        self.position += 1;
         self.bytes += bytes;
+        self.window_count += 1;
+        self.window_bytes += bytes;
         self.unacknowledged.push_back((stanza, bytes));
         self.since_request.get_or_insert((now, 0)).1 += 1;
     }
 
-    /// The number of unacknowledged stanzas.
+    /// Removes the oldest stanza from the buffer.
+    fn pop(&mut self) -> Option<T> {
+        let (stanza, bytes) = self.unacknowledged.pop_front()?;
+        self.bytes -= bytes;
+        self.window_count = self.window_count.min(self.count());
+        self.window_bytes = self.window_bytes.min(self.bytes);
+        Some(stanza)
+    }
+
+    /// Moves the window past `read_to`. Passes the stanzas that leave it to `on_passed`, with their positions.
+    fn advance_window(&mut self, mut on_passed: impl FnMut(u64, &T)) {
+        let first = self.position - self.window_count as u64 + 1;
+        let window = self.unacknowledged.range(self.count() - self.window_count..);
+        for (position, (stanza, bytes)) in (first..=self.read_to).zip(window) {
+            self.window_count -= 1;
+            self.window_bytes -= bytes;
+            on_passed(position, stanza);
+        }
+    }
+
+    /// Drops the oldest stanzas behind the window until the buffer, with its own entries, fits into `most_bytes`.
+    fn trim(&mut self, most_bytes: usize) {
+        while self.count() > self.window_count && self.bytes + self.count() * size_of::<T>() > most_bytes {
+            self.pop();
+        }
+    }
+
+    /// The stanzas in the buffer, without those that a miscounting client has read.
+    fn unread(&self) -> impl Iterator<Item = &T> {
+        let read = if self.is_miscounting() { self.count() - self.window_count } else { 0 };
+        self.unacknowledged.range(read..).map(|(stanza, _)| stanza)
+    }
+
+    /// The number of unacknowledged stanzas that are no longer in the buffer.
+    fn dropped(&self) -> u64 {
+        self.position - self.acknowledged_to - self.count() as u64
+    }
+
+    /// Whether the client has acknowledged everything.
+    fn is_settled(&self) -> bool {
+        self.acknowledged_to == self.position
+    }
+
+    fn is_miscounting(&self) -> bool {
+        self.client_count == ClientCount::Wrong
+    }
+
+    /// The number of stanzas in the buffer.
     #[must_use]
     pub(super) fn count(&self) -> usize {
         self.unacknowledged.len()
     }
 
-    /// The size of the unacknowledged stanzas.
+    /// The size of the stanzas in the buffer.
     #[must_use]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The client has handled all stanzas up to `handled`. Passes them to `on_acknowledged`, in order. An acknowledgement that is
-    /// older than the last one has no effect.
+    /// older than the last one acknowledges nothing.
     ///
     /// # Errors
     /// [`TooHigh`] if fewer stanzas were sent (§6).
     pub(super) fn acknowledged(
         &mut self,
         handled: Count,
-        on_acknowledged: impl FnMut(T),
+        now: Instant,
+        mut on_acknowledged: impl FnMut(T),
     ) -> Result<(), TooHigh> {
-        let first =
-            Count(self.last.0.wrapping_sub(u32::try_from(self.unacknowledged.len()).unwrap_or(u32::MAX)));
-        let many = handled.since(first).and_then(|many| usize::try_from(many).ok()).unwrap_or(0);
-        if many > self.unacknowledged.len() {
-            return Err(TooHigh { handled, sent: self.last });
+        let many = u64::from(handled.since(self.handled).unwrap_or(0));
+        if self.acknowledged_to + many > self.position {
+            return Err(TooHigh { handled, sent: self.last() });
         }
-        let mut bytes = 0;
-        let stanzas = self.unacknowledged.drain(..many).map(|(stanza, length)| {
-            bytes += length;
-            stanza
-        });
-        stanzas.for_each(on_acknowledged);
+        for _ in self.dropped()..many {
+            if let Some(stanza) = self.pop() {
+                on_acknowledged(stanza);
+            }
+        }
         // An idle session keeps no memory of its last burst.
         self.unacknowledged.shrink_to(self.unacknowledged.len() * 4);
-        self.bytes -= bytes;
-        self.requested = None;
+        let request = self.requested.take();
+        if many > 0 {
+            self.handled = handled;
+            self.acknowledged_to += many;
+        }
+        self.judge_count(request, many > 0, now);
+        // Acknowledgements that say nothing new must not put off the next request.
+        let planned = self.repeat_at.filter(|_| many == 0);
+        self.repeat_at = (!self.is_settled()).then(|| planned.unwrap_or(now + self.repeat_delay));
         Ok(())
     }
 
+    /// Updates [`ClientCount`] after an acknowledgement. `request` is the one that it seems to respond to.
+    fn judge_count(&mut self, request: Option<OpenRequest>, has_advanced: bool, now: Instant) {
+        let has_caught_up = self.acknowledged_to >= request.map_or(self.position, |it| it.position);
+        if has_caught_up || (has_advanced && !self.is_miscounting()) {
+            self.client_count = ClientCount::Advancing;
+            self.repeat_delay = REQUEST_DELAY;
+            return;
+        }
+        let Some(request) = request else { return };
+        match self.client_count {
+            ClientCount::Advancing => self.client_count = ClientCount::Stuck(now),
+            ClientCount::Stuck(since) if request.since < since + REQUEST_DELAY => {}
+            ClientCount::Stuck(_) | ClientCount::Wrong => {
+                self.client_count = ClientCount::Wrong;
+                // To see the request, the client has read everything before it.
+                self.read_to = self.read_to.max(request.position);
+            }
+        }
+    }
+
     /// Returns whether the server has to ask for an acknowledgement now, and records the request. There is only one at a time.
-    pub(super) fn request_if_due(&mut self, now: Instant) -> bool {
-        let due = self
-            .since_request
-            .is_some_and(|(since, many)| many >= STANZAS_PER_REQUEST || now >= since + REQUEST_DELAY);
+    pub(super) fn request_if_due(&mut self, now: Instant, is_window_full: bool) -> bool {
+        let has_new = self.since_request.is_some_and(|(since, many)| {
+            is_window_full || many >= STANZAS_PER_REQUEST || now >= since + REQUEST_DELAY
+        });
+        if self.requested.is_some() || !(has_new || self.repeat_at.is_some_and(|at| now >= at)) {
+            return false;
+        }
+        (self.since_request, self.repeat_at) = (None, None);
+        if !has_new && self.is_miscounting() {
+            self.repeat_delay = (self.repeat_delay * 2).min(MAX_REPEAT_DELAY);
+        }
         // A client that has acknowledged everything by itself need not be asked.
-        let request = due && self.requested.is_none() && !self.unacknowledged.is_empty();
-        if request {
-            self.requested = Some(now);
+        if !self.is_settled() {
+            self.requested = Some(OpenRequest { since: now, position: self.position, is_written: false });
         }
-        if request || (due && self.unacknowledged.is_empty()) {
-            self.since_request = None;
+        self.requested.is_some()
+    }
+
+    /// Records that the socket has taken everything. The time that a request has waited for a slow line does not count.
+    fn mark_written(&mut self, now: Instant) {
+        if let Some(request) = self.requested.as_mut().filter(|request| !request.is_written) {
+            (request.since, request.is_written) = (now, true);
         }
-        request
     }
 
     /// When to check again whether to ask, or whether the client has not answered within `ack_timeout`.
     #[must_use]
     pub(super) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
-        let asked = self.requested.map(|since| since + ack_timeout);
-        asked.or_else(|| self.since_request.map(|(since, _)| since + REQUEST_DELAY))
+        let for_new = self.since_request.map(|(since, _)| since + REQUEST_DELAY);
+        let timeout = self.requested.map(|request| request.since + ack_timeout);
+        timeout.or_else(|| for_new.into_iter().chain(self.repeat_at).min())
     }
 
     /// Whether the client has not answered within `ack_timeout`.
     #[must_use]
     pub(super) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
-        self.requested.is_some_and(|since| now >= since + ack_timeout)
+        self.requested.is_some_and(|request| now >= request.since + ack_timeout)
     }
 
     /// Restarts the client's time to answer.
     pub(super) fn restart_timeout(&mut self, now: Instant) {
-        self.requested = self.requested.map(|_| now);
+        if let Some(request) = &mut self.requested {
+            request.since = now;
+        }
     }
 
     /// Removes all unacknowledged stanzas, in order.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
-        (self.bytes, self.requested, self.since_request) = (0, None, None);
-        std::mem::take(&mut self.unacknowledged).into_iter().map(|(stanza, _)| stanza)
+        let empty = Self::after(self.last());
+        std::mem::replace(self, empty).unacknowledged.into_iter().map(|(stanza, _)| stanza)
     }
 
     /// Removes all unacknowledged stanzas, because they are sent again. The count returns to the last acknowledged one.
     pub(super) fn take_for_resending(&mut self) -> Vec<T> {
-        self.last =
-            Count(self.last.0.wrapping_sub(u32::try_from(self.unacknowledged.len()).unwrap_or(u32::MAX)));
+        self.position = self.acknowledged_to;
         self.take_all().collect()
     }
 
     /// The number of the last stanza that was sent.
     #[must_use]
     pub(super) fn last(&self) -> Count {
-        self.last
+        let open = (self.position - self.acknowledged_to) & u64::from(u32::MAX);
+        Count(self.handled.0.wrapping_add(u32::try_from(open).unwrap_or(u32::MAX)))
     }
 }
 
@@ -539,10 +781,10 @@ mod tests {
         for text in ["1", "2", "3"] {
             push(&outbox, text, None);
         }
-        assert_eq!(taken(&outbox), "<enabled/>12");
+        assert_eq!(taken(&outbox), "<enabled/>12<r xmlns='urn:xmpp:sm:3'/>");
         assert_eq!(taken(&outbox), "");
         outbox.acknowledged(Count(1)).unwrap();
-        assert_eq!(taken(&outbox), "3");
+        assert_eq!(taken(&outbox), "3<r xmlns='urn:xmpp:sm:3'/>");
     }
 
     #[tokio::test]
@@ -568,7 +810,7 @@ mod tests {
         for (text, elsewhere) in [("1", AT), ("2", None), ("3", AT), ("4", None), ("5", AT)] {
             push(&outbox, text, elsewhere);
         }
-        assert_eq!(taken(&outbox), "<enabled/>12");
+        assert_eq!(taken(&outbox), "<enabled/>12<r xmlns='urn:xmpp:sm:3'/>");
         let undelivered = outbox.take_undelivered();
         let undelivered: Vec<&[u8]> = undelivered.iter().map(|stanza| &stanza.bytes[..]).collect();
         assert_eq!(undelivered, [b"1", b"3", b"5"]);
@@ -597,12 +839,96 @@ mod tests {
         let [first, second] = [(); 2].map(|()| received.begin());
         outbox.push_answer().unwrap();
         push(&outbox, "1", None);
-        assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>1");
+        assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>1<r xmlns='urn:xmpp:sm:3'/>");
         outbox.push_answer().unwrap();
         drop((first, second));
         assert_eq!(taken(&outbox), "<a xmlns='urn:xmpp:sm:3' h='2'/>");
         outbox.acknowledged(Count(1)).unwrap();
         assert_eq!(taken(&outbox), "<a xmlns='urn:xmpp:sm:3' h='2'/>");
+    }
+
+    /// Responds to each request with `handled(stanzas read)`, until `total` stanzas are read. Returns the number of requests.
+    async fn read_all(outbox: &Outbox, total: u32, handled: impl Fn(u32) -> u32) -> u32 {
+        (0..total).for_each(|_| push(outbox, "#", None));
+        let (mut read, mut requests) = (0, 0);
+        while read < total {
+            let text = taken(outbox);
+            read += u32::try_from(text.matches('#').count()).unwrap();
+            if text.contains("<r ") {
+                requests += 1;
+                assert!(requests < 1_000, "frozen after {read} stanzas");
+                outbox.acknowledged(Count(handled(read))).unwrap();
+            } else if text.is_empty() {
+                tokio::time::sleep_until(outbox.next_check(ACK_TIMEOUT).unwrap()).await;
+            }
+        }
+        requests
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn any_wrong_count_costs_one_short_pause_and_at_most_half_of_the_window() {
+        let counts: [fn(u32) -> u32; 5] =
+            [|_| 0, |read| read / 2, |read| read - 1, |read| read - 125, |read| read - 249];
+        for count in counts {
+            let ((outbox, _), start) = (managed(250), Instant::now());
+            assert!(read_all(&outbox, 10_000, count).await <= 80);
+            assert!(start.elapsed() < REQUEST_DELAY * 3);
+            assert!(outbox.held_bytes() <= 100_000 / size_of::<UnacknowledgedStanza>());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_is_resumable_again_when_the_count_passes_the_dropped_stanzas() {
+        let (outbox, _) = managed(250);
+        read_all(&outbox, 5_000, |_| 0).await;
+        outbox.acknowledged(Count(100)).unwrap();
+        assert!(!outbox.can_resend() && outbox.acknowledged(Count(5_001)).is_err());
+        outbox.acknowledged(Count(4_700)).unwrap();
+        assert!(outbox.can_resend());
+        let handed = outbox.hand_over();
+        assert_eq!((handed.acknowledged, handed.stanzas.len()), (Count(4_700), 300));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_client_that_miscounts_is_asked_less_and_less_often() {
+        let ((outbox, _), start) = (managed(2), Instant::now());
+        read_all(&outbox, 4, |_| 0).await;
+        for _ in 0..10 {
+            tokio::time::sleep_until(outbox.next_check(ACK_TIMEOUT).unwrap()).await;
+            assert!(taken(&outbox).starts_with("<r "));
+            outbox.acknowledged(Count(0)).unwrap();
+        }
+        assert!(outbox.unacknowledged_stanzas().is_empty(), "what it has read needs no push");
+        assert!(start.elapsed() > MAX_REPEAT_DELAY * 3);
+        outbox.acknowledged(Count(4)).unwrap();
+        assert_eq!((outbox.is_miscounting(), outbox.next_check(ACK_TIMEOUT)), (false, None));
+    }
+
+    /// §4: a client may acknowledge without being asked. On a slow line, these look like responses that are too low.
+    #[tokio::test(start_paused = true)]
+    async fn unrequested_acknowledgements_on_a_slow_line_are_no_miscount() {
+        let (outbox, _) = managed(16);
+        (0..100).for_each(|_| push(&outbox, "#", None));
+        for handled in 1..=100 {
+            for _ in 0..3 {
+                taken(&outbox);
+                outbox.acknowledged(Count(handled)).unwrap();
+                assert!(!outbox.is_miscounting());
+            }
+            tokio::time::advance(REQUEST_DELAY * 2).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_begins_when_the_socket_has_taken_the_request() {
+        let (outbox, _) = managed(1);
+        push(&outbox, "1", None);
+        taken(&outbox);
+        for is_overdue in [false, true] {
+            tokio::time::advance(ACK_TIMEOUT).await;
+            taken(&outbox);
+            assert_eq!(outbox.is_overdue(ACK_TIMEOUT), is_overdue);
+        }
     }
 
     /// The backlog of an interrupted stream can be larger than the limit of the queue.
@@ -624,7 +950,7 @@ mod tests {
             outbox.push_stanza(Entry::Stanza(None), vec![b'x'; 10].into(), (None, None)).is_err(),
             "it has an end"
         );
-        assert_eq!(taken(&outbox).len(), 20);
+        assert_eq!(taken(&outbox).len(), 20 + management::ask().len());
         assert!(!outbox.pressure().is_congested());
         push(&outbox, "123456", None);
         assert!(
@@ -640,7 +966,7 @@ mod sent_stanzas_tests {
 
     fn acknowledged(sent: &mut SentStanzas<u32>, handled: u32) -> Result<Vec<u32>, TooHigh> {
         let mut stanzas = Vec::new();
-        sent.acknowledged(Count(handled), |stanza| stanzas.push(stanza)).map(|()| stanzas)
+        sent.acknowledged(Count(handled), Instant::now(), |stanza| stanzas.push(stanza)).map(|()| stanzas)
     }
 
     #[test]
@@ -665,19 +991,19 @@ mod sent_stanzas_tests {
         let mut sent = SentStanzas::after(Count(0));
         assert_eq!(sent.next_check(ack_timeout), None);
         sent.push(1, 1, now);
-        assert!(!sent.request_if_due(now));
+        assert!(!sent.request_if_due(now, false));
         assert_eq!(sent.next_check(ack_timeout), Some(now + REQUEST_DELAY));
-        assert!(sent.request_if_due(now + REQUEST_DELAY));
+        assert!(sent.request_if_due(now + REQUEST_DELAY, false));
         (0..STANZAS_PER_REQUEST as u32).for_each(|stanza| sent.push(stanza, 1, now));
-        assert!(!sent.request_if_due(now + ack_timeout / 2), "one question at a time");
+        assert!(!sent.request_if_due(now + ack_timeout / 2, false), "one question at a time");
         assert!(!sent.is_overdue(now + ack_timeout, ack_timeout));
         assert!(sent.is_overdue(now + REQUEST_DELAY + ack_timeout, ack_timeout), "R4");
         assert_eq!(acknowledged(&mut sent, 1), Ok(vec![1]));
-        assert!(sent.request_if_due(now));
+        assert!(sent.request_if_due(now, false));
         acknowledged(&mut sent, 1 + STANZAS_PER_REQUEST as u32).unwrap();
         sent.push(1, 1, now);
         acknowledged(&mut sent, 2 + STANZAS_PER_REQUEST as u32).unwrap();
-        assert!(!sent.request_if_due(now + REQUEST_DELAY), "it has acknowledged everything by itself");
+        assert!(!sent.request_if_due(now + REQUEST_DELAY, false), "it has acknowledged everything by itself");
         assert_eq!(sent.next_check(ack_timeout), None);
     }
 }

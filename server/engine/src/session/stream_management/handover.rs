@@ -69,7 +69,7 @@ pub struct UnacknowledgedStanza {
 pub enum TransferError {
     /// There is no session that matches the request.
     Unknown,
-    /// The session is already moving to another connection.
+    /// The session is about to go: it is already moving to another connection, or is ending because it cannot be resumed.
     Moving,
     /// The session cannot be transferred at the moment.
     Unavailable,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_rt::task::JoinHandle;
 use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use tokio::io::ReadHalf;
 use tokio::time::{Instant, sleep_until};
@@ -232,14 +232,15 @@ impl Established {
             }
             return Pacing::On;
         }
-        // The client's acknowledgements, or its next BOSH request, are behind more stanzas than can be kept. If it gets nothing more
-        // without them, the requests have to proceed, and the outbox buffers their responses.
-        self.outbox.restart_timeout();
+        // The client's acknowledgements are out of reach, behind more stanzas than are buffered.
         self.silence.note_activity();
-        tokio::select! {
-            _ = retry => if self.outbox.is_fetched() { Pacing::Off } else { Pacing::On },
-            () = self.outbox.stalled() => Pacing::Off,
+        match self.outbox.stalled().now_or_never() {
+            Some(()) => self.outbox.force_window_open(),
+            None => self.outbox.restart_timeout(),
         }
+        retry.await;
+        // So is its next BOSH request, without which it gets nothing. The requests have to proceed, and their responses are buffered.
+        if self.outbox.is_fetched() { Pacing::Off } else { Pacing::On }
     }
 
     /// Waits until the given time, or until a reload changes `limit`. Returns `false` if a managed stream has ended. The remaining

@@ -203,7 +203,7 @@ impl Session {
             ctx.set_mailbox_capacity(self.node.config().limits.mailbox_stanzas);
             self
         });
-        Arc::new(SessionHandle::new(start, actor, pressure, shown))
+        Arc::new(SessionHandle::new(start, actor.clone(), pressure, shown).with_counter(actor.recipient()))
     }
 
     /// Processes work of the client until it is done or has to wait.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use actix::dev::ToEnvelope;
 use actix::prelude::SendError;
-use actix::{Actor, Addr, Handler, MailboxError, Message, MessageResponse};
+use actix::{Actor, Addr, Handler, MailboxError, Message, MessageResponse, Recipient};
 use futures_util::future::BoxFuture;
 use minidom::Element;
 use parking_lot::{Mutex, RwLock};
@@ -140,7 +140,6 @@ session_actor! {
     ;
     return_effects(JobEffects) -> bool,
     can_move(CanMove) -> bool,
-    count_received(CountReceived) -> usize,
     check_receipts(CheckReceipts) -> bool,
     advance(Advance) -> Progress,
     detach(Detach) -> bool,
@@ -166,6 +165,8 @@ pub struct SessionHandle {
     /// The device of its last connection. The session ends when this device is revoked.
     pub device: Option<DeviceId>,
     actor: Box<dyn SessionActor>,
+    /// The same actor. Other crates implement [`SessionActor`], also through `Handler`s, so it cannot gain messages.
+    counter: Option<Recipient<CountReceived>>,
     pressure: Arc<Pressure>,
     shown: Arc<PublishedPresence>,
     /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
@@ -209,11 +210,18 @@ impl SessionHandle {
             connection,
             device,
             actor: Box::new(actor),
+            counter: None,
             pressure,
             shown,
             gate: RwLock::default(),
             last_occupants: Mutex::default(),
         }
+    }
+
+    /// Sets the actor that responds to [`count_received`](Self::count_received).
+    pub(super) fn with_counter(mut self, counter: Recipient<CountReceived>) -> Self {
+        self.counter = Some(counter);
+        self
     }
 
     /// The amount of data that waits for the session.
@@ -419,7 +427,9 @@ impl SessionHandle {
 
     /// See [`CountReceived`]. The caller sets the deadline.
     pub async fn count_received(&self, positions: Arc<HashMap<StanzaId, usize>>) -> usize {
-        self.actor.count_received(CountReceived(positions)).await.unwrap_or(0)
+        // An actor that does not track acknowledgements is like a client without XEP-0198.
+        let Some(counter) = &self.counter else { return positions.len() };
+        counter.send(CountReceived(positions)).await.unwrap_or(0)
     }
 
     /// Whether the session can be transferred to another connection.
@@ -867,7 +877,6 @@ mod presence_tests {
             ;
             return_effects(JobEffects) -> bool,
             can_move(CanMove) -> bool,
-            count_received(CountReceived) -> usize,
             check_receipts(CheckReceipts) -> bool,
             advance(Advance) -> Progress,
             detach(Detach) -> bool,

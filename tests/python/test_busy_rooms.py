@@ -197,3 +197,18 @@ def test_a_large_room_refills_its_places_and_shows_speakers_also_after_it_has_mo
         assert seen_when_speaking("g") == "bghij"
         bridge.send(*(puppet(nick, leave(room, nick)) for nick in "ghij"))
         assert seen_when_speaking("b") == "bc"
+
+
+def test_a_logout_during_the_periodic_check_is_not_reported_as_a_failure(tmp_path):
+    # Each room checks its sessions once per second, so some checks fall between the end of a route and its presence.
+    with Cluster(tmp_path, "rooms.remote_ping_s = 1") as cluster:
+        owner, guest = log_in(cluster.nodes[0]), cluster.nodes[0].add_user()
+        rooms = [create_room(owner) for _ in range(15)]
+        for _ in range(6):
+            client = log_in(cluster.nodes[1], guest)
+            client.send(*(entry(room, "guest") for room in rooms))
+            for _ in rooms:
+                client.wait_for("{*}subject")
+            client.close()
+            for _ in rooms:
+                assert owner.wait_for(".//{*}item[@role='none']").find(".//{*}status[@code='333']") is None

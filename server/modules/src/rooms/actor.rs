@@ -4,7 +4,7 @@
 //! and answers. If a commit fails or its result is unknown, the room is read from the store again, exactly as if another node had
 //! taken it over.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ use super::{followers, mentions, private_copies, purge, search};
 const PRIVATE_EVENTS_VERSION: u16 = 4;
 /// Interval at which a room compares its occupants with the route table, and deletes expired events.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a room waits for the unavailable presence of a session that has lost its route.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a room is read again after a failure of the store, and before undelivered events are announced again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a room waits until its invitations are stored.
@@ -101,6 +103,8 @@ struct Actor<'a> {
     /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
     former_members: BTreeSet<BareJid>,
     outboxes: Outboxes,
+    /// The occupants' sessions that have ended, and until when their unavailable presence is awaited.
+    departing: BTreeMap<BindIndex, Instant>,
     /// When a step last reached [`COMPONENT_TIMEOUT`].
     component_timed_out: Option<Instant>,
 }
@@ -116,6 +120,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         counted: 0,
         former_members: BTreeSet::new(),
         outboxes: Outboxes::new(node, jid),
+        departing: BTreeMap::new(),
         component_timed_out: None,
     };
     while let Err(interruption) = Box::pin(actor.serve()).await {
@@ -160,7 +165,8 @@ impl Actor<'_> {
         loop {
             self.check_host().await?;
             room.begin_step(self.facts());
-            if node_changes != self.node.routes.losses() {
+            let has_lost_node = node_changes != self.node.routes.losses();
+            if has_lost_node {
                 // Another node may have had the room in between.
                 node_changes = self.node.routes.losses();
                 self.check_revision(room).await?;
@@ -168,8 +174,8 @@ impl Actor<'_> {
             }
             let is_upkeep = Instant::now() >= next_upkeep;
             if is_upkeep {
-                next_upkeep = Instant::now() + interval;
-                self.check_occupants(room, &mut publisher);
+                self.check_occupants(room, &mut publisher, !has_lost_node);
+                next_upkeep = self.departing.values().copied().fold(Instant::now() + interval, Instant::min);
                 room.check_remote_clients();
             }
             self.decide(room).await?;
@@ -214,7 +220,7 @@ impl Actor<'_> {
             followers::take_over(self.node, self.jid);
         }
         let mut publisher = Publisher::new(self.node, &room);
-        self.check_occupants(&mut room, &mut publisher);
+        self.check_occupants(&mut room, &mut publisher, false);
         publisher.publish(
             self.node,
             last.map_or_else(|| room.announce_position(), |last| last.repeated(self.jid)),
@@ -265,10 +271,21 @@ impl Actor<'_> {
 
     /// Removes the occupants whose sessions have ended. A session with another bind index is asked, because it may be the same one
     /// after a resumption, or a new one.
-    fn check_occupants(&self, room: &mut Room, publisher: &mut Publisher) {
+    ///
+    /// A session gives up its route before it sends unavailable presence. A routine check waits for that presence, or it would
+    /// report an ordinary logout as a failure (status 333). After the loss of a node or a takeover, none is expected.
+    fn check_occupants(&mut self, room: &mut Room, publisher: &mut Publisher, is_routine: bool) {
+        let (earlier, now) = (std::mem::take(&mut self.departing), Instant::now());
         let mut nodes = BTreeSet::new();
-        room.check_sessions(|jid| {
-            let route = self.node.routes.locate(jid.try_as_full().ok()?)?;
+        room.check_sessions(|jid, known| {
+            let Some(route) = self.node.routes.locate(jid.try_as_full().ok()?) else {
+                let deadline = earlier.get(&known).copied().unwrap_or(now + DEPARTURE_TIMEOUT);
+                if !is_routine || now >= deadline {
+                    return None;
+                }
+                self.departing.insert(known, deadline);
+                return Some(known);
+            };
             nodes.insert(route.node);
             Some(route.index)
         });

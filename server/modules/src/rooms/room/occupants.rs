@@ -341,11 +341,15 @@ impl Room {
         self.reviews.extend(reviews);
     }
 
-    /// Compares the clients with the sessions that have their addresses now.
-    pub(crate) fn check_sessions(&mut self, mut current_session: impl FnMut(&Jid) -> Option<BindIndex>) {
+    /// Compares the clients with the sessions that have their addresses now. `current_session` also gets the last known one.
+    pub(crate) fn check_sessions(
+        &mut self,
+        mut current_session: impl FnMut(&Jid, BindIndex) -> Option<BindIndex>,
+    ) {
         let devices = self.occupants.values().flat_map(|occupant| &occupant.devices);
-        for device in devices.filter(|device| device.session.is_some()) {
-            match current_session(&device.jid) {
+        for device in devices {
+            let Some(known) = device.session else { continue };
+            match current_session(&device.jid, known) {
                 None => self.reviews.push_back(Review::Ended(device.jid.clone())),
                 current if current != device.session => {
                     self.reviews.push_back(Review::Replaced(device.jid.clone()))

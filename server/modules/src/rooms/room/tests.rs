@@ -275,7 +275,7 @@ async fn another_node_completes_the_destruction_of_a_large_room_and_no_row_is_le
 async fn occupants_are_told_when_the_service_is_turned_off() {
     let mut fixture = Fixture::open(|_| ()).await;
     fixture.node.configure(|config| config.rooms.service = false);
-    fixture.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    fixture.step(|room| room.check_sessions(|_, _| Some(BindIndex(1)))).await;
     assert!(fixture.clients[&client("owner")].1.contains("code='332'"));
     assert_eq!(fixture.rows(RoomPart::Settings).await, 1, "a persistent room stays");
 }
@@ -379,7 +379,7 @@ async fn hidden_occupants_are_shown_when_the_room_is_small_again() {
     fixture.enter("last").await;
     assert!(!sees(&fixture, "last"));
     fixture.node.configure(|config| config.rooms.broadcast_occupants = 3);
-    fixture.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    fixture.step(|room| room.check_sessions(|_, _| Some(BindIndex(1)))).await;
     assert!(sees(&fixture, "last"));
 }
 

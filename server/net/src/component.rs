@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use minidom::Element;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -463,54 +463,26 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
     }
 }
 
-#[async_trait]
 impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
-    async fn receive(
-        &mut self,
-        items: &mut VecDeque<QueuedStanza>,
-        node: &Arc<NodeContext>,
-    ) -> Result<Effects, Ending> {
-        self.buffer.clear();
-        self.ends.clear();
-        self.written = 0;
-        for item in &*items {
-            self.buffer.extend_from_slice(&item.stanza.to_bytes());
-            self.ends.push_back(self.buffer.len());
+    althing_engine::async_method!(
+        fn receive<'a, 'b, 'c>(
+            &'a mut self,
+            items: &'b mut VecDeque<QueuedStanza>,
+            node: &'c Arc<NodeContext>,
+        ) -> Result<Effects, Ending> {
+            self.write_stanzas(items, node)
         }
-        while self.written < self.buffer.len() {
-            if !node.lease.holds() && !node.lease.serving().await {
-                return Err(Ending::LeaseLost);
-            }
-            self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
-            while self.ends.front().is_some_and(|end| *end <= self.written) {
-                self.ends.pop_front();
-                if let Some(QueuedStanza { stanza, .. }) = items.pop_front() {
-                    debug!(stop = "stream.component", direction = "out", id = stanza.id(), jid = %self.handle.jid);
-                    node.metrics.component_stanza(stanza.kind(), Direction::Out);
-                }
-            }
-        }
-        let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
-        flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
-        self.buffer.clear();
-        self.written = 0;
-        self.buffer.shrink_to(READ_BYTES);
-        Ok(Effects::new())
-    }
+    );
 
     fn patience(&self) -> Option<Duration> {
         Some(self.keepalive)
     }
 
-    /// Sends whitespace. It has no meaning between stanzas (RFC 6120 §4.6.1), but shows whether the peer still acknowledges data.
-    async fn tick(&mut self, _: &Arc<NodeContext>) -> Result<Effects, Ending> {
-        self.buffer = b" ".to_vec();
-        self.written = 0;
-        self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
-        let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
-        flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
-        Ok(Effects::new())
-    }
+    althing_engine::async_method!(
+        fn tick<'a, 'b>(&'a mut self, _: &'b Arc<NodeContext>) -> Result<Effects, Ending> {
+            self.write_keepalive()
+        }
+    );
 
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
         self.stall = Duration::from_secs(config.limits.outbox_stall_s);
@@ -530,29 +502,86 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
         Err(Ending::Error(error))
     }
 
-    async fn end(&mut self, reason: &Ending) {
-        let words = match reason {
-            Ending::Gone(words) => words.clone(),
-            Ending::Error(error) => {
-                self.node.metrics.stream_error(error.condition);
-                closing_bytes(Some(error))
+    althing_engine::async_method!(
+        fn end<'a, 'b>(&'a mut self, reason: &'b Ending) -> () {
+            self.close_stream(reason)
+        }
+    );
+}
+
+impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
+    fn write_stanzas<'a>(
+        &'a mut self,
+        items: &'a mut VecDeque<QueuedStanza>,
+        node: &'a Arc<NodeContext>,
+    ) -> BoxFuture<'a, Result<Effects, Ending>> {
+        Box::pin(async move {
+            self.buffer.clear();
+            self.ends.clear();
+            self.written = 0;
+            for item in &*items {
+                self.buffer.extend_from_slice(&item.stanza.to_bytes());
+                self.ends.push_back(self.buffer.len());
             }
-            Ending::LeaseLost => {
-                self.node.metrics.stream_error(StreamCondition::SystemShutdown);
-                closing_bytes(Some(&cut_off()))
+            while self.written < self.buffer.len() {
+                if !node.lease.holds() && !node.lease.serving().await {
+                    return Err(Ending::LeaseLost);
+                }
+                self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
+                while self.ends.front().is_some_and(|end| *end <= self.written) {
+                    self.ends.pop_front();
+                    if let Some(QueuedStanza { stanza, .. }) = items.pop_front() {
+                        debug!(stop = "stream.component", direction = "out", id = stanza.id(), jid = %self.handle.jid);
+                        node.metrics.component_stanza(stanza.kind(), Direction::Out);
+                    }
+                }
             }
-        };
-        // If only a part of a stanza was written, a stream error could not be parsed. The whole stanza goes to another
-        // connection.
-        let is_between = self.written == self.buffer.len() || self.written == 0;
-        let shutdown = async {
-            if is_between && !words.is_empty() {
-                self.writer.write_all(&words).await?;
-                self.writer.flush().await?;
-            }
-            self.writer.shutdown().await
-        };
-        // The peer may be gone already.
-        let _ = timeout(CLOSE_TIMEOUT, shutdown).await;
+            let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
+            flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
+            self.buffer.clear();
+            self.written = 0;
+            self.buffer.shrink_to(READ_BYTES);
+            Ok(Effects::new())
+        })
+    }
+
+    /// Sends whitespace. It has no meaning between stanzas (RFC 6120 §4.6.1), but shows whether the peer still acknowledges data.
+    fn write_keepalive(&mut self) -> BoxFuture<'_, Result<Effects, Ending>> {
+        Box::pin(async move {
+            self.buffer = b" ".to_vec();
+            self.written = 0;
+            self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
+            let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
+            flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
+            Ok(Effects::new())
+        })
+    }
+
+    fn close_stream<'a>(&'a mut self, reason: &'a Ending) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let words = match reason {
+                Ending::Gone(words) => words.clone(),
+                Ending::Error(error) => {
+                    self.node.metrics.stream_error(error.condition);
+                    closing_bytes(Some(error))
+                }
+                Ending::LeaseLost => {
+                    self.node.metrics.stream_error(StreamCondition::SystemShutdown);
+                    closing_bytes(Some(&cut_off()))
+                }
+            };
+            // If only a part of a stanza was written, a stream error could not be parsed. The whole stanza goes to another
+            // connection.
+            let is_between = self.written == self.buffer.len() || self.written == 0;
+            let shutdown = async {
+                if is_between && !words.is_empty() {
+                    self.writer.write_all(&words).await?;
+                    self.writer.flush().await?;
+                }
+                self.writer.shutdown().await
+            };
+            // The peer may be gone already.
+            let _ = timeout(CLOSE_TIMEOUT, shutdown).await;
+        })
     }
 }

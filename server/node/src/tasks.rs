@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -152,7 +153,6 @@ impl NodeExecutor {
     }
 }
 
-#[async_trait]
 impl TaskExecutor for NodeExecutor {
     fn has_unsent_tasks(&self) -> bool {
         let Some(node) = self.node.get().and_then(Weak::upgrade) else { return true };
@@ -160,36 +160,58 @@ impl TaskExecutor for NodeExecutor {
         routing.in_flight.has_unannounced() || !routing.overflow.is_empty()
     }
 
-    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
-        match self.begin(source, task).await? {
-            Begun::Done(reply) => Ok(reply),
-            Begun::Later(rest) => rest.await,
+    althing_engine::async_method!(
+        fn execute<'a>(&'a self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+            self.execute_task(source, task)
         }
+    );
+
+    althing_engine::async_method!(
+        fn begin<'a>(&'a self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
+            self.begin_task(source, task)
+        }
+    );
+}
+
+impl NodeExecutor {
+    fn execute_task(
+        &self,
+        source: TaskSource,
+        task: ClusterTask,
+    ) -> BoxFuture<'_, Result<TaskReply, TaskRefusal>> {
+        Box::pin(async move {
+            match self.begin(source, task).await? {
+                Begun::Done(reply) => Ok(reply),
+                Begun::Later(rest) => rest.await,
+            }
+        })
     }
 
-    async fn begin(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
-        let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
-        debug!(stop = "task_executor", task = task.kind().label(), member = node.links.name(source.node));
-        self.admit(&node, source, bind_of(&task)).await?;
-        // The room or session may belong to an added domain.
-        let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
-        if is_for_domain && !crate::domains::are_known_soon(&node).await {
-            return Err(TaskRefusal::Suspended);
-        }
-        let presence = presence_of(&task);
-        let begun = self.run(&node, source, task).await?;
-        let Some(presence) = presence.filter(|_| source.node != node.node_id) else { return Ok(begun) };
-        match begun {
-            Begun::Done(reply) => {
-                notify_if_sender_lost(&node, source, &presence);
-                Ok(Begun::Done(reply))
+    fn begin_task(&self, source: TaskSource, task: ClusterTask) -> BoxFuture<'_, Result<Begun, TaskRefusal>> {
+        Box::pin(async move {
+            let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
+            debug!(stop = "task_executor", task = task.kind().label(), member = node.links.name(source.node));
+            self.admit(&node, source, bind_of(&task)).await?;
+            // The room or session may belong to an added domain.
+            let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
+            if is_for_domain && !crate::domains::are_known_soon(&node).await {
+                return Err(TaskRefusal::Suspended);
             }
-            Begun::Later(rest) => Ok(Begun::Later(Box::pin(async move {
-                let reply = rest.await?;
-                notify_if_sender_lost(&node, source, &presence);
-                Ok(reply)
-            }))),
-        }
+            let presence = presence_of(&task);
+            let begun = self.run(&node, source, task).await?;
+            let Some(presence) = presence.filter(|_| source.node != node.node_id) else { return Ok(begun) };
+            match begun {
+                Begun::Done(reply) => {
+                    notify_if_sender_lost(&node, source, &presence);
+                    Ok(Begun::Done(reply))
+                }
+                Begun::Later(rest) => Ok(Begun::Later(Box::pin(async move {
+                    let reply = rest.await?;
+                    notify_if_sender_lost(&node, source, &presence);
+                    Ok(reply)
+                }))),
+            }
+        })
     }
 }
 

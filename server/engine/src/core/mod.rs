@@ -1,6 +1,7 @@
 //! The contract between modules and the node: the shared context of a node, the pipeline for modules, and effects. It performs no
 //! effects itself.
 
+mod async_method;
 pub mod background;
 pub mod capabilities;
 pub mod command;

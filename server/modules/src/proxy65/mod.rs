@@ -10,10 +10,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use minidom::Element;
 use tokio::time::sleep;
@@ -198,7 +197,6 @@ async fn activate_anywhere(node: &NodeContext, task: &ActivateBytestream) -> Vec
     answers
 }
 
-#[async_trait]
 impl Component for Service {
     /// §4.
     fn description(&self) -> Option<Info> {
@@ -209,18 +207,32 @@ impl Component for Service {
         })
     }
 
-    async fn receive(
-        &mut self,
-        items: &mut VecDeque<QueuedStanza>,
-        node: &Arc<NodeContext>,
-    ) -> Result<Effects, Ending> {
-        let asked = items.iter().take(MAX_PARALLEL).map(|item| self.answer(&item.stanza, node));
-        let answers = join_all(asked).await;
-        items.drain(..answers.len());
-        Ok(answers.into_iter().flatten().map(Effect::Route).collect())
-    }
+    althing_engine::async_method!(
+        fn receive<'a, 'b, 'c>(
+            &'a mut self,
+            items: &'b mut VecDeque<QueuedStanza>,
+            node: &'c Arc<NodeContext>,
+        ) -> Result<Effects, Ending> {
+            self.answer_queued(items, node)
+        }
+    );
 
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
         if config.proxy65_host(&self.address).is_some() { Ok(()) } else { Err(Ending::Gone(Bytes::new())) }
+    }
+}
+
+impl Service {
+    fn answer_queued<'a>(
+        &'a mut self,
+        items: &'a mut VecDeque<QueuedStanza>,
+        node: &'a Arc<NodeContext>,
+    ) -> BoxFuture<'a, Result<Effects, Ending>> {
+        Box::pin(async move {
+            let asked = items.iter().take(MAX_PARALLEL).map(|item| self.answer(&item.stanza, node));
+            let answers = join_all(asked).await;
+            items.drain(..answers.len());
+            Ok(answers.into_iter().flatten().map(Effect::Route).collect())
+        })
     }
 }

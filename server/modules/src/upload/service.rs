@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use minidom::Element;
 
 use althing_base::config::{Config, Upload as Settings};
@@ -153,7 +152,6 @@ fn owner(from: Option<&Jid>, node: &NodeContext) -> Option<BareJid> {
     (node.serves(domain) && user.node().is_some() && !is_anonymous(&user)).then_some(user)
 }
 
-#[async_trait]
 impl Component for Service {
     /// §3.
     fn description(&self) -> Option<Info> {
@@ -167,16 +165,15 @@ impl Component for Service {
         })
     }
 
-    async fn receive(
-        &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
-        node: &Arc<NodeContext>,
-    ) -> Result<Effects, Ending> {
-        let asked = letters.iter().take(MAX_PARALLEL).map(|letter| self.answer(&letter.stanza, node));
-        let answers = join_all(asked).await;
-        letters.drain(..answers.len());
-        Ok(answers.into_iter().flatten().map(Effect::Route).collect())
-    }
+    althing_engine::async_method!(
+        fn receive<'a, 'b, 'c>(
+            &'a mut self,
+            letters: &'b mut VecDeque<QueuedStanza>,
+            node: &'c Arc<NodeContext>,
+        ) -> Result<Effects, Ending> {
+            self.answer_queued(letters, node)
+        }
+    );
 
     /// The description has to change with the configuration, so the component ends, and a new one starts.
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
@@ -184,5 +181,20 @@ impl Component for Service {
             && config.upload_url(&self.host).as_ref() == Some(&self.url)
             && config.upload_host(&self.address) == Some(self.host.as_str());
         if is_same { Ok(()) } else { Err(Ending::Gone(Bytes::new())) }
+    }
+}
+
+impl Service {
+    fn answer_queued<'a>(
+        &'a mut self,
+        letters: &'a mut VecDeque<QueuedStanza>,
+        node: &'a Arc<NodeContext>,
+    ) -> BoxFuture<'a, Result<Effects, Ending>> {
+        Box::pin(async move {
+            let asked = letters.iter().take(MAX_PARALLEL).map(|letter| self.answer(&letter.stanza, node));
+            let answers = join_all(asked).await;
+            letters.drain(..answers.len());
+            Ok(answers.into_iter().flatten().map(Effect::Route).collect())
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use althing_cluster::routes::Route;
@@ -335,19 +335,28 @@ fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
     }
 }
 
-#[async_trait]
 impl AdminBackend for NodeAdmin {
-    async fn answer(&self, request: Request) -> Answer {
-        let action = audited_action(&request);
-        let answer = self.perform(request).await;
-        if let Some(action) = action.filter(|_| answer.is_ok()) {
-            audit::record(&self.context, &Caller::operator(), action).await;
+    althing_engine::async_method!(
+        fn answer<'a>(&'a self, request: Request) -> Answer {
+            self.answer_request(request)
         }
-        answer.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
-    }
+    );
 
     fn abandon_backup(&self, id: u64) {
         self.backups.end(&self.context, id);
+    }
+}
+
+impl NodeAdmin {
+    fn answer_request(&self, request: Request) -> BoxFuture<'_, Answer> {
+        Box::pin(async move {
+            let action = audited_action(&request);
+            let answer = self.perform(request).await;
+            if let Some(action) = action.filter(|_| answer.is_ok()) {
+                audit::record(&self.context, &Caller::operator(), action).await;
+            }
+            answer.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use prometheus::Registry as MetricsRegistry;
 use tracing::warn;
 
@@ -138,13 +138,22 @@ async fn open_database(
 /// The uploaded files, which a replica needs besides the rows.
 pub(crate) struct Files(pub(crate) Weak<NodeContext>);
 
-#[async_trait]
 impl ReplicaData for Files {
-    async fn lacks(&self) -> Option<String> {
-        match self.0.upgrade() {
-            Some(node) => althing_modules::upload::lacks(&node).await,
-            None => Some("it stops".to_owned()),
+    althing_engine::async_method!(
+        fn lacks<'a>(&'a self) -> Option<String> {
+            self.find_missing()
         }
+    );
+}
+
+impl Files {
+    fn find_missing(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            match self.0.upgrade() {
+                Some(node) => althing_modules::upload::lacks(&node).await,
+                None => Some("it stops".to_owned()),
+            }
+        })
     }
 }
 

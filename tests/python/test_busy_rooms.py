@@ -106,6 +106,33 @@ def test_a_paced_stream_is_resumed_without_its_waiting_line_and_freed_by_a_reloa
         assert read_texts(owner, 2) == ["waits", "last"]
 
 
+def test_a_paced_bot_can_check_its_connection_and_respond_to_requests(tmp_path):
+    with Node(tmp_path, f"rooms = {{ messages_per_minute = 1, message_burst = {BURST} }}") as node:
+        owner, bot = log_in(node), session(node, node.add_user(), xmpp.bind2(xmpp.ENABLE))
+        room = create_room(owner)
+        bot.send(entry(room, "bot"), *(line(room, text) for text in numbers(2 * BURST)))
+        read_texts(bot, BURST - 1)
+        bot.send(f"<r xmlns='{xmpp.SM}'/>", f"<iq type='result' id='pong' to='{owner.jid}'/>")
+        assert int(bot.next("a").get("h")) <= BURST
+        assert owner.next("iq", skip=("presence", "message")).get("id") == "pong"
+
+
+def test_a_script_that_exits_while_it_is_paced_loses_no_line(tmp_path):
+    with Node(tmp_path, f"rooms = {{ messages_per_minute = 1, message_burst = {BURST} }}") as node:
+        owner, script = log_in(node), log_in(node)
+        room, texts = create_room(owner), [text.ljust(1_000, "x") for text in numbers(60)]
+        # The response overtakes the lines, and so shows that the server has read them.
+        response = f"<iq type='result' id='last' to='{owner.jid}'/>"
+        script.send(entry(room, "bot"), *(line(room, text) for text in texts))
+        first = read_texts(owner, BURST - 1)
+        script.send(response, xmpp.STREAM_END)
+        owner.next("iq")
+        script.drop()
+        node.configure(rate(20))
+        node.run("reload")
+        assert first + read_texts(owner, 60 - len(first)) == texts
+
+
 def test_the_sessions_of_a_bot_on_three_nodes_lose_no_line(nodes):
     owner, account = log_in(nodes[0]), nodes[0].add_user()
     room, bots = create_room(owner), [log_in(node, account) for node in nodes]

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -144,6 +145,59 @@ def test_a_stream_is_resumed_during_a_burst(nodes, gateway):
     phone.stream.next("resumed")
     gateway.send(texts[60])
     assert numbers(phone.read(61)) == list(range(61))
+
+
+def test_a_session_that_is_too_large_to_move_ends_visibly(cluster):
+    with attached(cluster.nodes[0]) as gateway:
+        phone = Phone(cluster.nodes[0])
+        gateway.send(*room_texts(phone.jid, 100, 50_000))
+        flush(gateway)
+        phone.send(f"<presence to='room@{GATEWAY}/me'/>")
+        gateway.next("presence")
+        stream = Client(cluster.nodes[1]).open().authenticate(phone.account)
+        stream.send(xmpp.resume(phone.stream_id))
+        assert stream.next("failed").get("h") == "1"
+        assert gateway.next("presence", skip=("message",)).get("type") == "unavailable"
+
+
+def test_a_client_has_time_to_read_the_window_before_it_acknowledges(tmp_path):
+    with Node(tmp_path) as node, attached(node) as gateway:
+        phone = Phone(node, bytes_per_second=250_000)
+        gateway.send(*room_texts(phone.jid, 22, 50_000))
+        flush(gateway)
+        node.configure("limits.ack_timeout_s = 2")
+        node.run("reload")
+        # A resumption writes a whole window at once.
+        phone.stream = Client(node).open().authenticate(phone.account)
+        phone.stream.send(xmpp.resume(phone.stream_id))
+        phone.stream.next("resumed")
+        assert numbers(phone.read(22)) == list(range(22))
+
+
+def test_a_client_that_is_reading_a_burst_does_not_count_as_silent(tmp_path):
+    with Node(tmp_path, "limits = { client_ping_s = 3, client_ping_timeout_s = 2 }") as node, attached(node) as gateway:
+        client = Client(node).open().log_in(node.add_user())
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        for text in room_texts(client.jid, 240, 50_000):
+            gateway.send(text)
+            flush(gateway)
+            client.send(" ")
+        for _ in range(240):
+            while xmpp.name(stanza := client.next("message", "iq")) == "iq":
+                client.send(result(stanza))
+            time.sleep(0.025)
+        assert xmpp.outcome(client.ask("get", xmpp.PING, DOMAIN)) == "result"
+
+
+def test_a_chat_does_not_wait_long_behind_requests_to_a_silent_responder(single):
+    with attached(single) as gateway:
+        phone, large = Phone(single), f"<vCard xmlns='vcard-temp'>{'x' * 200_000}</vCard>"
+        exchange(phone, gateway, vcard_requests(1), lambda it: result(it, large), 1)
+        start = time.monotonic()
+        phone.send(*vcard_requests(400), xmpp.chat(f"friend@{GATEWAY}", "hello"))
+        while xmpp.name(gateway.receive()) != "message":
+            # Even 64 requests per expiry would take longer.
+            assert time.monotonic() - start < 30
 
 
 def test_a_client_can_send_while_it_is_behind(single):

@@ -246,6 +246,10 @@ impl Session {
             } else if let Some(room) = self.next_stanza(&work) {
                 return Progress::Waiting(room, work);
             } else if let Some(pause) = work.elements.front().and_then(|next| self.pace_for_room(next)) {
+                // The pauses can add up to minutes, so the connection keeps reading.
+                if work.pacing != Pacing::Off && self.outbox.is_open() {
+                    work.pacing = Pacing::Held;
+                }
                 return Progress::Waiting(pause, work);
             } else if let Some(handled) = work.elements.front().and_then(|next| self.wait_behind_rooms(next))
             {

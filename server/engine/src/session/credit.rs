@@ -11,8 +11,16 @@ use tokio::time::Instant;
 
 use althing_proto::ns;
 
+use super::pressure::BURST_FACTOR;
+
 /// Requests wait while more than one of this many parts of the credit is in unread responses.
 const UNREAD_PARTS: usize = 4;
+
+/// A responder counts as silent after this time.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// An overdraft raises the credit by this factor. If the responses arrive after all, they fill half of the burst buffer.
+const OVERDRAFT_FACTOR: usize = BURST_FACTOR / 2;
 
 /// The kinds of requests, by the size of their responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,13 +98,31 @@ impl Credit {
 
     /// Reserves credit for a request, out of `limit` bytes. `key` identifies its response. Returns `false` if the request has to wait.
     pub(super) fn reserve(&mut self, key: u64, kind: RequestKind, limit: usize, now: Instant) -> bool {
+        self.unread_bytes <= limit / UNREAD_PARTS && self.add_reservation(key, kind, limit, now)
+    }
+
+    /// As [`reserve`](Self::reserve), but exceeds `limit` if the request is waiting for a silent responder and not for the client.
+    pub(super) fn overdraw(&mut self, key: u64, kind: RequestKind, limit: usize, now: Instant) -> bool {
+        self.unread_bytes <= limit / UNREAD_PARTS
+            && self
+                .reserved
+                .front()
+                .is_some_and(|oldest| oldest.expiry + SILENCE <= now + oldest.kind.lifetime())
+            && self.add_reservation(key, kind, limit.saturating_mul(OVERDRAFT_FACTOR), now)
+    }
+
+    fn add_reservation(&mut self, key: u64, kind: RequestKind, limit: usize, now: Instant) -> bool {
         let bytes = self.cost(kind);
         if self.reserved_bytes + bytes > limit {
+            // Otherwise, one large response would leave credit for only a few requests for as long as no other arrives.
+            if self.reserved.iter().any(|request| request.kind == RequestKind::Data && request.expiry <= now)
+            {
+                self.recent_data_bytes = 0;
+            }
             self.reserved.retain(|request| request.expiry > now);
             self.reserved_bytes = self.reserved.iter().map(|request| request.bytes).sum();
         }
-        let fits = self.reserved.is_empty() || self.reserved_bytes + bytes <= limit;
-        if !fits || self.unread_bytes > limit / UNREAD_PARTS {
+        if !self.reserved.is_empty() && self.reserved_bytes + bytes > limit {
             return false;
         }
         self.reserved_bytes += bytes;

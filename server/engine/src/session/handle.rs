@@ -654,6 +654,8 @@ pub enum Pacing {
     Off,
     /// They wait if necessary.
     On,
+    /// A message or a ping is behind them, so they wait only briefly for silent responders.
+    Urgent,
     /// The first element is waiting. The connection has to keep reading acknowledgements and responses.
     Held,
 }

@@ -169,7 +169,7 @@ async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &Transferre
 }
 
 /// Ends a session that no other node has accepted. It is first restored here, without a connection.
-async fn lost(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession) {
+pub(super) async fn lost(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession) {
     warn!(%jid, "a session is not taken by another node: it ends");
     let own = Arc::clone(node);
     let ended = on_an_arbiter(node, move || async move {

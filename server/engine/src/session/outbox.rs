@@ -47,6 +47,9 @@ const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
 /// One write takes about this many bytes at most, so that the rest of a burst can still be discarded.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
+/// A client that reads this many bytes within a timeout is slow, not gone. With the default of 60 s, that is 35 kbit/s.
+pub const MIN_BYTES_PER_TIMEOUT: u64 = 256 << 10;
+
 /// The backlog may have this many times the limit.
 const BACKLOG_FACTOR: usize = 8;
 
@@ -376,6 +379,12 @@ impl Outbox {
             self.discard(piece, length(piece));
         }
         excess.len()
+    }
+
+    /// The total of the bytes that have left the outbox.
+    #[must_use]
+    pub fn drained_bytes(&self) -> u64 {
+        self.drained.get()
     }
 
     /// The position up to which the client has been sent everything that is due, in bytes.

@@ -10,9 +10,11 @@ use tracing::{debug, info, warn};
 
 use althing_base::metrics::Resumed;
 use althing_base::runtime::wait;
+use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{StreamTaken, TakeStream, TaskReply};
+use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
@@ -22,13 +24,13 @@ use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
 use crate::session::actor::Session;
 use crate::session::bind::is_futile;
-use crate::session::ending;
 use crate::session::handle::{ClientConnection, SessionHandle, Work};
 use crate::session::outbox::Outbox;
 use crate::session::stream_management::handover::{
     Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of,
 };
 use crate::session::stream_management::stream_records;
+use crate::session::{ending, handoff};
 
 /// How long to wait until this node's route table shows that the session has moved.
 const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +40,9 @@ const CONCURRENT_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often the session is looked up if other connections resume it at the same time.
 const ATTEMPTS: u32 = 4;
+
+/// The largest encoded session that fits into a reply, beside the reply's own fields.
+const MAX_SESSION_BYTES: usize = Lane::Tasks.max_body() - 64;
 
 const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 
@@ -214,14 +219,20 @@ async fn hand_over_local(
 }
 
 /// Hands a session of this node over to another node.
-pub async fn hand_over(node: &NodeContext, to: (NodeId, Incarnation), task: &TakeStream) -> StreamTaken {
+pub async fn hand_over(node: &Arc<NodeContext>, to: (NodeId, Incarnation), task: &TakeStream) -> StreamTaken {
     let Ok(hash) = <[u8; 32]>::try_from(&task.token[..]) else { return StreamTaken::Unknown };
     let claim = Claim { hash, handled: Count(task.handled) };
+    let check_size = |bytes: Bytes| match bytes.len() {
+        0..=MAX_SESSION_BYTES => Ok(bytes),
+        length => Err(WireError::TooLarge(length)),
+    };
     match hand_over_local(node, &task.jid, task.owner, claim, to).await {
-        Ok(handed) => match handed.encode(node.links.spoken_by(to.0)) {
+        Ok(handed) => match handed.encode(node.links.spoken_by(to.0)).and_then(check_size) {
             Ok(bytes) => StreamTaken::Taken(bytes),
             Err(error) => {
                 warn!(jid = %task.jid, %error, "a session cannot be sent to another node");
+                // Its contacts and rooms have to learn that it has ended, and senders that their stanzas were not delivered.
+                Box::pin(handoff::lost(node, task.jid.clone(), handed)).await;
                 StreamTaken::Unknown
             }
         },

@@ -26,7 +26,7 @@ use althing_engine::core::pipeline::Effects;
 use althing_engine::routing;
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
-use althing_engine::session::outbox::Outbox;
+use althing_engine::session::outbox::{MIN_BYTES_PER_TIMEOUT, Outbox};
 use althing_proto::stream::{Action, Input, StreamMachine};
 
 use super::early_responses::EarlyResponses;
@@ -177,7 +177,8 @@ impl Established {
         later: &mut VecDeque<Element>,
         search: &mut Option<Search>,
     ) -> bool {
-        work.pacing = Pacing::On;
+        let is_urgent = search.as_ref().is_some_and(|search| search.responses.has_urgent_stanza());
+        work.pacing = if is_urgent { Pacing::Urgent } else { Pacing::On };
         loop {
             let (retry, mut held) = match self.advance_reading(work).await {
                 Progress::Done => return true,
@@ -197,12 +198,22 @@ impl Established {
                 }
             }
             search.examined = self.read_ahead.len();
+            // XEP-0198 §4: the response is not withheld. Clients use `<r/>` to check their connection.
+            if search.responses.take_ack_request()
+                && self.outbox.is_managed()
+                && self.outbox.push_answer().is_err()
+            {
+                self.outbox.hang_up();
+            }
             if let Some(responses) = search.responses.take_work()
                 && matches!(self.advance_reading(responses).await, Progress::Ended)
             {
                 return false;
             }
-            held.pacing = self.wait_for_credit(retry).await;
+            held.pacing = match self.wait_for_credit(retry).await {
+                Pacing::On if search.responses.has_urgent_stanza() => Pacing::Urgent,
+                pacing => pacing,
+            };
             work = held;
         }
     }
@@ -315,7 +326,7 @@ impl Established {
             return Some(std::mem::take(&mut self.read_ahead));
         }
         let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
-        let mut actions = Vec::new();
+        let (mut actions, drained) = (Vec::new(), outbox.drained_bytes());
         tokio::select! {
             // Received data is checked before the silence, because the process may have stood still.
             biased;
@@ -331,8 +342,10 @@ impl Established {
                 }
             }
             noticed = silence.noticed(node) => {
+                // A client that is reading a burst would get the ping too late.
+                let is_reading = outbox.drained_bytes() - drained >= MIN_BYTES_PER_TIMEOUT;
                 // A suspended node reads nothing, so it does not know whether the client is silent.
-                if !node.lease.holds() {
+                if is_reading || !node.lease.holds() {
                     silence.note_activity();
                 } else if !Box::pin(ask(node, session, outbox, noticed)).await {
                     return None;

@@ -40,8 +40,10 @@ impl Session {
         };
         let Some(key) = key else { return true };
         self.credit.release_up_to(self.outbox.read_position());
+        let (limit, now) = (self.node.bounds.outbox_bytes.get(), Instant::now());
         // After the end of a stream that cannot be resumed, nothing is sent again, so what was read is still processed.
-        self.credit.reserve(key, kind, self.node.bounds.outbox_bytes.get(), Instant::now())
+        self.credit.reserve(key, kind, limit, now)
+            || work.pacing == Pacing::Urgent && self.credit.overdraw(key, kind, limit, now)
             || !self.outbox.is_open() && self.resumption.ticket.is_none()
     }
 

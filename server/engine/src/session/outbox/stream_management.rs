@@ -477,6 +477,16 @@ struct OpenRequest {
     position: u64,
     /// Whether the socket has taken the request.
     is_written: bool,
+    /// The size of the window before the request.
+    bytes_ahead: u64,
+}
+
+impl OpenRequest {
+    /// The client has to read the window first, all of which may still be in the buffers of the kernel or a proxy.
+    fn deadline(self, ack_timeout: Duration) -> Instant {
+        let extensions = u8::try_from(self.bytes_ahead / super::MIN_BYTES_PER_TIMEOUT).unwrap_or(u8::MAX);
+        self.since + ack_timeout * (1 + u32::from(extensions))
+    }
 }
 
 /// What the client's responses to `<r/>` show about its count.
@@ -674,7 +684,12 @@ impl<T> SentStanzas<T> {
         }
         // A client that has acknowledged everything by itself need not be asked.
         if !self.is_settled() {
-            self.requested = Some(OpenRequest { since: now, position: self.position, is_written: false });
+            self.requested = Some(OpenRequest {
+                since: now,
+                position: self.position,
+                is_written: false,
+                bytes_ahead: self.window_bytes as u64,
+            });
         }
         self.requested.is_some()
     }
@@ -690,14 +705,14 @@ impl<T> SentStanzas<T> {
     #[must_use]
     pub(super) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
         let for_new = self.since_request.map(|(since, _)| since + REQUEST_DELAY);
-        let timeout = self.requested.map(|request| request.since + ack_timeout);
+        let timeout = self.requested.map(|request| request.deadline(ack_timeout));
         timeout.or_else(|| for_new.into_iter().chain(self.repeat_at).min())
     }
 
     /// Whether the client has not answered within `ack_timeout`.
     #[must_use]
     pub(super) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
-        self.requested.is_some_and(|request| now >= request.since + ack_timeout)
+        self.requested.is_some_and(|request| now >= request.deadline(ack_timeout))
     }
 
     /// Restarts the client's time to answer.

@@ -215,7 +215,9 @@ def test_receipts_have_their_own_quota(nodes, api, sender, ann, ben, is_contact,
 
 def test_receipts_for_a_disconnected_session_have_their_own_quota(nodes, api, sender, ben):
     online(nodes[1], ben, "<enable xmlns='urn:xmpp:sm:3' resume='true'/>").drop()
-    until(lambda: write(sender, ben.jid, *receipts(1)), "a refused receipt")
+    # The quotas apply once the session's own buffer is crowded.
+    padded = [("r0", RECEIPTS[0] + f"<thread>{'t' * 1500}</thread>")] * 50
+    until(lambda: write(sender, ben.jid, *padded), "a refused receipt")
     refused = write(sender, ben.jid, *texts(10))
     while "last" not in refused:
         refused += write(sender, ben.jid, ("last", RECEIPTS[0]))

@@ -32,8 +32,14 @@ SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 # Tables between marks in pages that are written by hand.
 TABLES := xeps:docs/specifications.md
 
+EVERYDAY := run build test wire verify fix scripts book clients test-all deb image
+
 help: ## list these commands
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' -v everyday='$(EVERYDAY)' '\
+		function show(name) { if (name in text) printf "  make %-18s %s\n", name, text[name]; delete text[name] } \
+		/^[a-z-]+:.*## / { text[$$1] = $$2; names[++count] = $$1 } \
+		END { print "Everyday:"; for (i = 1; i <= split(everyday, first, " "); i++) show(first[i]); \
+			print "\nMore tests, benchmarks and packages:"; for (i = 1; i <= count; i++) show(names[i]) }' $(MAKEFILE_LIST)
 
 build: first-build $(ALTHING) ## build target/debug/althing
 
@@ -56,6 +62,17 @@ test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests 
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
 		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
+
+ALL_TESTS := test test-cluster test-federation test-postgres simulation nemesis nemesis-federation clients ops
+
+.PHONY: test-all
+test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
+	@seed=$(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)); failed=; \
+	for target in $(ALL_TESTS); do \
+		printf '\n== make %s SEED=%s\n' $$target $$seed; \
+		$(MAKE) $$target SEED=$$seed || failed="$$failed $$target"; \
+	done; \
+	[ -z "$$failed" ] || { echo "failed with SEED=$$seed:$$failed"; exit 1; }
 
 verify: lints tidy ## check format, lints, project rules and dependencies; changes nothing
 

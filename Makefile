@@ -30,7 +30,7 @@ TOOLS := deploy/book tests/ops/live.py tests/image
 SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 
 # Tables between marks in pages that are written by hand.
-TABLES := xeps:docs/specifications.md
+TABLES := xeps:docs/developers/specifications.md
 
 EVERYDAY := run build test wire verify fix scripts book clients test-all deb image
 
@@ -307,7 +307,7 @@ release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FI
 release-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## install from the apt repository of a release, in an empty Debian root (root)
 	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/release.py
 
-package-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow docs/install.md with the package on an empty Debian system (root)
+package-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow docs/operators/install.md with the package on an empty Debian system (root)
 	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/run.py
 
 image: ## build the container image althing:dev

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A node ID: a random 63-bit number that is created with the data directory. It is never reused, and never derived
-/// from the ordinal of a StatefulSet (`docs/consensus.md`, "Members").
+/// from the ordinal of a StatefulSet (`docs/contributors/consensus.md`, "Members").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct NodeId(u64);
 

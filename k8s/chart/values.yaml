@@ -54,7 +54,7 @@ tls:
     issuer: ""
     kind: ClusterIssuer
 
-# Connections to other XMPP servers: docs/federation.md. The Service gets the ports 5269 and 5270, the certificate gets the
+# Connections to other XMPP servers: docs/operators/federation.md. The Service gets the ports 5269 and 5270, the certificate gets the
 # names conference.DOMAIN and pubsub.DOMAIN, and the pods may connect to public addresses. Further keys go to `config.federation`.
 federation:
   enabled: true
@@ -69,7 +69,7 @@ clusterCA:
 # Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate of the cluster's CA.
 remoteAdmin: true
 
-# Keeps the data in your PostgreSQL database instead of the volumes: docs/postgresql.md. The pods still need their volumes.
+# Keeps the data in your PostgreSQL database instead of the volumes: docs/operators/postgresql.md. The pods still need their volumes.
 # An installation cannot change its store by an upgrade: restore a backup into a new one.
 postgresql:
   # postgresql://USER@HOST/DATABASE, without the password. Several hosts: USER@HOST-1,HOST-2.
@@ -161,13 +161,13 @@ ingress:
   # The networks of the controller's pods. Their X-Forwarded headers are trusted.
   trustedProxies: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, "fc00::/7"]
 
-# The HTTP API for applications: docs/api.md. It gets the Service RELEASE-althing-api, which has no outside address.
+# The HTTP API for applications: docs/developers/api.md. It gets the Service RELEASE-althing-api, which has no outside address.
 api:
   enabled: false
   # Port 5285 without TLS instead of port 5286, for a cluster whose service mesh encrypts the traffic.
   plaintext: false
 
-# Uploaded files are on the volumes of the pods, unless there is a bucket: docs/upload.md.
+# Uploaded files are on the volumes of the pods, unless there is a bucket: docs/operators/upload.md.
 upload:
   bucket:
     # https://BUCKET.HOST or https://HOST/BUCKET

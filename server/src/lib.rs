@@ -1,4 +1,4 @@
-//! The program `althing`, and one path to the crates of a node (`docs/architecture.md`).
+//! The program `althing`, and one path to the crates of a node (`docs/contributors/architecture.md`).
 
 pub mod cli;
 mod paths;

@@ -22,7 +22,7 @@ from harness.wait import TIMEOUT_S
 from lab import enter_namespaces
 from servers import BenchLab
 
-MANUAL = ROOT / "docs/api-ejabberd.md"
+MANUAL = ROOT / "docs/developers/api-ejabberd.md"
 EJABBERD_ADDRESS = "127.0.0.20"
 ADMIN = Account(f"admin@{DOMAIN}", "password of the administrator")
 PASSWORD = "password of the tests"

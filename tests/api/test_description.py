@@ -57,7 +57,7 @@ def test_a_generated_client_runs_the_example_of_the_manual(api, tmp_path, monkey
     importlib.invalidate_caches()
     monkeypatch.setenv("API", api.url)
     monkeypatch.setenv("KEY", api.key)
-    example = (ROOT / "docs/api.md").read_text().split("```python\n")[1].split("```")[0]
+    example = (ROOT / "docs/developers/api.md").read_text().split("```python\n")[1].split("```")[0]
     exec(example, {})
     ben = Client(api.node).open().log_in(Account("ben@example.org", "ben's password"))
     ben.send("<presence/>")

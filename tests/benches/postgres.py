@@ -1,6 +1,6 @@
 """What a stored message costs with PostgreSQL, and whether four nodes store more than one. Needs root.
 
-"Measurements" in docs/postgresql.md describes the method.
+"Measurements" in docs/operators/postgresql.md describes the method.
 """
 
 import collections

@@ -32,7 +32,7 @@ def shell(command):
 
 def recipe(page, first_line):
     """The block of code in a page of the manual that begins with this line."""
-    text = (ROOT / "docs" / page).read_text()
+    text = (ROOT / "docs/operators" / page).read_text()
     found = re.search(rf"^( {{4,}}){re.escape(first_line)}\n(\1.*\n)*", text, re.MULTILINE)
     return textwrap.dedent(found[0])
 

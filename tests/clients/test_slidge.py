@@ -1,4 +1,4 @@
-"""Slidge with the recipe of docs/components.md, on three nodes. `tests/clients/run slidge` installs and runs it."""
+"""Slidge with the recipe of docs/developers/components.md, on three nodes. `tests/clients/run slidge` installs and runs it."""
 
 import os
 import pathlib
@@ -20,7 +20,9 @@ GATEWAY, ANN = f"telegram.{DOMAIN}", Account(f"ann@{DOMAIN}", "the password of a
 
 def recipe():
     """The configuration of the manual, for the domain and the secret of the tests."""
-    text = re.search(r"## Slidge\n.*?```toml\n(.*?)```", (ROOT / "docs/components.md").read_text(), re.DOTALL)[1]
+    text = re.search(
+        r"## Slidge\n.*?```toml\n(.*?)```", (ROOT / "docs/developers/components.md").read_text(), re.DOTALL
+    )[1]
     text = re.sub("secret_file = .*", f'secret = "{SECRET}"', text)
     return text.replace("example.org", DOMAIN).replace("127.0.0.1", "{address}")
 

@@ -1,4 +1,4 @@
-//! What alerts a phone and what does not, from senders of this server and of another one: the table of `docs/push.md`.
+//! What alerts a phone and what does not, from senders of this server and of another one: the table of `docs/operators/push.md`.
 
 use althing_proto::ns;
 use althing_tests::client::Client;

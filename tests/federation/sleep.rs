@@ -1,4 +1,4 @@
-//! Sessions that sleep, and clients that read the occupants of rooms slowly: `docs/push.md`, "Sleep". A component is the push service
+//! Sessions that sleep, and clients that read the occupants of rooms slowly: `docs/operators/push.md`, "Sleep". A component is the push service
 //! and the host of the rooms.
 
 use std::collections::BTreeSet;

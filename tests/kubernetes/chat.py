@@ -37,7 +37,7 @@ class Observations:
     longest_pause_s: float = 0
     resumed: int = 0
     not_resumed: int = 0
-    # Second copies with the same stanza-id on a new stream. docs/delivery.md permits them after a failure.
+    # Second copies with the same stanza-id on a new stream. docs/developers/delivery.md permits them after a failure.
     copies: int = 0
     breaches: list[str] = field(default_factory=list)
 

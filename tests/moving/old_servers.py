@@ -1,4 +1,4 @@
-"""Debian's Prosody and ejabberd as the servers that users move away from, and the commands of docs/moving.md."""
+"""Debian's Prosody and ejabberd as the servers that users move away from, and the commands of docs/operators/moving.md."""
 
 import pathlib
 import shutil

@@ -1,7 +1,7 @@
-"""Follows docs/install.md on an empty Debian machine, then upgrades, removes and purges the package. Needs root.
+"""Follows docs/operators/install.md on an empty Debian machine, then upgrades, removes and purges the package. Needs root.
 
 The commands and the DNS records are read from the page. With ALTHING_TARBALL, that file of `make dist` is installed
-afterwards as docs/running.md says. ALTHING_DEBIAN names another release than bookworm.
+afterwards as docs/operators/running.md says. ALTHING_DEBIAN names another release than bookworm.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ MOST_EXPOSURE = 20
 
 
 def section(page: str, title: str) -> str:
-    return (ROOT / "docs" / page).read_text().split(f"\n## {title}")[1].split("\n## ")[0]
+    return (ROOT / "docs/operators" / page).read_text().split(f"\n## {title}")[1].split("\n## ")[0]
 
 
 def commands(text: str) -> list[str]:

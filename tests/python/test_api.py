@@ -50,7 +50,7 @@ def test_a_key_works_on_all_nodes_until_it_is_revoked(cluster):
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed: apt install curl")
 def test_the_first_lines_of_the_manual_deliver_a_message(tmp_path):
-    lines = (ROOT / "docs/api.md").read_text().split("```sh\n")[1].split("```")[0]
+    lines = (ROOT / "docs/developers/api.md").read_text().split("```sh\n")[1].split("```")[0]
     with Node(tmp_path, API + "components.external = []", domain="example.org") as node:
         api = Api(node)
         variables = {"PATH": os.environ["PATH"], "API": api.url, "KEY": api.key}

@@ -10,7 +10,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 FILE = ROOT / "docs/althing.doap"
 XMPP = "https://linkmauve.fr/ns/xmpp-doap#"
 RDF = "http://www.w3.org/1999/02/22-rdf-syntax-ns#"
-# XEP-0453 requires a status. The table or docs/limits.md names a missing part of each of these.
+# XEP-0453 requires a status. The table or docs/operators/limits.md names a missing part of each of these.
 PARTIAL = set("0060 0106 0124 0163 0317 0356 0386 0388 0484 0492".split())
 
 HEAD = f"""<?xml version='1.0' encoding='UTF-8'?>
@@ -40,7 +40,7 @@ def supported_xep(number: str, version: str, note: str) -> list[str]:
 
 
 def doap() -> str:
-    page = (ROOT / "docs/specifications.md").read_text()
+    page = (ROOT / "docs/developers/specifications.md").read_text()
     table = page.split("\n## Implemented\n")[1]
     rows = re.findall(r"^\| XEP-(\d+) \| (\S*) \| (.*?) \|", table, re.MULTILINE)
     lines = [HEAD]

@@ -23,7 +23,7 @@ from harness.xmpp import ENABLE, PING, SM, bind2, chat, name, outcome, resume
 PUPILS, TEACHERS, GATEWAY = f"pupils.{DOMAIN}", f"teachers.{DOMAIN}", f"gateway.{DOMAIN}"
 MUC_USER = "http://jabber.org/protocol/muc#user"
 KEY = bytes(range(32))
-MANUAL = (ROOT / "docs/filters.md").read_text().replace("example.org", DOMAIN)
+MANUAL = (ROOT / "docs/developers/filters.md").read_text().replace("example.org", DOMAIN)
 WORDS, LINKS, SCHOOL, ASK = re.findall(r"```toml\n(.*?)```", MANUAL, re.DOTALL)
 NONSENSE = {
     "page": (200, b"<html>It works</html>"),

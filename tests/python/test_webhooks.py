@@ -210,7 +210,7 @@ def test_wrong_webhooks_are_refused(chat):
 def test_the_example_of_the_manual_gets_its_pushes(node):
     api = Api(node)
     variables = os.environ | {"API": api.url, "KEY": api.key, "HOST": free_address(), "no_proxy": "*"}
-    command = [sys.executable, ROOT / "docs/webhooks_example.py"]
+    command = [sys.executable, ROOT / "docs/developers/webhooks_example.py"]
     done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     assert sorted(done.stdout.splitlines()) == [

@@ -1,4 +1,4 @@
-//! The simulation of a cluster (`docs/simulation.md`).
+//! The simulation of a cluster (`docs/contributors/simulation.md`).
 #![cfg(test)]
 
 mod clients;

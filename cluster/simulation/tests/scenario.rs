@@ -17,7 +17,7 @@ use crate::host::{Host, Plan, Site};
 use crate::invariants::{acknowledged_survives, heals};
 use crate::{faults, operator, scripts};
 
-/// Each clock is off by at most this many parts in a million (`docs/consensus.md`, "Leases").
+/// Each clock is off by at most this many parts in a million (`docs/contributors/consensus.md`, "Leases").
 pub(crate) const MAX_DRIFT_PPM: i64 = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

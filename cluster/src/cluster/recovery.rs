@@ -1,4 +1,4 @@
-//! `althing cluster recover`: the last replica continues the cluster as its only member (`docs/consensus.md`, "Recovery").
+//! `althing cluster recover`: the last replica continues the cluster as its only member (`docs/contributors/consensus.md`, "Recovery").
 //!
 //! The running node only records the decision in a file. The next process has new IDs for itself and the cluster, rewrites the
 //! logs before it starts the groups, and deletes the file last. So a crash at any step leads to the same result.

@@ -1,4 +1,4 @@
-//! Leases: a node serves clients only while it has a lease from the leader (`docs/consensus.md`, "Leases").
+//! Leases: a node serves clients only while it has a lease from the leader (`docs/contributors/consensus.md`, "Leases").
 //!
 //! The clock is `CLOCK_BOOTTIME`, which continues while the process is stopped or the machine sleeps. So a process
 //! that resumes notices that its lease has expired before it acts on old input.

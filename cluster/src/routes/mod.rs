@@ -29,7 +29,7 @@ pub struct Bound {
     /// The bind index of the new session. All later commands for the session name it.
     pub index: BindIndex,
     /// The earlier owner of the JID. It must be ended with `<conflict/>` before the client gets the result of its
-    /// bind (`docs/consensus.md`, "The route table").
+    /// bind (`docs/contributors/consensus.md`, "The route table").
     pub displaced: Option<Route>,
 }
 

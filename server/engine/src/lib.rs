@@ -1,4 +1,4 @@
-//! Sessions, routing and the pipeline of an Althing node, without its modules and sockets. `docs/architecture.md` has the layers.
+//! Sessions, routing and the pipeline of an Althing node, without its modules and sockets. `docs/contributors/architecture.md` has the layers.
 
 pub mod assembly;
 pub mod auth;

@@ -1,4 +1,4 @@
-//! The erasure of a user: deletes the account, and removes the user's words from the data of others. `docs/erasure.md` lists
+//! The erasure of a user: deletes the account, and removes the user's words from the data of others. `docs/operators/erasure.md` lists
 //! what stays.
 //!
 //! The work is a sequence of bounded steps, and the caller keeps the [`Position`]. Each step can be repeated, on any node, and

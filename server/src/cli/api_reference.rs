@@ -13,7 +13,7 @@ const FIELDS: &str = "\n| field | type | |\n|---|---|---|\n";
 pub(super) fn markdown() -> String {
     let document = openapi::document();
     let mut page = "# HTTP API\n\nMade by `althing reference api` from [openapi.json](openapi.json). \
-                    [The manual](../api.md) explains how to use it.\n\n## Scopes\n\n| scope | permits to |\n|---|---|\n"
+                    [The manual](../developers/api.md) explains how to use it.\n\n## Scopes\n\n| scope | permits to |\n|---|---|\n"
         .to_owned();
     for scope in Scope::ALL {
         let _ = writeln!(page, "| `{}` | {} |", scope.name(), scope.about());

@@ -14,7 +14,7 @@ The configuration is /etc/althing/althing.toml; `althing reference single` print
 
 The exit code is 0 if the command is done, 1 if it is not, and 2 if its arguments are wrong.
 
-The package has the manual in /usr/share/doc/althing/docs, beginning with install.md.";
+The package has the manual in /usr/share/doc/althing/docs, beginning with operators/install.md.";
 
 /// Arguments of `althing man`.
 #[derive(Debug, Args)]

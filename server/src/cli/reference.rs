@@ -25,7 +25,7 @@ pub(super) enum Reference {
     Metrics,
     /// Log fields, as Markdown
     LogFields,
-    /// RFCs and XEPs, as the table of docs/specifications.md
+    /// RFCs and XEPs, as the table of docs/developers/specifications.md
     Xeps,
     /// Queues with bounds and policies, as Markdown
     Queues,
@@ -142,7 +142,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The table between the marks in docs/specifications.md, from the specifications of the modules and [`CORE`].
+/// The table between the marks in docs/developers/specifications.md, from the specifications of the modules and [`CORE`].
 fn specifications() -> String {
     let modules = REGISTRY.iter().map(|module| {
         let spec = module.spec();
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_table_of_specifications_is_up_to_date() {
-        let page = std::fs::read_to_string(root().join("docs/specifications.md")).unwrap();
+        let page = std::fs::read_to_string(root().join("docs/developers/specifications.md")).unwrap();
         let (_, rest) = page.split_once(BEGIN).expect("the mark before the table");
         let (table, _) = rest.split_once(END).expect("the mark after the table");
         assert_eq!(table, specifications(), "run `make fix`");

@@ -27,7 +27,7 @@ class Action(enum.Enum):
     PUBLISH_AVATAR = enum.auto()
 
 
-# For each user. docs/testing.md has the same table.
+# For each user. docs/contributors/testing.md has the same table.
 PER_HOUR = {
     Action.TEXT: 10,
     Action.ROOM_TEXT: 1,

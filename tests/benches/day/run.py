@@ -1,6 +1,6 @@
 """Runs the busiest hour of many phones against Althing and ejabberd, on full stores. Needs root.
 
-"A day of phones" in docs/testing.md describes the method.
+"A day of phones" in docs/contributors/testing.md describes the method.
 """
 
 import argparse

@@ -15,7 +15,7 @@ use super::validate::{Finding, finding};
 use super::warnings::host_and_port;
 
 section! {
-    /// Sources of accounts (`docs/directories.md`). A domain can have a directory or a web service, an issuer of tokens, or both.
+    /// Sources of accounts (`docs/operators/directories.md`). A domain can have a directory or a web service, an issuer of tokens, or both.
     /// Its users log in by PLAIN, whatever `auth.mechanisms` contains. In each table, `ca` is a PEM file with certificate
     /// authorities to trust besides those of the system. With a `name_pattern` such as `"{user}@corp.example"`, the source names
     /// users by addresses of another domain.

@@ -263,7 +263,7 @@ impl Config {
         }
     }
 
-    /// The inequality that the lease rests on (`docs/consensus.md`): a node has let go of its clients before
+    /// The inequality that the lease rests on (`docs/contributors/consensus.md`): a node has let go of its clients before
     /// the others give their addresses away, and an election is over before anything is let go.
     fn check_times(&self, found: &mut Vec<Finding>) {
         let Cluster { heartbeat_ms, election_ms, suspend_ms, close_ms, down_ms, .. } = self.cluster;

@@ -81,7 +81,7 @@ pub fn cluster_example() -> String {
      key = \"/etc/althing/tls/tls.key\"\n\
      \n\
      [federation]\n\
-     # Other servers connect to the ports 5269 and 5270. docs/federation.md has the DNS records.\n\
+     # Other servers connect to the ports 5269 and 5270. docs/operators/federation.md has the DNS records.\n\
      enabled = true\n\
      \n\
      [cluster]\n\

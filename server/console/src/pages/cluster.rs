@@ -31,7 +31,8 @@ async fn show(visit: Visit) -> Answer {
     let groups = status.groups.iter().map(|group| {
         html! { td { (group.name) } td { (group.leader.as_deref().unwrap_or("none")) } td { (group.voters.join(", ")) } td { (group.term) } }
     });
-    let single = ui::empty("This is a single server", "To add nodes, see docs/cluster.md in the manual.");
+    let single =
+        ui::empty("This is a single server", "To add nodes, see docs/operators/cluster.md in the manual.");
     let body = html! {
         div id="cluster" data-live {
             div.tiles { (super::overview::redundancy(&status)) }

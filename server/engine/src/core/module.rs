@@ -68,7 +68,7 @@ pub struct RuleReport {
     pub text: String,
 }
 
-/// The specification that a module implements, for `docs/specifications.md`, logs and metrics.
+/// The specification that a module implements, for `docs/developers/specifications.md`, logs and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
     /// The name of the module, which is also the name of its file.

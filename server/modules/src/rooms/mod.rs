@@ -1,4 +1,4 @@
-//! XEP-0045: Multi-User Chat, with the extensions that clients expect of a room. `docs/rooms.md` explains how a room survives its node.
+//! XEP-0045: Multi-User Chat, with the extensions that clients expect of a room. `docs/operators/rooms.md` explains how a room survives its node.
 //!
 //! | file | content |
 //! |---|---|

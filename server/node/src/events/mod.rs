@@ -1,4 +1,4 @@
-//! The event log for applications: reads it on any node, and maintains it on one. `docs/events.md` describes what holds.
+//! The event log for applications: reads it on any node, and maintains it on one. `docs/developers/events.md` describes what holds.
 
 mod render;
 mod undelivered;

@@ -1,4 +1,4 @@
-//! `althing import` and `althing export`: moving users from and to another server. `docs/moving.md` is their manual.
+//! `althing import` and `althing export`: moving users from and to another server. `docs/operators/moving.md` is their manual.
 //! The crate `althing-moving` reads the formats of other servers.
 //!
 //! | file | content |

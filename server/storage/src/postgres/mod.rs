@@ -1,5 +1,5 @@
 //! The store in a PostgreSQL database. Every node writes by itself, with the same changes and queries as the other stores.
-//! `docs/storage.md` explains the design.
+//! `docs/contributors/storage.md` explains the design.
 //!
 //! | file          | content                                                              |
 //! |---------------|----------------------------------------------------------------------|

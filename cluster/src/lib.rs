@@ -3,6 +3,7 @@
 //!
 //! | module          | content                                                                     |
 //! |-----------------|-----------------------------------------------------------------------------|
+//! | [`backoff`]     | exponential backoff with jitter, for all retry loops                        |
 //! | [`cluster`]     | a node's part in the cluster: creates, connects and stops everything else   |
 //! | [`controller`]  | keeps the members in order: seats, removals, permissions to stop            |
 //! | [`descriptors`] | limits connections, so that file descriptors stay free                      |
@@ -27,6 +28,7 @@
     allow(dead_code, unused_imports, clippy::clone_on_copy, reason = "substitutes replace some code")
 )]
 
+pub mod backoff;
 mod blocking;
 #[cfg(not(feature = "simulated"))]
 mod bugs;

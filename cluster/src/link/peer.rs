@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
+use crate::backoff::Backoff;
 use crate::executor::TaskRefusal;
 use crate::link::callers::Call;
 use crate::link::dial::{Dialed, Target, dial};
@@ -22,7 +23,6 @@ use crate::link::io::{BATCH, FrameSource, send, write_bare};
 use crate::link::outbox::{Entry, Outbox, OutboxLimits};
 use crate::link::tls::Stream;
 use crate::link::{Context, LinkTimes, Peer, next_beat, wake};
-use crate::machine;
 use crate::node_id::Incarnation;
 
 /// The receiver of the reply to a request.
@@ -277,7 +277,7 @@ impl Line {
 
     /// Keeps the lane connected until the future is dropped.
     pub(crate) async fn stay_connected(self: Arc<Self>, context: Arc<Context>) {
-        let mut pause = context.times.backoff_min;
+        let mut backoff = Backoff::new(context.times.backoff_min, context.times.backoff_max);
         loop {
             let before = self.state.lock().connects;
             let call = context.callers.last(&self.peer.name);
@@ -287,7 +287,7 @@ impl Line {
                 connected = Box::pin(self.connect(&context, call)) => connected,
                 // The attempt may be waiting for an address that the peer has left.
                 () = called() => {
-                    pause = context.times.backoff_min;
+                    backoff.reset();
                     continue;
                 }
             };
@@ -297,15 +297,17 @@ impl Line {
             };
             tracing::debug!(member = self.peer.name, lane = self.lane.label(), %error, "link is down");
             if self.disconnected(error) > before {
-                pause = context.times.backoff_min;
+                backoff.reset();
             }
             tokio::select! {
-                () = tokio::time::sleep(jittered(pause)) => {}
+                () = tokio::time::sleep(backoff.next_jittered()) => continue,
                 // The failures may have been due to the old cluster ID, so try again at once.
-                () = context.cluster_changes() => pause = context.times.backoff_min,
-                () = called() => pause = context.times.backoff_min,
+                () = context.cluster_changes() => {}
+                () = called() => {}
             }
-            pause = pause.saturating_mul(2).min(context.times.backoff_max);
+            // The interrupted delay counts as the first one.
+            backoff.reset();
+            backoff.next_delay();
         }
     }
 
@@ -458,25 +460,5 @@ struct Forget<'a> {
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
         self.line.state.lock().outbox.remove(self.number);
-    }
-}
-
-/// A random duration from half of `pause` to all of it, so that nodes that have lost the same peer do not all return
-/// at the same time.
-fn jittered(pause: Duration) -> Duration {
-    let random = machine::random() % 1024;
-    pause / 2 + pause / 2 * u32::try_from(random).unwrap_or(0) / 1024
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_differ_and_stay_within_half() {
-        let pause = Duration::from_secs(2);
-        let drawn: std::collections::HashSet<Duration> = (0..100).map(|_| jittered(pause)).collect();
-        assert!(drawn.len() > 10);
-        assert!(drawn.iter().all(|drawn| (pause / 2..=pause).contains(drawn)));
     }
 }

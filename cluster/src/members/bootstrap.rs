@@ -15,6 +15,7 @@ use super::identity::ClusterIdentity;
 use super::message::{Answer, Join, NodeAddress, Question};
 use super::plan::{self, Own, Plan, PlanError, SeedAnswer};
 use super::quorum::Quorum;
+use crate::backoff::Backoff;
 use crate::blocking;
 use crate::link::Links;
 use crate::link::hello::ClusterId;
@@ -25,7 +26,7 @@ use crate::wire;
 /// Maximum time to wait for one answer. Longer than a membership change takes to be committed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// First and maximum delay between two rounds.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Minimum interval between log messages about the reason for waiting, if the reason has changed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval, if the reason has not changed.
@@ -347,14 +348,14 @@ impl Bootstrap {
 /// Reports the reason for waiting. Each delay is longer than the previous one.
 pub(super) struct Waiting {
     status: watch::Sender<String>,
-    pause: Duration,
+    backoff: Backoff,
     /// The time and the text of the last log message.
     logged: Option<(Instant, String)>,
 }
 
 impl Waiting {
     pub(super) fn new(status: &watch::Sender<String>) -> Self {
-        Waiting { status: status.clone(), pause: RETRY_DELAYS.0, logged: None }
+        Waiting { status: status.clone(), backoff: RETRY_DELAYS, logged: None }
     }
 
     pub(super) async fn pause(&mut self, reasons: &str) {
@@ -366,8 +367,7 @@ impl Waiting {
             self.logged = Some((Instant::now(), reasons.to_owned()));
             tracing::info!(reason = reasons, "waiting for other nodes");
         }
-        tokio::time::sleep(self.pause).await;
-        self.pause = self.pause.saturating_mul(2).min(RETRY_DELAYS.1);
+        tokio::time::sleep(self.backoff.next_delay()).await;
     }
 
     fn over(&mut self) {

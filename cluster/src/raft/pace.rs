@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::node_id::NodeId;
 
 /// First delay. Each further one is twice as long.
@@ -33,7 +34,7 @@ pub(crate) enum Failure {
 #[derive(Debug)]
 struct Pace {
     last: Failure,
-    pause: Duration,
+    backoff: Backoff,
     next: Duration,
     told: bool,
 }
@@ -55,14 +56,13 @@ impl Paces {
     /// snapshot.
     pub(crate) fn failed(&mut self, member: NodeId, why: Failure, now: Duration) -> bool {
         self.members.retain(|_, pace| now < pace.next + RECORD_LIFETIME);
-        let fresh = || Pace { last: why, pause: Duration::ZERO, next: now, told: false };
+        let most = if why == Failure::Away { MAX_DELAY_DISCONNECTED } else { MAX_DELAY };
+        let fresh = || Pace { last: why, backoff: Backoff::new(FIRST_DELAY, most), next: now, told: false };
         let pace = self.members.entry(member).or_insert_with(fresh);
         if pace.last != why {
-            (pace.last, pace.pause) = (why, Duration::ZERO);
+            *pace = Pace { told: pace.told, ..fresh() };
         }
-        let most = if why == Failure::Away { MAX_DELAY_DISCONNECTED } else { MAX_DELAY };
-        pace.pause = (pace.pause * 2).clamp(FIRST_DELAY, most);
-        pace.next = now + pace.pause;
+        pace.next = now + pace.backoff.next_delay();
         let tells = why == Failure::Other && !pace.told;
         pace.told |= tells;
         tells

@@ -9,6 +9,7 @@ SECONDS ?= 60
 SEED ?= 1
 STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
 VENV := .venv
+MYPY := $(VENV)/bin/mypy --config-file tests/pyproject.toml
 ALTHING := target/debug/althing
 MDBOOK ?= target/mdbook-0.5.2/bin/mdbook
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
@@ -19,14 +20,14 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
 NEXTEST ?= $(shell command -v cargo-nextest)
 RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
 # The Python tests mostly wait, so they run while the Rust tests are compiled.
-OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/python -q -rfEs -n 3 --durations 10 --junit-xml target/test-logs/python.xml' \
+OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 --durations 10 --junit-xml target/test-logs/python.xml' \
 	$(if $(NEXTEST),--beside examples='$(CARGO) test --workspace --doc')
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/modules/src -name '*.rs')
 
 # Python that is no test, and all shell scripts.
-TOOLS := deploy/book tests/ops/live.py tests/image
+TOOLS := deploy/book tests/deploy/ops/live.py tests/deploy/image
 SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 
 # Tables between marks in pages that are written by hand.
@@ -60,7 +61,7 @@ test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests 
 	@ALTHING_TEST_STORE=postgres tests/steps \
 		wire='$(CARGO) test --workspace --test wire' \
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
-		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/python/test_*.py)' \
+		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
 ALL_TESTS := test test-cluster test-federation test-postgres simulation nemesis nemesis-federation clients ops
@@ -89,17 +90,17 @@ lints:
 scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
-	$(VENV)/bin/ruff check --config tests/ruff.toml deploy/book
-	$(VENV)/bin/ruff format --check --config tests/ruff.toml deploy/book
-	$(VENV)/bin/mypy --disallow-untyped-defs tests/python/harness
-	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
-	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
-	MYPYPATH=tests/python $(VENV)/bin/mypy tests/package
-	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
-	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
-	MYPYPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/mypy tests/api/ejabberd.py
-	MYPYPATH=tests/python $(VENV)/bin/mypy tests/kubernetes
-	MYPYPATH=tests/python $(VENV)/bin/mypy --disallow-untyped-defs tests/desktop
+	$(VENV)/bin/ruff check --config tests/pyproject.toml deploy/book
+	$(VENV)/bin/ruff format --check --config tests/pyproject.toml deploy/book
+	$(MYPY) --disallow-untyped-defs tests/support/harness
+	$(MYPY) $(TOOLS)
+	$(MYPY) tests/interop/servers
+	$(MYPY) tests/deploy/package
+	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
+	$(MYPY) tests/benches
+	MYPYPATH=tests/benches $(MYPY) tests/interop/api/ejabberd.py
+	$(MYPY) tests/deploy/kubernetes
+	$(MYPY) --disallow-untyped-defs tests/interop/desktop
 	shellcheck $(SHELL_SCRIPTS)
 
 fix: ## format the code, apply lint suggestions and regenerate the reference pages
@@ -112,7 +113,7 @@ references: $(ALTHING)
 	@for pair in $(REFERENCES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
 	done
-	@$(PYTHON) tests/python/test_api_promises.py
+	@$(PYTHON) tests/integration/python/test_api_promises.py
 	@for pair in $(TABLES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.table && \
 		awk -v name=$${pair%%:*} -v table=$${pair#*:}.table '\
@@ -120,7 +121,7 @@ references: $(ALTHING)
 			index($$0, "<!-- Made by `althing reference " name "`") { inside = 1; while ((getline row < table) > 0) print row }' \
 			$${pair#*:} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} && rm $${pair#*:}.table || exit 1; \
 	done
-	@$(PYTHON) tests/python/test_doap.py
+	@$(PYTHON) tests/integration/python/test_doap.py
 
 .PHONY: book
 book: $(MDBOOK) ## build the manual as a site in target/book, and check its links
@@ -205,94 +206,94 @@ bench: ## run the benchmarks
 
 bench-federation: $(VENV)/.installed ## compare the CPU time of a federated message with that of Prosody (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/interop/bench.py
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/servers/bench.py
 
 bench-logins: $(VENV)/.installed ## compare the round trips and the CPU time of logins by token and by password
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/benches/logins.py
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/logins.py
 
 bench-postgres: $(VENV)/.installed ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
 
 bench-api: $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/api.py $(OPTIONS)
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/api.py $(OPTIONS)
 
 # The flag $(1) with the variable $(2), if the user has set it. The defaults are in the scripts.
 option = $(if $(and $(filter command environment,$(origin $(2))),$($(2))),--$(1) $($(2)))
 
 bench-peers: $(VENV)/.installed ## compare CPU time, latency and memory with Prosody, ejabberd and BASELINE=FILE (root); ONLY, SERVERS, SECONDS
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/peers.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/peers.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(OPTIONS)
 
 bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, CACHE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
 bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, with a webhook and with filters (root); SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/events.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/events.py \
 		$(call option,baseline,BASELINE) $(call option,seconds,SECONDS) $(OPTIONS)
 
 bench-floods: $(VENV)/.installed ## measure the latency of quiet users beside accounts that flood (root); ONLY, NODES, SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/floods.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/floods.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,nodes,NODES) $(call option,seconds,SECONDS) $(OPTIONS)
 
 bench-sleepers: $(VENV)/.installed ## measure sessions without a connection, and chat beside them (root); SESSIONS, NODES, SECONDS
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/sleepers.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/sleepers.py \
 		$(call option,sessions,SESSIONS) $(call option,nodes,NODES) $(call option,seconds,SECONDS) $(OPTIONS)
 
 bench-age: $(VENV)/.installed ## measure throughput, written bytes and latency while the store grows (root); MESSAGES, NODES, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/age.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/age.py \
 		$(call option,baseline,BASELINE) $(call option,messages,MESSAGES) $(call option,nodes,NODES) $(OPTIONS)
 
 bench-soak: $(VENV)/.installed ## check that memory, descriptors and latency do not grow under a steady load (root); MINUTES, NODES, RATE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/soak.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/soak.py \
 		$(call option,minutes,MINUTES) $(call option,nodes,NODES) $(call option,rate,RATE) $(OPTIONS)
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
-	tests/clients/run
+	tests/interop/clients/run
 
 .PHONY: desktop-test
 desktop-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test with Gajim and Dino under Xvfb (root; installs them below target/)
-	PYTHONPATH=tests/python $(VENV)/bin/python tests/desktop/run.py
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/desktop/run.py
 
 .PHONY: test-api
 test-api: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed $(VENV)/api/.installed ## test the HTTP API with schemathesis, generated clients and ejabberd (root)
-	PYTHONPATH=tests/python $(VENV)/api/bin/python -m pytest tests/api -q
-	PYTHONPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/python tests/api/ejabberd.py
+	$(VENV)/api/bin/python -m pytest tests/interop/api -q
+	PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/interop/api/ejabberd.py
 
 .PHONY: test-acme
 test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pebble (apt-get install pebble)
-	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/acme -q
+	$(VENV)/bin/python -m pytest tests/interop/acme -q
 
 test-check: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test althing check against dnsmasq, nginx and coturn (root; needs these packages)
-	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/check -q
+	$(VENV)/bin/python -m pytest tests/interop/check -q
 
 directory-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the synchronization with OpenLDAP and Samba (root; installs them)
-	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python -m pytest tests/directories -q
+	$(VENV)/bin/python -m pytest tests/interop/directories -q
 
 moving-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the import with real Prosody and ejabberd servers (root; installs them)
-	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/moving/run.py
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/moving/run.py
 
 .PHONY: groups-test
 groups-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test a shared roster group of 5,000 members on both stores
-	ALTHING_GROUP_MEMBERS=5000 $(VENV)/bin/python -m pytest tests/python/test_groups.py -q -rP -k size
+	ALTHING_GROUP_MEMBERS=5000 $(VENV)/bin/python -m pytest tests/integration/python/test_groups.py -q -rP -k size
 
 .PHONY: bench-import
 bench-import: $(VENV)/.installed ## measure the import of 100,000 and 1,000,000 archived messages from PostgreSQL; MESSAGES
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/moving/bench.py $(MESSAGES) $(OPTIONS)
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/moving/bench.py $(MESSAGES) $(OPTIONS)
 
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
-	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q -n 2 --dist loadfile
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/deploy/ops -q -n 2 --dist loadfile
 
 .PHONY: deb dist release package-test release-test
 deb: ## build a Debian package in target/dist; BINARY=FILE packs an existing program
@@ -305,20 +306,20 @@ release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FI
 	deploy/release
 
 release-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## install from the apt repository of a release, in an empty Debian root (root)
-	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/release.py
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/deploy/package/release.py
 
 package-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow docs/operators/install.md with the package on an empty Debian system (root)
-	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/run.py
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/deploy/package/run.py
 
 image: ## build the container image althing:dev
 	deploy/image/build
 
 image-test: $(VENV)/.ops ## test the image as a cluster of three containers (root, Docker)
-	tests/ops/tools image
-	$(VENV)/bin/python tests/image/run.py
+	tests/deploy/ops/tools image
+	$(VENV)/bin/python tests/deploy/image/run.py
 
 kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluster; STEPS selects steps
-	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" PYTHONPATH=tests/python $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" PYTHONPATH=tests/support $(VENV)/bin/python tests/deploy/kubernetes/run.py $(STEPS)
 
 .PHONY: first-build
 first-build:
@@ -331,24 +332,24 @@ $(ALTHING):
 	$(CARGO) build --workspace --bin althing --test tidy
 
 # Installed again when the pinned versions change.
-$(VENV)/.installed: tests/python/requirements.txt
+$(VENV)/.installed: tests/support/requirements.txt
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 		echo "python3 with venv is needed: apt-get install python3-venv"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
-	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/python/requirements.txt
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/support/requirements.txt
 	@touch $@
 
-$(VENV)/api/.installed: tests/api/requirements.txt $(VENV)/.installed
+$(VENV)/api/.installed: tests/interop/api/requirements.txt $(VENV)/.installed
 	$(PYTHON) -m venv $(VENV)/api
-	$(VENV)/api/bin/python -m pip install --quiet --disable-pip-version-check -r tests/api/requirements.txt
+	$(VENV)/api/bin/python -m pip install --quiet --disable-pip-version-check -r tests/interop/api/requirements.txt
 	@touch $@
 
-$(VENV)/.lint: tests/lint.txt $(VENV)/.installed
+$(VENV)/.lint: tests/lint/requirements.txt $(VENV)/.installed
 	@command -v shellcheck >/dev/null || { echo "shellcheck is needed: apt-get install shellcheck"; exit 1; }
-	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/lint.txt
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/lint/requirements.txt
 	@touch $@
 
-$(VENV)/.ops: tests/ops/requirements.txt tests/ops/tools $(VENV)/.installed
-	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/ops/requirements.txt
-	PYTHON=$(VENV)/bin/python tests/ops/tools
+$(VENV)/.ops: tests/deploy/ops/requirements.txt tests/deploy/ops/tools $(VENV)/.installed
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/deploy/ops/requirements.txt
+	PYTHON=$(VENV)/bin/python tests/deploy/ops/tools
 	@touch $@

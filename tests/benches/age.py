@@ -12,7 +12,7 @@ import random
 import time
 
 import usage
-from lab import Server
+from harness.lab import Server
 from load import Crowd, Load
 from servers import BenchLab, enter_lab, report
 from sessions import register

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from typing import Any
 
 from harness.api import PORT
+from harness.lab import Server
 from harness.wait import TIMEOUT_S
-from lab import Server
 from servers import DATABASE_PACKAGES, BenchLab, Database, administer, enter_lab, report, stop
 from sessions import PASSWORD, Session, in_parallel
 from usage import Process, cpu_s

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 
-from lab import Server
+from harness.lab import Server
 from load import Crowd
 from servers import BenchLab, enter_lab, report
 from sessions import THREADS, Session, in_parallel, register

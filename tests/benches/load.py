@@ -13,8 +13,8 @@ import select
 import time
 from typing import NamedTuple
 
+from harness.lab import Server
 from harness.wait import TIMEOUT_S
-from lab import Server
 from sessions import MANAGEMENT, Session, in_parallel
 
 # After this time without data, the server has no more requests for acknowledgements.

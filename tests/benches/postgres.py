@@ -12,8 +12,8 @@ import sys
 import time
 from collections.abc import Callable
 
+from harness.lab import POLL_S, Server
 from harness.wait import TIMEOUT_S
-from lab import POLL_S, Server
 from load import Crowd, Load
 from servers import DATABASE_PACKAGES, BenchLab, Database, administer, enter_lab, metric, report, stop
 from sessions import register

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Iterator
 
 from harness.api import PORT as API_PORT
 from harness.endpoint import Endpoint
+from harness.lab import INSIDE, POLL_S, START_S, Lab, Server, enter_namespaces, install, is_answering
 from harness.node import binary
 from harness.postgres import SUPERUSER, Postgres
-from lab import INSIDE, POLL_S, START_S, Lab, Server, enter_namespaces, install, is_answering
 
 # A file of each Debian package that the lab itself does not need.
 DATABASE_PACKAGES = {

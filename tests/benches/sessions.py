@@ -8,9 +8,9 @@ from typing import TypeVar
 
 from harness.client import Client
 from harness.endpoint import Account
+from harness.lab import Server
 from harness.wait import TIMEOUT_S
 from harness.xmpp import ENABLE, STREAM_END
-from lab import Server
 
 # Clients that log in or query at the same time.
 THREADS = 12

@@ -26,9 +26,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import NamedTuple
 
 from harness.endpoint import Account, Endpoint
+from harness.lab import Server
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, iq, plain, resume, stream_header
-from lab import Server
 from load import Crowd, Result
 from servers import BenchLab, BenchServer, administer, enter_lab, metric
 from sessions import register

@@ -17,8 +17,8 @@ from collections.abc import Callable
 
 import usage
 import visits
+from harness.lab import Server
 from harness.wait import TIMEOUT_S
-from lab import Server
 from load import Crowd
 from servers import BenchLab, enter_lab, metric, report
 from sessions import Session, in_parallel, register

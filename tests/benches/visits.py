@@ -9,7 +9,7 @@ import dataclasses
 import itertools
 import time
 
-from lab import Server
+from harness.lab import Server
 from sessions import Session
 
 ROOMS = 5

@@ -1,4 +1,4 @@
-//! Each required behaviour has a test (`tests/src/rows/mod.rs`). `make rows` lists them.
+//! Each required behaviour has a test (`tests/support/rust/rows/mod.rs`). `make rows` lists them.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Checks the rules for the source tree: layers, sizes, names. `tests/src/tidy/table.rs` contains the rules with their reasons.
+//! Checks the rules for the source tree: layers, sizes, names. `tests/support/rust/tidy/table.rs` contains the rules with their reasons.
 
 use std::path::Path;
 

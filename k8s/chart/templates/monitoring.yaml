@@ -1,5 +1,5 @@
 {{- if .Values.monitoring.enabled }}
-{{- /* The files are copies of those in deploy/alerts and deploy/grafana; tests/ops/test_monitoring.py compares them. */}}
+{{- /* The files are copies of those in deploy/alerts and deploy/grafana; tests/deploy/ops/test_monitoring.py compares them. */}}
 {{- $name := include "althing.fullname" . }}
 {{- $job := printf "%s/%s" .Release.Namespace $name }}
 {{- $labels := include "althing.labels" . | fromYaml }}

@@ -45,7 +45,7 @@ pub(crate) struct Section {
     pub(crate) routes: &'static [Route],
 }
 
-/// A page or the target of a form. `tests/python/test_console.py` tries each `get!` and `post!` that it finds in the sources.
+/// A page or the target of a form. `tests/integration/python/test_console.py` tries each `get!` and `post!` that it finds in the sources.
 pub(crate) struct Route {
     pub(crate) is_change: bool,
     pub(crate) path: &'static str,

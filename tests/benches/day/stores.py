@@ -14,8 +14,8 @@ from day.ejabberd import Ejabberd
 from day.plan import Population
 from day.progress import phase
 from day.subject import Subject
+from harness.lab import START_S
 from harness.postgres import Postgres
-from lab import START_S
 from servers import DATABASE_ADDRESS, BenchLab, Database, stop
 
 # A change of what the stores contain needs the next number.

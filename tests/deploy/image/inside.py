@@ -8,7 +8,7 @@ import pathlib
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
 
 from harness.endpoint import Account, Endpoint  # noqa: E402  (needs the path above)
 from harness.slix import SlixClient  # noqa: E402

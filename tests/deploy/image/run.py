@@ -2,7 +2,7 @@
 """Builds the runtime image and tries it: the compose file's three containers become a cluster, two clients on different
 nodes talk, one node stops and comes back, all end in order on SIGTERM.
 
-    tests/image/run.py [--single] [--keep]
+    tests/deploy/image/run.py [--single] [--keep]
 
 --single  one container without a cluster, instead of the compose file
 --keep    leave containers and daemon as they are at the end, to look at them
@@ -23,7 +23,7 @@ import sys
 import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 INSIDE = pathlib.Path(__file__).with_name("inside.py")
 COMPOSE = ROOT / "deploy/compose/compose.yaml"
 IMAGE = "althing:image-test"

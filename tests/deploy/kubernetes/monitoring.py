@@ -30,7 +30,7 @@ from typing import Any, Self
 
 import yaml  # type: ignore[import-untyped, unused-ignore]
 
-CHART = Path(__file__).resolve().parents[2] / "k8s/chart"
+CHART = Path(__file__).resolve().parents[3] / "k8s/chart"
 # Shorter than usual, so that short states are seen too.
 INTERVAL_S = 5
 START_TIMEOUT_S = 60

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-CHART = Path(__file__).resolve().parents[2] / "k8s/chart"
+CHART = Path(__file__).resolve().parents[3] / "k8s/chart"
 HELM = os.environ.get("HELM", "helm")
 RELEASE = "chat"
 NAME = f"{RELEASE}-althing"

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import yaml
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 # The oldest version that the manifests support, one in between, and the latest.
 KUBERNETES = ["1.30", "1.33", "1.37"]
 
@@ -15,7 +15,7 @@ KUBERNETES = ["1.30", "1.33", "1.37"]
 def run(*command, **options):
     """Runs a tool; when it fails, shows all its output. Returns its standard output."""
     if shutil.which(command[0]) is None:
-        pytest.fail(f"{command[0]} is not installed: `tests/ops/tools` installs what is missing")
+        pytest.fail(f"{command[0]} is not installed: `tests/deploy/ops/tools` installs what is missing")
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=120, **options)
     assert done.returncode == 0, f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}"
     return done.stdout

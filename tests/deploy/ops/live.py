@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Lets a real Prometheus scrape running nodes, then asks it everything that the dashboard asks and looks at its rules.
 
-    tests/ops/live.py 127.0.0.1:5280 127.0.0.2:5280 127.0.0.3:5280       # the nodes of `althing dev --nodes 3`
-    tests/ops/live.py --single 127.0.0.1:5280
+    tests/deploy/ops/live.py 127.0.0.1:5280 127.0.0.2:5280 127.0.0.3:5280       # the nodes of `althing dev --nodes 3`
+    tests/deploy/ops/live.py --single 127.0.0.1:5280
 
 Fails when an expression or a rule is refused, or when a panel stays empty. With --single the panels of the rows
 "Cluster", "Balance" and "Links and tasks" may be empty, and without --postgres those of the row "PostgreSQL".
-Needs `prometheus` (tests/ops/tools).
+Needs `prometheus` (tests/deploy/ops/tools).
 """
 
 import argparse
@@ -20,7 +20,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 VARIABLES = {"$__rate_interval": "10s", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
 OF_THE_CLUSTER = {"Cluster", "Balance", "Links and tasks", "Replicas that may fail"}
 WAIT_S = 60

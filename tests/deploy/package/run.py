@@ -1,4 +1,4 @@
-"""Follows docs/operators/install.md on an empty Debian machine, then upgrades, removes and purges the package. Needs root.
+"""Follows docs/operators/install.md on a fresh Debian, then upgrades, removes and purges the package. Needs root.
 
 The commands and the DNS records are read from the page. With ALTHING_TARBALL, that file of `make dist` is installed
 afterwards as docs/operators/running.md says. ALTHING_DEBIAN names another release than bookworm.

@@ -1,4 +1,4 @@
-"""ejabberd's `/api/COMMAND`. tests/api/ejabberd.py compares its answers with those of ejabberd."""
+"""ejabberd's `/api/COMMAND`. tests/interop/api/ejabberd.py compares its answers with those of ejabberd."""
 
 import base64
 import secrets

@@ -7,7 +7,7 @@ import json
 import pathlib
 
 PROMISES = pathlib.Path(__file__).with_name("api_promises.txt")
-DESCRIPTION = pathlib.Path(__file__).resolve().parents[2] / "docs/reference/openapi.json"
+DESCRIPTION = pathlib.Path(__file__).resolve().parents[3] / "docs/reference/openapi.json"
 
 
 def facts_of_value(schemas, schema, path, is_input):

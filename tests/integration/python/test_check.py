@@ -1,4 +1,4 @@
-"""`althing check` on one node at a loopback address. tests/check has the tests with DNS, nginx and coturn."""
+"""`althing check` on one node at a loopback address. tests/interop/check has the tests with DNS, nginx and coturn."""
 
 import json
 import signal

@@ -6,7 +6,7 @@ import tomllib
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 FILE = ROOT / "docs/althing.doap"
 XMPP = "https://linkmauve.fr/ns/xmpp-doap#"
 RDF = "http://www.w3.org/1999/02/22-rdf-syntax-ns#"

@@ -1,4 +1,7 @@
-"""`althing init`, and the files that commands of root leave. tests/package follows the manual with the package."""
+"""`althing init`, and the files that commands of root leave.
+
+tests/deploy/package follows the manual with the package.
+"""
 
 import os
 import pathlib

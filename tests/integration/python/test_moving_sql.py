@@ -1,6 +1,6 @@
 """`althing import` from ejabberd's SQL database, later imports, and uploaded files.
 
-tests/moving/run.py makes the rows with the real ejabberd.
+tests/interop/moving/run.py makes the rows with the real ejabberd.
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""`althing import` reads what other servers have written. tests/moving/run.py makes the data with the real servers."""
+"""`althing import` reads what other servers have written.
+
+tests/interop/moving/run.py makes the data with the real servers.
+"""
 
 import base64
 import contextlib
@@ -15,7 +18,7 @@ from harness.node import Node
 from new_server import KEEP_ALL, import_twice, report_of
 from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, verify
 
-DATA = pathlib.Path(__file__).parents[1] / "moving/data"
+DATA = pathlib.Path(__file__).parents[2] / "interop/moving/data"
 HOST = "prosody%2etest"
 
 

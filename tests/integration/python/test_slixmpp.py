@@ -9,7 +9,7 @@ from harness.endpoint import Account
 from harness.slix import SlixClient, befriend
 from harness.wait import TIMEOUT_S
 
-# Ten thousand each way are in tests/tests/order.rs, whose client costs less time than slixmpp.
+# Ten thousand each way are in tests/integration/server/order.rs, whose client costs less time than slixmpp.
 MESSAGES = 1_000
 WINDOW = 200
 

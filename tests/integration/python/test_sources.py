@@ -1,4 +1,4 @@
-"""Accounts from an issuer of JSON Web Tokens and from a web service. `tests/clients/test_ldap.py` has LDAP."""
+"""Accounts from an issuer of JSON Web Tokens and from a web service. `tests/interop/clients/test_ldap.py` has LDAP."""
 
 import base64
 import hmac

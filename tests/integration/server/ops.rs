@@ -1,5 +1,5 @@
 //! The files for operators match the server: the example configurations are valid, and the alerts and the dashboard
-//! only use metrics that a node has. `tests/ops/` checks the other files with the tools that read them.
+//! only use metrics that a node has. `tests/deploy/ops/` checks the other files with the tools that read them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 

@@ -1,5 +1,5 @@
 //! Streams over WebSockets (RFC 7395) on a real node. They have the same sessions and the same protection from hostile
-//! clients as TCP. `proto` has the tests of messages and frames, `tests/clients` those with browsers and libraries.
+//! clients as TCP. `proto` has the tests of messages and frames, `tests/interop/clients` those with browsers and libraries.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "the whole file is a test")]
 

@@ -17,9 +17,9 @@ from typing import Any
 from harness.api import API, PORT, create_key
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account, Endpoint
+from harness.lab import enter_namespaces
 from harness.node import ROOT, Node
 from harness.wait import TIMEOUT_S
-from lab import enter_namespaces
 from servers import BenchLab
 
 MANUAL = ROOT / "docs/developers/api-ejabberd.md"

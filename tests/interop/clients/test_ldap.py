@@ -1,4 +1,4 @@
-"""Accounts from Debian's OpenLDAP, on three nodes. `tests/clients/run ldap` installs it and runs this file."""
+"""Accounts from Debian's OpenLDAP, on three nodes. `tests/interop/clients/run ldap` installs it and runs this file."""
 
 import base64
 import contextlib

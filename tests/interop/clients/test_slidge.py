@@ -1,4 +1,7 @@
-"""Slidge with the recipe of docs/developers/components.md, on three nodes. `tests/clients/run slidge` installs and runs it."""
+"""Slidge with the recipe of docs/developers/components.md, on three nodes.
+
+`tests/interop/clients/run slidge` installs and runs it.
+"""
 
 import os
 import pathlib

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-import lab
+from harness import lab
 from harness.api import API, Api
 from harness.certificates import Authority
 from harness.directory_story import PASSWORD, configuration, jid, play, populate, sync, with_room

@@ -1,4 +1,4 @@
-"""Debian's Prosody and ejabberd as the servers that users move away from, and the commands of docs/operators/moving.md."""
+"""Debian's Prosody and ejabberd as migration sources, and the commands of docs/operators/moving.md."""
 
 import pathlib
 import shutil
@@ -6,7 +6,7 @@ import subprocess
 import textwrap
 import time
 
-from lab import HOSTS, POLL_S, START_S, Lab, Server, is_listening
+from harness.lab import HOSTS, POLL_S, START_S, Lab, Server, is_listening
 
 COMMAND_S = 120
 

@@ -3,7 +3,7 @@
     run.py [--fixtures] [internal | sql | ejabberd | pg | pg.new | lite]...
 
 The words select old servers: Prosody's two stores, ejabberd's Mnesia, and three of its SQL schemas.
-With --fixtures, the data of the old servers replaces that in data/, which tests/python/test_readers.py imports.
+With --fixtures, the data of the old servers replaces data/, which tests/integration/python/test_readers.py imports.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import sqlite3
 import sys
 
 import ejabberd_tables
-import lab
+from harness import lab
 from harness.node import Node
 from harness.postgres import PORT, SUPERUSER, Postgres
 from later_life import CONTENT, change, download, upload, verify_changes

@@ -14,7 +14,7 @@ import time
 
 from harness.client import Client
 from harness.endpoint import Account
-from lab import Lab, Server, enter_namespaces
+from harness.lab import Lab, Server, enter_namespaces
 
 PAIRS = 25
 WINDOW = int(os.environ.get("ALTHING_BENCH_WINDOW", "10"))

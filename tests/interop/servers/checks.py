@@ -10,11 +10,11 @@ import slixmpp
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from harness.endpoint import Account, Endpoint
+from harness.lab import Server
 from harness.node import SECRET
 from harness.omemo import OmemoClient
 from harness.slix import Inbox
 from harness.wait import TIMEOUT_S
-from lab import Server
 from user import PASSWORD, Clients, User, unique
 
 PUBSUB = "http://jabber.org/protocol/pubsub"

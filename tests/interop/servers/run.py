@@ -15,8 +15,8 @@ import traceback
 from collections.abc import Awaitable, Callable
 
 from checks import BOTH_WAYS, ONE_WAY, exchange
+from harness.lab import Lab, Server, enter_namespaces
 from harness.wait import TIMEOUT_S
-from lab import Lab, Server, enter_namespaces
 from user import Clients
 
 MODES = ("certs", "serverauth", "dialback", "mixed")

@@ -6,8 +6,8 @@ from xml.etree.ElementTree import Element
 from slixmpp.xmlstream import XMLStream
 
 from harness.endpoint import Account
+from harness.lab import Server
 from harness.slix import Inbox, SlixClient
-from lab import Server
 
 PASSWORD = "password of the tests"
 _numbers = itertools.count()

@@ -1,4 +1,4 @@
-"""A server of PostgreSQL. The script tests/postgres runs it."""
+"""A server of PostgreSQL. The script tests/support/postgres runs it."""
 
 import contextlib
 import os
@@ -9,7 +9,7 @@ from typing import Self
 
 from .node import ROOT, free_address
 
-LAUNCHER = ROOT / "tests/postgres"
+LAUNCHER = ROOT / "tests/support/postgres"
 PORT = 5432
 SUPERUSER = "althing"
 STORE = os.environ.get("ALTHING_TEST_STORE", "embedded")

@@ -3,7 +3,7 @@
 //! With `ALTHING_TEST_STORE=postgres`, each single node and each cluster gets a [`Database`]. Each database has a server of its
 //! own in a temporary folder, which ends with it, also if the test is killed.
 
-#[path = "../../server/storage/tests/postgres/server.rs"]
+#[path = "../../../server/storage/tests/postgres/server.rs"]
 mod server;
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,4 @@
-//! PURE: which messages alert a user. `docs/operators/push.md` has the table, and `tests/federation/push.rs` tests it.
+//! PURE: which messages alert a user. `docs/operators/push.md` has the table, and `tests/integration/federation/push.rs` tests it.
 
 use althing_proto::jid::BareJid;
 use althing_proto::ns;

@@ -1,4 +1,4 @@
-//! A server of PostgreSQL for the tests of the store and of whole nodes. The script `tests/postgres` runs it.
+//! A server of PostgreSQL for the tests of the store and of whole nodes. The script `tests/support/postgres` runs it.
 
 #![allow(dead_code, reason = "each test program uses a part")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a server that does not start fails the test")]
@@ -153,10 +153,10 @@ impl Drop for Server {
     }
 }
 
-/// The script `tests/postgres` of the workspace. Two crates include this file, at different depths.
+/// The script `tests/support/postgres` of the workspace. Two crates include this file, at different depths.
 fn launcher() -> Command {
     let folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    Command::new(folders.map(|folder| folder.join("tests/postgres")).find(|path| path.is_file()).unwrap())
+    Command::new(folders.map(|folder| folder.join("tests/support/postgres")).find(|path| path.is_file()).unwrap())
 }
 
 /// The standard output of a command that succeeds, or else its standard error.

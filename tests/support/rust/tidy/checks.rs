@@ -92,7 +92,7 @@ fn named_paths_of(
         for name in names.filter(|name| top_level.iter().any(|top| name.starts_with(top))) {
             let fixed = name.split(['<', '{', '*', ':', '#']).next().unwrap_or_default();
             // Only the folder remains of `server/modules/src/<word>.rs`. A full stop remains at the end of
-            // `tests/tests/wire.rs.`.
+            // `tests/wire/main.rs.`.
             let fixed = if fixed.len() < name.len() {
                 fixed.rfind('/').map_or("", |end| &fixed[..end])
             } else {

@@ -1,4 +1,4 @@
-//! Rules for the source tree, each with its reason. `tests/tests/tidy.rs` checks them.
+//! Rules for the source tree, each with its reason. `tests/lint/tidy.rs` checks them.
 //!
 //! A new rule is a line in [`table`], or a function in [`checks`] if it needs code.
 

@@ -15,36 +15,35 @@ use super::validate::{Finding, finding};
 use super::warnings::host_and_port;
 
 section! {
-    /// Sources of accounts (`docs/operators/directories.md`). A domain can have a directory or a web service, an issuer of tokens, or both.
-    /// Its users log in by PLAIN, whatever `auth.mechanisms` contains. In each table, `ca` is a PEM file with certificate
-    /// authorities to trust besides those of the system. With a `name_pattern` such as `"{user}@corp.example"`, the source names
-    /// users by addresses of another domain.
+    /// External authentication (`docs/operators/directories.md`). A domain can have a directory or a web service, a token issuer, or both.
+    /// Its users log in with PLAIN, regardless of `auth.mechanisms`. In each table, `ca` is a PEM file with CAs to trust in addition to the
+    /// system's. With a `name_pattern` such as `"{user}@corp.example"`, the source identifies users by addresses in another domain.
     Sources = "sources" {
         /// LDAP directories, each in a table `[[sources.ldap]]`. `servers` is a list of `ldaps://` or `ldap://` URLs; the latter
         /// use StartTLS unless `starttls = false`. The server binds as `bind_dn` with the password in `bind_password_file`, or
         /// anonymously. It searches below `base` for the entry whose `name_attribute` (default `uid`) is the user name or the
         /// JID, and that matches `filter`. An account belongs to the entry with the same value of `id_attributes` (default
         /// `["objectGUID", "entryUUID"]`; the first that the entry has). With a table `[sources.ldap.sync]`, one node reads the
-        /// directory every `interval_s` (default 300): it creates accounts, disables those of leavers, and copies names and
-        /// photos unless `profiles = false`. Of the groups below `group_base` (default `base`), those that match the filter
-        /// `roster_groups` become shared roster groups, the members of the DN `admin_group` become administrators, and the table
-        /// `rooms` has the DN of a group for the address of each room.
+        /// directory every `interval_s` (default 300): it creates accounts, disables the accounts of departed users, and copies
+        /// names and photos unless `profiles = false`. Of the groups below `group_base` (default `base`), those that match the
+        /// filter `roster_groups` become shared roster groups, the members of the DN `admin_group` become administrators, and
+        /// the table `rooms` maps room addresses to group DNs.
         ldap: Vec<LdapSource> = Vec::new();
-        /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` has the keys, as JWKs or in PEM. A
-        /// token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients
-        /// whose token is refused get `discovery_url`, the URL of the issuer's OpenID configuration. If neither of
-        /// the two is set, the server finds the keys there.
+        /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` provides the keys, as JWKs or in
+        /// PEM. A token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients whose
+        /// token is refused get `discovery_url`, the URL of the issuer's OpenID configuration. If neither `keys_file` nor `keys_url`
+        /// is set, the server discovers the keys there.
         jwt: Vec<JwtSource> = Vec::new();
         /// Web services that check passwords, each in a table `[[sources.http]]`. The server sends its requests to `url`, with
         /// the content of `secret_file` as a bearer token.
         http: Vec<HttpSource> = Vec::new();
-        /// Accounts on a domain with a source that have a password on this server, such as bots. The source is never asked
-        /// about them.
+        /// Accounts, such as bots, that use a local password although their domain has an external source. They are never
+        /// looked up in the source.
         local_accounts: Vec<String> = Vec::new();
-        /// Seconds until a login ends with `internal-server-error` if the source does not answer. The servers of a directory
-        /// get equal shares of this time.
+        /// Timeout for the source, in seconds. When it expires, the login fails with `internal-server-error`. It is divided
+        /// equally among a directory's servers.
         timeout_s: u64 = 10, in 1..=25;
-        /// Logins that a node checks with one directory or web service at the same time. Further ones wait.
+        /// Maximum number of concurrent login checks per node against one directory or web service. Additional logins wait.
         logins_at_once: usize = 32, in 1..=1024;
     }
 }

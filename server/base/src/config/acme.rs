@@ -15,24 +15,23 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const PRIVATE_SUFFIXES: [&str; 3] = [".localhost", ".local", ".internal"];
 
 section! {
-    /// Certificates that the server orders and renews itself (ACME, RFC 8555). Keep the section the same on all nodes of a
-    /// cluster, except for `listen`.
+    /// Automatic certificate issuance and renewal (ACME, RFC 8555). Keep the section the same on all nodes of a cluster,
+    /// except for `listen`.
     Acme = "acme" {
         /// Whether the server orders a certificate for each of its names. `tls.certificate` and `tls.key` are optional then.
         enabled: bool = false;
-        /// URL of the directory of the certificate authority. The default is Let's Encrypt.
+        /// ACME directory URL of the certificate authority (CA). The default is Let's Encrypt.
         directory: String = LETS_ENCRYPT.to_owned();
-        /// Address at which the authority can write to you.
+        /// Contact email address to give to the CA.
         email: Option<String> = None, like "\"admin@example.org\"";
-        /// Whether you accept the terms of service of the authority, which is required. Those of Let's Encrypt are at
+        /// Whether you accept the CA's terms of service, which is required. Let's Encrypt's terms are at
         /// `https://letsencrypt.org/repository/`.
         accept_terms: bool = false;
-        /// Addresses where the authority verifies the names (HTTP-01). It connects to port 80 of each name.
+        /// Listen addresses for HTTP-01 challenges. The CA connects to port 80 of each name.
         listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 80))];
-        /// PEM file with certificate authorities that are trusted for the connection to `directory`, besides those of the
-        /// system.
+        /// PEM file with CAs to trust when connecting to `directory`, in addition to the system's.
         ca: Option<PathBuf> = None, like "\"/etc/althing/tls/acme-root.pem\"";
-        /// Further names that get a certificate, such as the domain of a component.
+        /// Additional names to obtain certificates for, such as a component's domain.
         extra_names: Vec<String> = Vec::new();
         /// Names that get no certificate, such as one without a DNS record, or one that has a certificate in `[tls]`.
         skip_names: Vec<String> = Vec::new();

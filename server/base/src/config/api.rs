@@ -8,12 +8,12 @@ section! {
     /// The HTTP API for applications, at `listen.api` and `listen.api_tls`. The limits apply to each node.
     Api = "api" {
         /// Whether `listen.api` may have addresses other than loopback. Keys and messages then cross the network without
-        /// encryption, so set this only behind a proxy with TLS, or in a network that you trust.
+        /// encryption, so set this only behind a TLS-terminating reverse proxy, or in a network that you trust.
         allow_plaintext: bool = false;
         /// Maximum number of connections. One IP address other than loopback can have half of them.
         connections: usize = 1_024, in 2..=1000000;
-        /// Requests that one key can make in a second. Further ones wait, and get the status 429 if that would take more
-        /// than a second. 0: no limit.
+        /// Rate limit per API key, in requests per second. Excess requests are delayed, or rejected with status 429 if
+        /// the delay would exceed a second. 0: no limit.
         requests_per_second: u32 = 2_000, in 0..=1000000;
     }
 }

@@ -15,7 +15,7 @@ const DOWN_MARGIN_MS: u64 = 2_000;
 const MAX_NAME: usize = 63;
 
 section! {
-    /// The cluster. All its nodes need the same `initial` list, the same times, and certificates from the same CA. This CA
+    /// Clustering. All nodes need the same `initial` list, the same timeouts, and certificates from the same CA. This CA
     /// must not sign any other certificates.
     Cluster = "cluster" {
         /// Whether the node is part of a cluster. If not, it is a single server.
@@ -25,17 +25,17 @@ section! {
         /// `host:port` at which other nodes reach this one. If it is not set, the address of `node.name` in `initial` is
         /// used.
         advertise: Option<String> = None, like "\"node-3.althing.internal:5275\"";
-        /// The nodes that create the cluster, as `name=host:port`. The list is the same on all nodes. A node with an empty
-        /// disk uses it to find the cluster, so it must name a running member besides the node itself.
+        /// The nodes that bootstrap the cluster, as `name=host:port`. The list is the same on all nodes. A node with an
+        /// empty disk uses it to find the cluster, so it must name a running member besides the node itself.
         initial: Vec<String> = Vec::new();
-        /// PEM file with the certificate of the cluster's CA. Everybody with a certificate from this CA can join the
+        /// PEM file with the certificate of the cluster's CA. Anyone with a certificate from this CA can join the
         /// cluster.
         ca: Option<PathBuf> = None, like "\"/etc/althing/cluster/ca.pem\"";
         /// PEM file with the private key of the CA. With it, the node issues and renews its own certificate, so all nodes
         /// have the same files. Set either this, or `certificate` and `key`.
         ca_key: Option<PathBuf> = None, like "\"/etc/althing/cluster/ca.key\"";
-        /// PEM file with this node's certificate. It must permit use by servers and clients, and contain `node.name` as a
-        /// DNS name.
+        /// PEM file with this node's certificate. It must be valid for server and client authentication, and contain
+        /// `node.name` as a DNS name.
         certificate: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.pem\"";
         /// PEM file with the private key of `certificate`. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.key\"";
@@ -43,16 +43,15 @@ section! {
         /// they resume their streams (XEP-0198) on other nodes. Turn it off if clients always reach the same node, or if
         /// the nodes are of different size.
         balance: bool = true;
-        /// Milliseconds between two heartbeats of the leader.
+        /// Interval between leader heartbeats, in milliseconds.
         heartbeat_ms: u64 = 250, in 10..=10000;
-        /// Milliseconds without a heartbeat until a node starts an election. The actual time is 1.5 to 2 times as long.
+        /// Election timeout in milliseconds. A node starts an election after 1.5 to 2 times this long without a heartbeat.
         election_ms: u64 = 800, in 50..=60000;
-        /// Milliseconds without a majority after which a node suspends its service. Until it has a majority again, clients
-        /// cannot log in, and it delivers no stanzas.
+        /// Milliseconds without quorum before a node suspends service. Until quorum is restored, it accepts no logins and
+        /// delivers no stanzas.
         suspend_ms: u64 = 3_000, in 100..=300000;
-        /// Milliseconds without a majority after which a node closes the streams of its clients. It must be greater than
-        /// `suspend_ms` by at least the time of two elections (4 times `election_ms`), so that an election closes no
-        /// streams.
+        /// Milliseconds without quorum before a node disconnects its clients. It must exceed `suspend_ms` by at least
+        /// two elections (4 times `election_ms`), so that an election disconnects nobody.
         close_ms: u64 = 8_000, in 200..=600000;
         /// Milliseconds without contact after which the other nodes declare a node down, so that its clients can log in
         /// elsewhere with the same addresses. It must be greater than `close_ms` by at least 2000, so that the node has
@@ -61,7 +60,7 @@ section! {
         /// Seconds after which the leader removes a member that is down; 0 for never. A spare then takes its place as a
         /// replica. The cluster never shrinks below its number of replicas this way.
         remove_after_s: u64 = 600, in 0..=31536000;
-        /// Maximum number of members; 0 for any number. A further node waits, and says why.
+        /// Maximum number of members; 0 for no limit. An additional node waits to join and reports the reason.
         max_members: usize = 0, in 0..=1000;
     }
 }

@@ -19,30 +19,28 @@ section! {
     /// External components (XEP-0114): gateways, chat rooms or bots that run as separate processes and have their own
     /// domains. Keep their listeners inside your network, and this list the same on all nodes of a cluster.
     Components = "components" {
-        /// Addresses where components connect without TLS, usually `127.0.0.1:5347`. If the list is empty, there are none.
+        /// Addresses where components connect without TLS, usually `127.0.0.1:5347`. If the list is empty, this listener is
+        /// disabled.
         listen: Vec<SocketAddr> = Vec::new();
         /// Addresses where components connect over direct TLS, with the certificate of `[tls]`.
         listen_tls: Vec<SocketAddr> = Vec::new();
-        /// The components that can connect, each in a table `[[components.external]]` with the keys `domain`, and
-        /// `secret_file` (a file that contains the secret) or `secret` (at least 16 characters). The key `name` is
-        /// optional; service discovery shows it. With `exclusive = true`, a second connection of the domain is refused with
-        /// `conflict`. Otherwise, all connections of a domain share its users, even if they are on different nodes. With
-        /// `upload = true`, the component can upload files (XEP-0363), as gateways do with attachments. The table
-        /// `privileges` lets it act for users (XEP-0356): `domains` lists those of `xmpp.domains` for which it does and in whose
-        /// room services it can create rooms; `roster`, `roster_pushes` and `message` are `true` or `false`; `iq` lists the
-        /// namespaces of the requests that it can send in a user's name. If a reload removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.
+        /// The components that can connect, each in a table `[[components.external]]` with the keys `domain`, and `secret_file` (a file that contains the secret) or `secret` (at least
+        /// 16 characters). The key `name` is optional; service discovery shows it. With `exclusive = true`, a second connection of the domain is refused with `conflict`. Otherwise,
+        /// all connections of a domain share its users, even if they are on different nodes. With `upload = true`, the component can upload files (XEP-0363), as gateways do with
+        /// attachments. The table `privileges` lets it act for users (XEP-0356): `domains` lists the entries of `xmpp.domains` whose users it can act for and in whose room services it
+        /// can create rooms; `roster`, `roster_pushes` and `message` are `true` or `false`; `iq` lists the namespaces of the requests that it can send on a user's behalf. If a reload
+        /// removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.
         external: Vec<External> = Vec::new();
-        /// Maximum number of connections of components, on all listeners together. Further ones are closed immediately.
+        /// Maximum number of component connections across all listeners. Excess connections are closed immediately.
         connections: usize = 100, in 1..=100000;
-        /// Seconds from the connection until the end of the handshake, including the TLS handshake.
+        /// Handshake timeout in seconds, including the TLS handshake.
         handshake_timeout_s: u64 = 30, in 1..=3600;
-        /// Stanzas that can wait for one connection of a component. Above this limit, the sender of a message or request
-        /// gets `resource-constraint`, and presence is discarded.
+        /// Maximum number of stanzas queued per component connection. Above this limit, the sender of a message or
+        /// request gets `resource-constraint`, and presence is discarded.
         inbox_stanzas: usize = 8_192, in 16..=1048576;
-        /// Bytes of stanzas that can wait for one connection of a component. Above this limit, the same happens as above
-        /// `inbox_stanzas`.
+        /// Maximum number of bytes queued per component connection. Overflow is handled as for `inbox_stanzas`.
         inbox_bytes: usize = 16_777_216, in 65536..=4294967296;
-        /// Seconds of silence after which the server sends a space to a component, to detect a dead connection.
+        /// Idle time in seconds before the server sends a whitespace keepalive to detect a dead connection.
         keepalive_s: u64 = 60, in 5..=86400;
     }
 }

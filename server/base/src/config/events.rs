@@ -3,15 +3,15 @@
 use super::section::section;
 
 section! {
-    /// The event log. `althing events enable` turns its kinds on. One node applies these values for the whole cluster, so all
-    /// nodes should have the same.
+    /// The event log. `althing events enable` selects the event types to record. One node applies these values for the whole
+    /// cluster, so all nodes should use the same values.
     Events = "events" {
-        /// Days after which an event is deleted.
+        /// Retention period for events, in days.
         retention_days: u32 = 7, in 1..=3650;
-        /// Days after which an event of the audit log is deleted.
+        /// Retention period for the audit log, in days.
         audit_retention_days: u32 = 365, in 1..=36500;
         /// Maximum size of the events, and separately of the audit log, in bytes. Beyond it the oldest are deleted, whether or not
-        /// they were read. The event of a message takes about 150 bytes.
+        /// they were read. A message event takes about 150 bytes.
         max_bytes: u64 = 1_073_741_824, in 4096..=1099511627776;
         /// Seconds after which a message that has not reached a user causes the event `message.undelivered`.
         undelivered_after_s: u32 = 10, in 1..=3600;

@@ -10,13 +10,13 @@ use super::validate::{Finding, finding};
 use super::{Config, network};
 
 section! {
-    /// Connections to other XMPP servers (RFC 6120 §3.2). Keep the section the same on all nodes of a cluster.
+    /// Server-to-server connections (RFC 6120 §3.2). Keep the section the same on all nodes of a cluster.
     Federation = "federation" {
         /// Whether users can reach other servers, and be reached from them.
         enabled: bool = false, example "true";
-        /// Addresses where other servers connect and continue with STARTTLS. TLS is required.
+        /// Listen addresses for server-to-server connections with STARTTLS. TLS is required.
         listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 5269))];
-        /// Addresses where other servers connect over direct TLS (XEP-0368). May be empty.
+        /// Listen addresses for server-to-server connections with direct TLS (XEP-0368). May be empty.
         listen_tls: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 5270))];
         /// If the list is not empty, only these domains and their subdomains are permitted.
         allow: Vec<String> = Vec::new();
@@ -24,44 +24,43 @@ section! {
         block: Vec<String> = Vec::new();
         /// Whether a server without a valid certificate may prove its domain by dialback (XEP-0220), which relies on DNS.
         dialback: bool = true;
-        /// Addresses that replace the DNS records of a domain and its subdomains, as `example.net=192.0.2.1:5269`. A domain can
-        /// have several entries. These addresses may be private. With `example.net=tls://192.0.2.1:5270`, TLS begins at once.
+        /// Addresses that override the DNS records of a domain and its subdomains, as `example.net=192.0.2.1:5269`. A domain
+        /// can have several entries. These addresses may be private. Use `example.net=tls://192.0.2.1:5270` for direct TLS.
         hosts: Vec<String> = Vec::new();
-        /// Private, loopback and other special addresses or networks to which DNS records may lead, such as `10.1.0.0/16`.
-        /// All others of that kind are refused, so that strangers cannot direct the server into your network.
+        /// Private, loopback and other special addresses or networks that remote domains may resolve to, such as `10.1.0.0/16`.
+        /// All others of that kind are refused, so that outsiders cannot make the server connect into your network (SSRF).
         private_targets: Vec<String> = Vec::new();
-        /// PEM file with certificate authorities that are trusted for other servers, besides those of the system and of the
-        /// environment variable `SSL_CERT_FILE`.
+        /// PEM file with CAs to trust for remote servers, in addition to the system's and those in `SSL_CERT_FILE`.
         ca: Option<PathBuf> = None, like "\"/etc/althing/tls/partners.pem\"";
-        /// Maximum number of connections from other servers to a node. Further ones are closed immediately.
+        /// Maximum number of incoming server connections per node. Excess connections are closed immediately.
         connections: usize = 10_000, in 1..=10000000;
-        /// Maximum number of such connections from one IP address. Loopback addresses have no limit.
+        /// Maximum number of incoming server connections from one IP address. Loopback addresses have no limit.
         connections_per_ip: usize = 100, in 1..=10000000;
-        /// Bytes per second that a node reads from one domain. A faster server is slowed down, and loses nothing. 0: no limit.
+        /// Bytes per second that a node reads from one domain. A faster server is throttled without data loss. 0: no limit.
         bytes_per_second: u32 = 2_097_152, in 0..=1073741824;
-        /// First contacts per minute that a node accepts from one domain: subscription requests, joins of rooms, and the first
-        /// message or invitation to a user who does not have the sender in the roster. Five times as many may come at once. Further
-        /// ones are refused with `resource-constraint`. 0: no limit.
+        /// First contacts per minute that a node accepts from one domain: subscription requests, room joins, and the first message
+        /// or invitation to a user who does not have the sender in the roster. The burst size is five times this value. Excess
+        /// stanzas are rejected with `resource-constraint`. 0: no limit.
         strangers_per_minute: u32 = 120, in 0..=1000000;
-        /// Seconds in which a connection to another server has to be authenticated, from the first DNS query on.
+        /// Timeout for connecting to a remote server, in seconds, from the first DNS query until authentication.
         connect_timeout_s: u64 = 30, in 1..=600;
-        /// Seconds after which a request to a server that cannot be reached gets an error.
+        /// Seconds before a request to an unreachable server fails.
         request_timeout_s: u64 = 30, in 1..=3600;
-        /// Seconds for which the server tries to deliver a message to another server. Then its sender gets an error.
+        /// How long delivery of a message to a remote server is retried, in seconds. The message then bounces.
         message_timeout_s: u64 = 900, in 1..=604800;
-        /// Seconds without stanzas after which a stream to another server is closed. One from another server gets six times
-        /// as long. Pings keep it open while users are in rooms of that server, or see contacts there.
+        /// Idle timeout for outgoing streams, in seconds; six times as long for incoming streams. Pings keep a stream open
+        /// while users are in that server's rooms or see contacts there.
         idle_timeout_s: u64 = 600, in 1..=86400;
-        /// Maximum number of stored messages that wait for one other server, from one domain of this server.
+        /// Maximum number of stored messages queued from one local domain to one remote server.
         outbox_messages: u32 = 100_000, in 1..=10000000;
-        /// Maximum number of these messages from one account or room. For all servers together, it can have ten times as many.
+        /// Maximum number of messages in one outbox from one account or room. Across all servers, the limit is ten times as high.
         outbox_messages_per_sender: u32 = 10_000, in 1..=10000000;
-        /// Maximum size of these messages, in MiB. One sender can use a quarter of it, and this much for all servers together.
+        /// Maximum size of one outbox, in MiB. One sender can use a quarter of it, and this much across all servers.
         outbox_mib: u64 = 128, in 4..=65536;
-        /// Maximum number of pairs of domains for which one node sends at a time. Messages for further ones wait in the store,
-        /// and other stanzas are refused with `resource-constraint`. A domain with all its subdomains gets an eighth.
+        /// Maximum number of active outgoing domain pairs per node. Messages for additional pairs wait in the store, and other
+        /// stanzas are refused with `resource-constraint`. A domain with all its subdomains gets an eighth.
         pairs_per_node: usize = 4096, in 1..=1000000;
-        /// Seconds after which the users of a server that cannot be reached are shown as unavailable, and leave rooms.
+        /// Seconds after which the users of an unreachable server are shown as unavailable, and leave rooms.
         lost_after_s: u64 = 180, in 1..=86400;
     }
 }

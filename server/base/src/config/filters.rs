@@ -18,8 +18,8 @@ const MAX_AT_ONCE: usize = 1_024;
 section! {
     /// Filters for messages, invitations and subscription requests. Keep them the same on all nodes of a cluster.
     Filters = "filters" {
-        /// The rules, each in a table `[[filters.rules]]`. They are applied in their order. docs/developers/filters.md explains
-        /// their keys.
+        /// The rules, each in a table `[[filters.rules]]`. They are applied in order. docs/developers/filters.md explains their
+        /// keys.
         rules: Vec<FilterRule> = Vec::new();
     }
 }

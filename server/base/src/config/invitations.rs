@@ -6,21 +6,21 @@ use super::upload::is_base;
 use super::validate::{Finding, finding};
 
 section! {
-    /// Invitations (XEP-0401, XEP-0445, XEP-0379): links with which one person creates an account, even if
-    /// `registration.enabled` is false, or becomes a contact of the inviter.
+    /// Invitations (XEP-0401, XEP-0445, XEP-0379): links that let one person create an account, even if
+    /// `registration.enabled` is false, or become a contact of the inviter.
     Invitations = "invitations" {
         /// Whether invitations can be created and used.
         enabled: bool = false;
-        /// Whether the invitations of all users can create accounts. If it is false, only those of `althing invite` and of
-        /// `xmpp.admins` can, and other users invite contacts who have an account already.
+        /// Whether any user's invitation can create an account. If false, only invitations from `althing invite` and
+        /// `xmpp.admins` can, and other users can only invite existing accounts as contacts.
         by_users: bool = true;
         /// Days for which an invitation is valid.
         valid_days: u32 = 7, in 1..=365;
         /// Invitations that a user can create within `valid_days`. Some clients create one each time they show the user's QR
         /// code. The limit does not apply to `xmpp.admins`.
         per_user: u32 = 50, in 0..=1000;
-        /// URL at which browsers reach the page of an invitation, without a path. Its path `/invite/` must lead to
-        /// `listen.web_tls` or `listen.web`. If it is not set, it consists of the domain and the port of `listen.web_tls`.
+        /// Public base URL of the invitation page, without a path. `/invite/` under it must be routed to `listen.web_tls`
+        /// or `listen.web`. Defaults to the domain and the port of `listen.web_tls`.
         url: Option<String> = None, like "\"https://chat.example.org\"";
     }
 }

@@ -16,29 +16,29 @@ section! {
     /// Addresses on which the node listens. IPv6 addresses are in brackets. For clients and components, `[::]:5222` means
     /// all IPv6 and IPv4 addresses of the machine, and `0.0.0.0:5222` only the IPv4 addresses.
     Listen = "listen" {
-        /// Client connections that begin without encryption and continue with STARTTLS (RFC 6120 §5). May be empty.
+        /// Client connections with STARTTLS (RFC 6120 §5). May be empty.
         c2s: Vec<SocketAddr> = vec![any(5222)];
         /// Client connections over direct TLS (XEP-0368). May be empty.
         c2s_tls: Vec<SocketAddr> = vec![any(5223)];
         /// HTTPS for web clients, HTTP/1.1 and HTTP/2: WebSocket, BOSH and host-meta, see `[web]`. May be empty. It needs its own
         /// port, usually 5281 or 443. Metrics and health checks are not available there.
         web_tls: Vec<SocketAddr> = Vec::new();
-        /// The same without TLS, on loopback addresses or behind a proxy of `web.trusted_proxies` that terminates TLS. May
-        /// be empty.
+        /// Like `web_tls` but without TLS, on loopback addresses or behind a reverse proxy in `web.trusted_proxies` that
+        /// terminates TLS. May be empty.
         web: Vec<SocketAddr> = Vec::new();
         /// The HTTP API for applications over TLS, with the certificate for clients; usually port 5286. See `[api]`. May be empty.
         api_tls: Vec<SocketAddr> = Vec::new();
-        /// The same without TLS, on loopback addresses unless `api.allow_plaintext` is true; usually port 5285. May be empty.
+        /// The HTTP API without TLS, on loopback addresses unless `api.allow_plaintext` is true; usually port 5285. May be empty.
         api: Vec<SocketAddr> = Vec::new();
-        /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their
-        /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with its header, which
-        /// has the client's address. Everybody in these networks can claim any address.
+        /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their connections to `c2s`, `c2s_tls`,
+        /// `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with its header, which has the client's address. Anyone
+        /// in these networks can claim any address.
         proxy_protocol: Vec<String> = Vec::new();
-        /// Metrics and health checks over HTTP, without TLS and without a login. Everybody who can reach the address can
-        /// read them, so use a loopback address, or an address inside your network if Prometheus runs on another machine.
+        /// Metrics and health checks over HTTP, without TLS or authentication. Anyone who can reach the address can read
+        /// them, so use a loopback address, or an address inside your network if Prometheus runs on another machine.
         http: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 5280)), example "\"127.0.0.1:5280\"";
-        /// Administration from other machines, for commands with `--server`; usually port 5276. It needs a cluster: both
-        /// sides use TLS with certificates of `cluster.ca`. Keep it inside your network. May be empty.
+        /// Remote administration, for commands with `--server`; usually port 5276. It needs a cluster: both sides use
+        /// TLS with certificates issued by `cluster.ca`. Keep it inside your network. May be empty.
         admin: Vec<SocketAddr> = Vec::new();
     }
 }
@@ -69,8 +69,8 @@ section! {
         certificate: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.crt\"";
         /// PEM file with the private key of the certificate. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.key\"";
-        /// Certificates for further domains, each in a table `[[tls.certificates]]` with the keys `certificate` and `key`.
-        /// A client or server gets the one with the name that it asks for (SNI), and otherwise `tls.certificate`.
+        /// Certificates for additional domains, each in a table `[[tls.certificates]]` with the keys `certificate` and
+        /// `key`. A client or server gets the one with the name that it asks for (SNI), and otherwise `tls.certificate`.
         certificates: Vec<CertificateFiles> = Vec::new();
         /// The oldest TLS version that is accepted.
         min_version: TlsVersion = TlsVersion::V1_2;
@@ -94,9 +94,9 @@ impl Described for Vec<CertificateFiles> {
 section! {
     /// Limits for HTTP connections to `listen.http`.
     Http = "http" {
-        /// Maximum number of connections. Further ones wait in the kernel.
+        /// Maximum number of connections. Excess connections wait in the listen backlog.
         connections: usize = 256, in 1..=65536;
-        /// Seconds in which a client must send the header of its request.
+        /// Timeout for reading request headers, in seconds.
         request_timeout_s: u64 = 5, in 1..=300;
         /// Seconds that an idle connection stays open for the next request.
         keep_alive_s: u64 = 30, in 1..=3600;

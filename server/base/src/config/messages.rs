@@ -49,12 +49,12 @@ section! {
     /// Acknowledgement of messages.
     Messages = "messages" {
         /// What the acknowledgement of a message (XEP-0198) guarantees. `commit`: the message is stored, in a cluster on a
-        /// majority of the replicas. `memory`: the server has received the message. It can be lost if the sender's node
-        /// fails at that moment.
+        /// quorum of replicas. `memory`: the server has received the message. It can be lost if the sender's node fails at
+        /// that moment.
         durability: Durability = Durability::Commit;
-        /// Domains of `xmpp.domains` with another value, each in a table `[[messages.hosts]]` with the keys `domain` and
-        /// `durability`. If the domain of the sender or of the receiver has `commit`, the acknowledgement waits for the
-        /// store. Keep the list the same on all nodes.
+        /// Per-domain overrides, each in a table `[[messages.hosts]]` with the keys `domain` and `durability`. If the
+        /// sender's or the recipient's domain has `commit`, the acknowledgement waits for the store. Keep the list the
+        /// same on all nodes.
         hosts: Vec<HostMessages> = Vec::new();
     }
 }
@@ -112,14 +112,14 @@ impl Config {
 }
 
 section! {
-    /// Archives of messages (XEP-0313).
+    /// Message archives (MAM, XEP-0313).
     Archive = "archive" {
-        /// Whether messages are archived for their senders and receivers.
+        /// Whether messages are archived for their senders and recipients.
         enabled: bool = true;
-        /// What is archived for users who have not chosen it themselves (XEP-0441): `always` (all messages), `never`
-        /// (none), or `roster` (messages with their contacts).
+        /// What is archived for users who have set no preference (XEP-0441): `always` (all messages), `never` (none),
+        /// or `roster` (messages with their contacts).
         default: ArchiveWhat = ArchiveWhat::Always;
-        /// Days after which an archived message is deleted. 0: never.
+        /// Retention period for archived messages, in days. 0: keep them forever.
         retention_days: u32 = 365, in 0..=36500;
         /// Maximum size of a user's archive in bytes. If it is larger, the oldest messages are deleted. 0: no limit.
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000;
@@ -130,7 +130,7 @@ section! {
     /// Notifications for users whose devices are not connected (XEP-0357). They go to push services that the clients
     /// register.
     Push = "push" {
-        /// Whether clients can register push services. Those of most apps are on other servers, and need `federation.enabled`.
+        /// Whether clients can register push services. Most apps use a remote push service, which needs `federation.enabled`.
         enabled: bool = true;
         /// Maximum number of push services of an account. Each pubsub node of a service counts separately.
         registrations: usize = 10, in 1..=100;
@@ -138,43 +138,43 @@ section! {
         sender: bool = false;
         /// Whether a notification contains the text of the last message. Third parties can read it. If not, it says "New message".
         body: bool = false;
-        /// Seconds for which a session with a push service waits for its client, in place of `limits.resume_s`. The device is
-        /// woken before the end. 0: such a session waits like all others.
+        /// Resumption timeout in seconds for sessions with a push service, overriding `limits.resume_s`. The device is woken
+        /// before it expires. 0: no override.
         sleep_s: u64 = 86_400, in 0..=2592000;
-        /// Bytes of stanzas that can wait for all clients of a node that have no connection. Near this limit, the devices with the
-        /// most are woken, and above it their sessions end. Presence has the same amount in addition.
+        /// Total bytes buffered for a node's disconnected clients. Near this limit, the devices with the largest backlog are
+        /// woken; above it, their sessions end. Presence has a separate budget of the same size.
         sleep_bytes: usize = 134_217_728, in 65536..=68719476736;
     }
 }
 
 section! {
-    /// Pending messages: those for absent users (XEP-0160), and those that a client has not acknowledged yet.
+    /// Pending messages: offline messages (XEP-0160), and messages that a client has not acknowledged yet.
     Offline = "offline" {
-        /// Whether messages for absent users are stored. If not, the senders get an error.
+        /// Whether messages for offline users are stored. If not, the senders get an error.
         enabled: bool = true;
-        /// Maximum number of pending messages of a user. For further ones, the sender gets `resource-constraint`.
-        /// As many delivery receipts and chat markers can be pending in addition.
+        /// Maximum number of pending messages per user. Above it, senders get `resource-constraint`. Delivery receipts
+        /// and chat markers have a separate quota of the same size.
         messages: u32 = 1_000, in 1..=100000;
         /// Maximum size of the pending messages of a user, in bytes.
         bytes: u64 = 16_777_216, in 65536..=1073741824;
-        /// The part of `messages` and `bytes` that one sender can fill while the user is absent, in percent. A stranger can
-        /// fill this part of the share of all strangers.
+        /// Percentage of `messages` and `bytes` that one sender can fill while the user is offline. For a stranger, it is a
+        /// percentage of the strangers' share.
         sender_percent: u32 = 50, in 1..=100;
-        /// The part that all strangers together can fill, in percent. Strangers are senders that are not in the user's roster.
-        /// Senders behind a component have the share of a contact.
+        /// Percentage of the quota that all strangers together can fill. Strangers are senders that are not in the user's
+        /// roster. Senders behind a component have the share of a contact.
         strangers_percent: u32 = 40, in 1..=100;
         /// Maximum number of different users to whom an account can write in an hour without a subscription, whether they are
-        /// absent or not. Each node counts by itself. Administrators and components have no limit. 0: no limit.
+        /// online or offline. Counted per node. Administrators and components have no limit. 0: no limit.
         strangers_per_hour: u32 = 1_000, in 0..=1000000;
         /// Days after which a pending message is deleted.
         expiry_days: u32 = 30, in 1..=3650;
         /// Whether clients can fetch pending messages in batches, in the namespace `http://jabber.org/protocol/offmsg`.
         /// Only older clients need this. XEP-0013 and XEP-0313 are always available.
         batches: bool = false;
-        /// Whether a message stays pending for each device of its receiver, and not only until the first device has
-        /// received it. Messages for an absent device count towards the limits of the user, until the device is forgotten.
+        /// Whether a message stays pending for each device of its recipient, rather than only until the first device has
+        /// received it. Messages for an offline device count towards the user's quota until the device is forgotten.
         per_device: bool = false;
-        /// Days after which an absent device is forgotten, if messages stay pending for each device.
+        /// Days after which an offline device is forgotten, if messages stay pending for each device.
         device_days: u32 = 30, in 1..=3650;
     }
 }
@@ -189,7 +189,7 @@ section! {
         /// Seconds in which a client must send a receipt. Otherwise, its session ends, and the messages without a receipt
         /// wait for the next session.
         validity_s: u64 = 10, in 1..=3600;
-        /// Seconds after which a message without a receipt is sent again.
+        /// Retry interval for messages without a receipt, in seconds.
         repeat_s: u64 = 3, in 1..=3600;
         /// Whether messages and IQs of the type `crs`, which older clients send, count as receipts. RFC 6120 does not
         /// define this type.

@@ -18,8 +18,8 @@ section! {
 section! {
     /// The XMPP service.
     Xmpp = "xmpp" {
-        /// Domains of this server. A stream without `to` belongs to the first one. `althing domain add` adds further ones without
-        /// a restart.
+        /// Domains of this server. A stream without `to` belongs to the first one. `althing domain add` adds more without a
+        /// restart.
         domains: Vec<String> = vec!["localhost".to_owned()];
         /// Accounts that can use the commands of XEP-0133 and read statistics: bare JIDs of `domains`, such as
         /// `alice@example.org`. Create them with `althing user add`; clients cannot register them.
@@ -69,21 +69,21 @@ section! {
         /// `embedded`: files below `node.data_dir`. `postgres`: the database in `url`. `memory`: no files, so all data is lost when
         /// the node stops. To change it for a server with data, restore a backup into a new one.
         backend: Backend = Backend::Embedded;
-        /// The PostgreSQL database, as a URL or as the keys of libpq; the same on all nodes. Of several hosts, the node uses the
-        /// one that accepts changes.
+        /// The PostgreSQL database, as a URL or as a libpq connection string; the same on all nodes. If it lists several hosts,
+        /// the node uses the one that accepts writes.
         url: Option<Hidden> = None, like "\"postgresql://althing@db-1.example.org,db-2.example.org/althing\"";
-        /// File with the password of the database's user. It is read for each new connection.
+        /// File with the database password. It is read for each new connection.
         password_file: Option<PathBuf> = None, like "\"/etc/althing/database-password\"";
-        /// PEM file with the authority of the database's certificate. With it, the node requires TLS and checks the host name,
-        /// unless `url` has another `sslmode`.
+        /// PEM file with the CA certificate for the database. With it, the node requires TLS and checks the host name, unless
+        /// `url` has another `sslmode`.
         ca: Option<PathBuf> = None, like "\"/etc/althing/database-ca.pem\"";
-        /// Number of connections of this node to PostgreSQL for queries. It has one more for changes.
+        /// Size of this node's PostgreSQL connection pool for reads. One additional connection is used for writes.
         readers: usize = 4, in 1..=64;
         /// Database engine of the embedded store: `fjall`, or `sled`, which needs more CPU time and disk space. At the
         /// first start with `fjall`, the data of an existing sled store is copied. The old store stays on the disk until
         /// you remove it. The only way back is a backup.
         engine: StorageEngine = StorageEngine::Fjall;
-        /// Memory for the cache of the embedded store, in MiB.
+        /// Cache size of the embedded store, in MiB.
         cache_mib: u64 = 128, in 8..=1048576;
         /// Disk space that should stay free, in MiB. If less is free, the server refuses new messages and changes with
         /// `resource-constraint`, until a quarter more than this value is free. 0: the disk can become full, and the node
@@ -121,8 +121,8 @@ words! {
 section! {
     /// The log, written to standard error.
     Log = "log" {
-        /// A log level (`error`, `warn`, `info`, `debug`, `trace`), followed by other levels for some modules, separated by
-        /// commas: `info,althing_engine::routing=debug`.
+        /// A log level (`error`, `warn`, `info`, `debug`, `trace`), followed by per-module overrides, separated by commas:
+        /// `info,althing_engine::routing=debug`.
         filter: String = "info".to_owned();
         /// `human`: readable lines. `json`: one JSON object per line, with the fields that log-fields.md describes.
         format: LogFormat = LogFormat::Human;
@@ -130,7 +130,7 @@ section! {
 }
 
 section! {
-    /// Threads of the server.
+    /// Worker threads.
     Runtime = "runtime" {
         /// Number of threads that run sessions. 0: one for each CPU core.
         workers: usize = 0, in 0..=1024;

@@ -18,17 +18,17 @@ section! {
         /// DNS name or IP address at which clients reach `listen`. In a cluster, it is required and must lead to this node only.
         /// A single server uses the user's domain if it is not set.
         host: Option<String> = None, like "\"node-1.example.org\"";
-        /// Port at which clients reach `listen`. If it is not set, it is that of the first address there.
+        /// Port at which clients reach `listen`. Defaults to the port of the first listen address.
         port: Option<u16> = None, in 1..=65535, like "7777";
-        /// Connections that can wait for the activation of their transfer. Further ones are closed.
+        /// Maximum number of connections awaiting activation. Excess connections are closed.
         waiting: usize = 1_000, in 2..=1000000;
-        /// Connections from one IP address that can wait for the activation. Loopback addresses have no limit.
+        /// Maximum number of connections awaiting activation per IP address. Loopback addresses have no limit.
         waiting_per_ip: usize = 20, in 2..=1000000;
-        /// Seconds from the connection until the activation.
+        /// Activation timeout for a new connection, in seconds.
         activation_timeout_s: u64 = 60, in 1..=3600;
         /// Seconds without data in either direction after which a transfer is ended.
         idle_timeout_s: u64 = 300, in 2..=86400;
-        /// Transfers that one user can have activated at the same time. Further ones are refused with `resource-constraint`.
+        /// Maximum number of concurrent transfers per user. Excess transfers are rejected with `resource-constraint`.
         transfers_per_user: usize = 10, in 1..=100000;
         /// Maximum speed of each direction of a transfer, in bytes per second. 0: no limit.
         bytes_per_second: usize = 10_485_760, in 0..=100000000000;

@@ -22,7 +22,7 @@ section! {
         /// Who can create nodes there: all `users` of this server, or only the `admins`. The limits for the nodes of an account
         /// also apply to what one user creates there.
         creators: Creators = Creators::Users;
-        /// Maximum number of subscriptions of a node, also of nodes of accounts. Further ones are refused with
+        /// Maximum number of subscriptions per node, including PEP nodes. Excess subscriptions are rejected with
         /// `policy-violation`.
         subscriptions: usize = 10_000, in 10..=100000;
         /// Whether accounts announce that the server publishes read markers for their clients (XEP-0490, server assist). It does

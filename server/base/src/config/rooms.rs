@@ -13,10 +13,10 @@ section! {
         creators: Creators = Creators::Users;
         /// Maximum number of existing rooms that one user has created. It does not apply to administrators.
         created_per_user: u32 = 100, in 1..=100000;
-        /// Maximum number of rooms that one client is in.
+        /// Maximum number of rooms that one client can be in.
         joined_per_session: usize = 200, in 1..=1000;
-        /// Maximum number of rooms with occupants that one node runs. Beyond it, nobody can enter an empty room there. Rooms that
-        /// the node takes over from another one can exceed it.
+        /// Maximum number of occupied rooms hosted by one node. Beyond it, nobody can join an empty room there. Rooms that the
+        /// node takes over from another one can exceed it.
         per_node: usize = 20_000, in 1..=1000000;
         /// Maximum number of occupants of a room. Its owners can set a lower one.
         occupants: usize = 10_000, in 2..=100000;
@@ -25,25 +25,25 @@ section! {
         /// Maximum number of owners, admins, members and bans of a room together.
         affiliations: usize = 10_000, in 1..=100000;
         /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for
-        /// each 4 KiB. A faster sender is slowed down. Markers, receipts and
-        /// chat states have a limit of their own, ten times as high, and so have requests to occupants.
+        /// each 4 KiB. A faster sender is throttled. Markers, receipts and chat states have a limit of their own, ten times as high, and
+        /// so do requests to occupants.
         messages_per_minute: u32 = 300, in 0..=60000;
-        /// How many of them a user can send at once.
+        /// Burst size for `messages_per_minute`.
         message_burst: u32 = 100, in 20..=100000;
-        /// Maximum number of earlier messages that a new occupant gets.
+        /// Maximum number of history messages sent to a new occupant.
         history: usize = 20, in 0..=250;
         /// Maximum number of messages in the archive of a room. `archive.enabled` and `archive.retention_days` apply too.
         archive_messages: u64 = 1_000_000, in 250..=1000000000;
         /// Days for which a destroyed room answers with `gone`, so that clients with a bookmark do not create it again; 0 for none.
         tombstone_days: u32 = 30, in 0..=3650;
-        /// Maximum number of clients of one other server in a room. An address counts once for each 128 bytes.
+        /// Maximum number of clients from one remote server in a room. An address counts once for each 128 bytes.
         remote_clients_per_domain: usize = 250, in 1..=2000;
-        /// Maximum number of other servers that have users in a room; 0 keeps them out of all rooms.
+        /// Maximum number of remote servers that have users in a room; 0 keeps them out of all rooms.
         remote_domains: usize = 250, in 0..=500;
-        /// Seconds of silence after which a room pings a client of another server, to find out whether it is still there.
+        /// Seconds of silence after which a room pings a remote client, to find out whether it is still there.
         remote_ping_s: u64 = 3600, in 1..=86400;
-        /// Seconds after which such a client leaves the room if neither it nor its server has answered. Servers keep the sessions
-        /// of sleeping phones for hours. `limits.resume_s` applies if it is longer.
+        /// Seconds after which a remote client is removed from the room if neither it nor its server has responded. Servers keep
+        /// the sessions of sleeping phones for hours. `limits.resume_s` applies if it is longer.
         remote_timeout_s: u64 = 259_200, in 1..=2592000;
         /// Maximum number of members that one message can mention. Those who are not in the room are notified; 0 for none.
         mentions_per_message: usize = 10, in 0..=50;

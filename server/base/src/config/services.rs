@@ -10,17 +10,16 @@ use super::section::{Described, Kind, section};
 use super::validate::{Finding, finding};
 
 section! {
-    /// Services outside of XMPP that clients can find (XEP-0215), such as STUN and TURN for calls. Keep the list the same
-    /// on all nodes of a cluster.
+    /// External services that clients can discover (XEP-0215), such as STUN and TURN for calls. Keep the list the same on
+    /// all nodes of a cluster.
     Services = "services" {
-        /// The services, each in a table `[[services.external]]` with the keys `type` (`stun`, `turn`, `turns`) and `host`.
-        /// Some clients need `port` and `transport` (`udp`, `tcp`); `name` is optional. For a service that needs credentials, there
-        /// are two ways. With `secret_file` (a file that contains the secret which the service shares with this server) or
-        /// `secret`, each user gets own credentials that are valid for `credentials_s`; TURN servers support this
-        /// (`use-auth-secret` of coturn). With `username` and `password_file` or `password`, all users get the same
-        /// credentials.
+        /// The services, each in a table `[[services.external]]` with the keys `type` (`stun`, `turn`, `turns`) and `host`. Some
+        /// clients need `port` and `transport` (`udp`, `tcp`); `name` is optional. For a service that needs credentials, there are
+        /// two ways. With `secret_file` (a file that contains the secret which the service shares with this server) or `secret`,
+        /// each user gets individual credentials that are valid for `credentials_s`; TURN servers support this (`use-auth-secret`
+        /// of coturn). With `username` and `password_file` or `password`, all users get the same credentials.
         external: Vec<ExternalService> = Vec::new();
-        /// Seconds for which credentials are valid that the server creates from a `secret`.
+        /// Lifetime of credentials derived from a `secret`, in seconds.
         credentials_s: u64 = 86_400, in 60..=2592000;
     }
 }

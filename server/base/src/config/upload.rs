@@ -10,37 +10,36 @@ use super::validate::{Finding, finding};
 use super::{Backend, Config, DomainService};
 
 section! {
-    /// Files that users send to each other (XEP-0363). Clients upload and download them over HTTPS, at the ports of
-    /// `listen.web_tls` and `listen.web`. Keep this section the same on all nodes of a cluster.
+    /// HTTP file upload (XEP-0363). Clients upload and download files over HTTPS, at the ports of `listen.web_tls` and
+    /// `listen.web`. Keep this section the same on all nodes of a cluster.
     Upload = "upload" {
         /// Whether clients can upload files. This also requires an address for them, see `url`.
         enabled: bool = true;
-        /// URL at which clients reach this service, without a path. It must lead to `listen.web_tls` or `listen.web`. If it
-        /// is not set, it consists of the domain and the port of `listen.web_tls`. Set it if clients come through a proxy
-        /// or another port.
+        /// Public base URL of this service, without a path. It must be routed to `listen.web_tls` or `listen.web`. Defaults
+        /// to the domain and the port of `listen.web_tls`. Set it if clients connect through a reverse proxy or another
+        /// port.
         url: Option<String> = None, like "\"https://upload.example.org\"";
         /// Maximum size of a file in bytes.
         max_file_bytes: u64 = 104_857_600, in 1..=1000000000000;
-        /// Maximum size of all files of a user in bytes. A file counts as at least 64 KiB. 0: no limit.
+        /// Storage quota per user, in bytes. A file counts as at least 64 KiB. 0: no limit.
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000000;
-        /// Maximum size of all files of a component with `upload = true` in bytes. A file counts as at least 64 KiB. 0: no
-        /// limit.
+        /// Storage quota per component with `upload = true`, in bytes. A file counts as at least 64 KiB. 0: no limit.
         max_bytes_per_component: u64 = 10_737_418_240, in 0..=1000000000000000;
         /// Days after which a file is deleted. 0: it is deleted with the account.
         expiry_days: u32 = 30, in 0..=36500;
         /// Maximum size in bytes of the files that a user publishes, such as avatars and pictures in a blog. They are
         /// deleted with the account only. 0: clients cannot upload such files.
         lasting_bytes_per_user: u64 = 67_108_864, in 0..=1000000000000000;
-        /// Directory for the files. If it is not set, it is `uploads` in `node.data_dir`.
+        /// Directory for the files. Defaults to `uploads` in `node.data_dir`.
         directory: Option<PathBuf> = None, like "\"/srv/althing/uploads\"";
-        /// URL of a bucket with the interface of Amazon S3, in which new files are stored instead. Clients exchange them with the
-        /// bucket. It must contain nothing else.
+        /// URL of an S3-compatible bucket to store new files in instead. Clients upload to it and download from it directly. It
+        /// must contain nothing else.
         bucket_url: Option<String> = None, like "\"https://example-uploads.s3.eu-central-1.amazonaws.com\"";
         /// Region of the bucket.
         bucket_region: String = "us-east-1".to_owned();
-        /// Id of the access key for the bucket.
+        /// Access key ID for the bucket.
         bucket_key_id: Option<String> = None, like "\"AKIAIOSFODNN7EXAMPLE\"";
-        /// File with the secret of the access key.
+        /// File containing the secret access key.
         bucket_secret_file: Option<PathBuf> = None, like "\"/etc/althing/bucket.secret\"";
     }
 }

@@ -14,17 +14,17 @@ section! {
         /// `xmpp.domains`, `websocket_url` and `bosh_url` can always do so. `*` allows all pages. Clients that are not
         /// browsers send no origin, and are always allowed.
         allowed_origins: Vec<String> = Vec::new();
-        /// URL of the WebSocket in host-meta. If it is not set, it consists of the domain and the port of `listen.web_tls`.
-        /// If it is set, file upload needs `upload.url`.
+        /// WebSocket URL advertised in host-meta. Defaults to the domain and the port of `listen.web_tls`. If it is set,
+        /// file upload needs `upload.url`.
         websocket_url: Option<String> = None, like "\"wss://chat.example.org/xmpp-websocket\"";
-        /// URL for BOSH in host-meta. If neither it nor `websocket_url` is set, it consists of the domain and the port of
-        /// `listen.web_tls`.
+        /// BOSH URL advertised in host-meta. If neither it nor `websocket_url` is set, it defaults to the domain and the
+        /// port of `listen.web_tls`.
         bosh_url: Option<String> = None, like "\"https://chat.example.org/http-bind\"";
         /// Time after which a BOSH session without an open request ends. Browsers run the timers of a hidden tab only once a
         /// minute. A change applies to new sessions.
         bosh_inactivity_s: u64 = 150, in 1..=3600;
-        /// Addresses or networks (`10.0.0.0/8`) of proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are
-        /// trusted at `listen.web` and `listen.api`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
+        /// Addresses or networks (`10.0.0.0/8`) of reverse proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are trusted at
+        /// `listen.web` and `listen.api`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new();
     }
 }

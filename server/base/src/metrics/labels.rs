@@ -57,22 +57,22 @@ labels! {
         Component = "component",
         /// `components.listen_tls`: external components over direct TLS.
         ComponentTls = "component_tls",
-        /// `federation.listen`: other servers, with STARTTLS.
+        /// `federation.listen`: remote servers, with STARTTLS.
         Server = "s2s",
-        /// `federation.listen_tls`: other servers over direct TLS.
+        /// `federation.listen_tls`: remote servers over direct TLS.
         ServerTls = "s2s_tls",
-        /// `acme.listen`: requests of a certificate authority.
+        /// `acme.listen`: ACME challenge requests.
         Acme = "acme",
         /// `proxy65.listen`: file transfers between clients.
         Proxy65 = "proxy65",
     }
     /// The result of a connection to the proxy for file transfers.
     pub ProxyConnection {
-        /// The connection was joined with that of the other party.
+        /// The connection was paired with the other party's.
         Activated = "activated",
-        /// The handshake was not that of a bytestream, or the bytestream had two connections already.
+        /// The handshake was invalid, or the bytestream already had two connections.
         Refused = "refused",
-        /// The client has closed the connection before the activation.
+        /// The client disconnected before activation.
         Closed = "closed",
         /// There was no activation within `proxy65.activation_timeout_s`.
         Timeout = "timeout",
@@ -88,21 +88,21 @@ labels! {
     }
     /// An event on a stream from another server.
     pub IncomingEvent {
-        /// The server has proven a domain by its certificate.
+        /// The remote server authenticated with its certificate.
         Certificate = "certificate",
-        /// The server has proven a domain by dialback.
+        /// The remote server authenticated by dialback.
         Dialback = "dialback",
-        /// An attempt to prove a domain has failed.
+        /// Authentication failed.
         NotAuthenticated = "not_authenticated",
-        /// The TLS handshake has failed.
+        /// The TLS handshake failed.
         TlsFailed = "tls_failed",
-        /// A valid stanza has arrived.
+        /// A valid stanza was received.
         Stanza = "stanza",
-        /// A stanza has violated RFC 6120 §8, and was refused or dropped.
+        /// A stanza violated RFC 6120 §8, and was refused or dropped.
         Malformed = "malformed",
         /// A stanza was refused because of the limits for strangers.
         StrangerRefused = "stranger_refused",
-        /// The stream is not read for a while, because of `federation.bytes_per_second`.
+        /// The stream was throttled by `federation.bytes_per_second`.
         Paused = "paused",
     }
     /// Why a connection was closed right after it was accepted.
@@ -118,7 +118,7 @@ labels! {
     }
     /// The result of storing a message.
     pub StoreResult {
-        /// The message was stored as the accounts of its sender and its receiver have configured it.
+        /// The message was stored according to the sender's and the recipient's settings.
         Stored = "kept",
         /// The store did not accept the message, because it has no space or is not available. The sender gets an error, or its
 /// stream ends.
@@ -139,17 +139,17 @@ Refused = "refused",
     pub WebAnswer {
         /// A WebSocket was opened.
         WebSocket = "websocket",
-        /// This node has answered a request for BOSH.
+        /// This node served a BOSH request.
         Bosh = "bosh",
         /// A request was for a BOSH session of another node.
         BoshForwarded = "bosh_forwarded",
-        /// The client has to repeat a request for BOSH (status 503).
+        /// The client must retry a BOSH request (status 503).
         BoshBusy = "bosh_busy",
         /// The request for host-meta (XEP-0156) was answered.
         HostMeta = "host_meta",
-        /// A request for the page of an invitation was answered.
+        /// An invitation page was served.
         Invitation = "invitation",
-        /// A certificate authority has got the answer to its challenge.
+        /// An ACME challenge response was served.
         AcmeChallenge = "acme_challenge",
         /// Refused, because `web.allowed_origins` does not contain the origin of the web page.
         Origin = "origin",
@@ -162,7 +162,7 @@ Refused = "refused",
         Uploaded = "uploaded",
         /// A file or a part of it was sent to a client, or the client had it already.
         Downloaded = "downloaded",
-        /// A client has asked whether a file exists or which methods it can use.
+        /// A HEAD or OPTIONS request was served.
         Asked = "asked",
         /// The request was refused.
         Refused = "refused",
@@ -187,9 +187,9 @@ Refused = "refused",
     pub AcmeOrder {
         /// The certificate is in the store.
         Issued = "issued",
-        /// The authority has refused the request, or could not verify the name.
+        /// The CA rejected the request or could not validate the name.
         Refused = "refused",
-        /// The authority could not be reached, has failed, or has demanded a pause.
+        /// The CA was unreachable, failed, or asked the server to retry later.
         Failed = "failed",
     }
     /// The kind of a source of accounts.
@@ -207,7 +207,7 @@ Refused = "refused",
         Accepted = "accepted",
         /// The user is unknown, or the password or token is wrong.
         Refused = "refused",
-        /// The source has given no usable answer in time.
+        /// The source gave no usable response in time.
         Unavailable = "unavailable",
     }
     /// The result of a TLS handshake.
@@ -245,7 +245,7 @@ Refused = "refused",
         Sent = "sent",
         /// The notification was not sent now, because too many were waiting or the store did not answer.
         Dropped = "dropped",
-        /// The push service did not answer, or answered with an error. The notification is repeated.
+        /// The push service timed out or returned an error. The notification is retried.
         Failed = "failed",
         /// The registration was removed: its service does not know the node, or has failed for a week.
         Disabled = "disabled",
@@ -289,7 +289,7 @@ Refused = "refused",
         Delivered = "delivered",
         /// The server has handled the stanza, for itself or for an account.
         Handled = "handled",
-        /// The message was stored, because its receiver was absent.
+        /// The message was stored because its recipient was offline.
         Pending = "kept",
         /// The stanza could not be delivered, and its sender got an error.
         Bounced = "bounced",
@@ -302,7 +302,7 @@ Refused = "refused",
         Blocked = "blocked",
         /// The filter of a module has stopped the stanza.
         Filter = "filter",
-        /// The stanza violated RFC 6120 §8 and was an answer itself, so an error is not permitted.
+        /// The stanza violated RFC 6120 §8 and was itself a response, so an error is not permitted.
         Malformed = "malformed",
         /// The stanza could not be delivered, and an error is not permitted.
         Undeliverable = "undeliverable",
@@ -310,7 +310,7 @@ Refused = "refused",
         MailboxFull = "mailbox_full",
         /// The presence of an occupant was discarded, because too much of it was waiting for the client.
         OccupantsFull = "occupants_full",
-        /// The session already had the message, because it arrived in two ways.
+        /// The message was a duplicate that reached the session by a second path.
         Twice = "twice",
         /// A pubsub notification was overtaken by a later one about the same item or node.
         Outdated = "outdated",
@@ -328,20 +328,20 @@ Refused = "refused",
         LogoutsFull = "logouts_full",
         /// The message was pending for longer than `offline.expiry_days`.
         Expired = "expired",
-        /// The stanza belonged to an endless chain of answers, which is an error in this server.
+        /// The stanza was part of a response loop, which is a bug in this server.
         Loop = "loop",
     }
     /// The result of a request that the server itself has sent.
     pub OwnRequest {
-        /// The answer was a result.
+        /// The response was a result.
         Result = "result",
-        /// The answer was an error.
+        /// The response was an error.
         Error = "error",
-        /// No answer arrived in time.
+        /// The request timed out.
         TimedOut = "timed_out",
-        /// An answer was ignored, because it arrived too late, twice or from another address.
+        /// A response was ignored because it was late, a duplicate, or from the wrong address.
         Ignored = "ignored",
-        /// The request was not sent, because too many were waiting for an answer.
+        /// The request was not sent because too many were in flight.
         Refused = "refused",
     }
     /// The result of the handshake of an external component (XEP-0114 §3).

@@ -72,11 +72,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Hash of all configuration keys that a reload can change. Nodes with the same values have the same hash.",
     ),
-    counter("althing_config_reloads_total", &["result"], "Reloads of the configuration."),
+    counter("althing_config_reloads_total", &["result"], "Configuration reloads."),
     gauge(
         "althing_config_last_reload_successful",
         &[],
-        "0 if the last reload was refused, so that the node still uses the configuration from before.",
+        "0 if the last reload failed and the node is still using the previous configuration.",
     ),
     gauge("althing_sessions", &[], "Sessions on this node."),
     gauge("althing_connections", &["listener"], "Open connections of clients and components."),
@@ -94,14 +94,9 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_operations_total",
         &["operation", "outcome"],
-        "Calls by the HTTP API, the command line and ad-hoc commands. The outcome is `ok` or the kind of the error.",
+        "Operations called through the HTTP API, the command line and ad-hoc commands. The outcome is `ok` or the error type.",
     ),
-    histogram(
-        "althing_operation_duration_seconds",
-        WAITING,
-        &["operation"],
-        "Time that these calls have taken.",
-    ),
+    histogram("althing_operation_duration_seconds", WAITING, &["operation"], "Duration of operation calls."),
     counter(
         "althing_events_total",
         &[],
@@ -110,7 +105,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_event_log_bytes",
         &[],
-        "Size of the event log with the audit log, on that node; 0 on the others.",
+        "Size of the event log and audit log, reported by the node that writes them; 0 on other nodes.",
     ),
     counter(
         "althing_audit_failures_total",
@@ -126,25 +121,21 @@ pub const METRICS: &[Metric] = &[
         "althing_filter_question_duration_seconds",
         WAITING,
         &[],
-        "Time that messages have waited for the URL of a rule, including the wait for their turn.",
+        "Time that messages waited for a rule's filter service, including queueing.",
     ),
     gauge(
         "althing_webhook_lag_seconds",
         &[],
-        "Age of the oldest event that waits for one of the webhooks that this node holds. 0 if none waits.",
+        "Age of the oldest undelivered event among this node's webhooks. 0 if there is no backlog.",
     ),
-    counter("althing_webhook_events_total", &[], "Events that the endpoints of webhooks have accepted."),
-    counter(
-        "althing_webhook_failures_total",
-        &[],
-        "Requests to webhooks that have failed, and are repeated.",
-    ),
+    counter("althing_webhook_events_total", &[], "Events accepted by webhook endpoints."),
+    counter("althing_webhook_failures_total", &[], "Failed webhook requests, which are retried."),
     counter(
         "althing_webhook_gaps_total",
         &[],
-        "Times that the log no longer had the events that a webhook was to get next.",
+        "Gaps: times that events left the log before a webhook had received them.",
     ),
-    gauge("althing_bosh_sessions", &[], "BOSH sessions that this node owns, also before their login."),
+    gauge("althing_bosh_sessions", &[], "BOSH sessions owned by this node, including unauthenticated ones."),
     counter(
         "althing_bosh_sessions_failed_total",
         &[],
@@ -156,76 +147,72 @@ pub const METRICS: &[Metric] = &[
         &["direction"],
         "Bytes of uploaded files that were received from clients or sent to them.",
     ),
-    gauge(
-        "althing_file_copies_missing",
-        &[],
-        "Uploaded files of which this node of a cluster has yet to make its copy.",
-    ),
+    gauge("althing_file_copies_missing", &[], "Uploaded files not yet replicated to this node."),
     gauge(
         "althing_files_unavailable",
         &[],
-        "Uploaded files that this node of a cluster cannot copy, because no node that is up has them.",
+        "Uploaded files that this node cannot replicate because no running node has them.",
     ),
     counter(
         "althing_proxy65_connections_total",
         &["result"],
-        "Connections to the proxy for file transfers (XEP-0065).",
+        "Connections to the file transfer proxy (XEP-0065).",
     ),
-    gauge("althing_proxy65_transfers", &[], "File transfers that the proxy relays now."),
+    gauge("althing_proxy65_transfers", &[], "File transfers in progress through the proxy."),
     counter("althing_proxy65_bytes_total", &[], "Bytes that the proxy has relayed."),
     counter(
         "althing_unreadable_xml_total",
         &[],
         "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
     ),
-    counter("althing_s2s_incoming_total", &["event"], "Events on streams from other servers."),
+    counter("althing_s2s_incoming_total", &["event"], "Events on incoming server-to-server streams."),
     gauge(
         "althing_s2s_streams",
         &["direction"],
-        "Authenticated streams to (`out`) and from (`in`) other servers.",
+        "Authenticated streams to (`out`) and from (`in`) remote servers.",
     ),
     counter(
         "althing_s2s_connection_attempts_total",
         &["outcome"],
-        "Attempts to open a stream to another server: `connected`, `no_service`, `forbidden`, `unreachable`, `timeout`, `tls` or `refused`.",
+        "Attempts to open a stream to a remote server: `connected`, `no_service`, `forbidden`, `unreachable`, `timeout`, `tls` or `refused`.",
     ),
     counter(
         "althing_s2s_outgoing_stanzas_total",
         &["outcome"],
-        "Stanzas for other servers that these have confirmed (`sent`), or that were refused or given up (`failed`).",
+        "Stanzas for remote servers that were acknowledged (`sent`), or rejected or abandoned (`failed`).",
     ),
     gauge(
         "althing_s2s_pairs",
         &[],
-        "Pairs of domains for which this node sends, with or without an open stream.",
+        "Outgoing domain pairs handled by this node, with or without an open stream.",
     ),
     gauge(
         "althing_s2s_outbox_messages",
         &[],
-        "Stored stanzas that wait for the other servers of these pairs; read every 10 s.",
+        "Stored stanzas queued for remote servers in this node's outboxes; sampled every 10 s.",
     ),
     gauge(
         "althing_s2s_outbox_usage_ratio",
         &[],
-        "Used part of the fullest of these outboxes, by `federation.outbox_messages` or `federation.outbox_mib`. At 1, it refuses messages.",
+        "Utilization of this node's fullest outbox, relative to `federation.outbox_messages` or `federation.outbox_mib`. At 1, it refuses messages.",
     ),
-    gauge("althing_s2s_queued_bytes", &[], "Size of the stanzas that wait for these servers in memory only."),
-    gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
-    gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
+    gauge("althing_s2s_queued_bytes", &[], "Size of the stanzas queued for remote servers in memory only."),
+    gauge("althing_rooms", &[], "Occupied rooms hosted by this node."),
+    gauge(
+        "althing_room_occupants",
+        &[],
+        "Occupants of the rooms hosted by this node, wherever their clients are connected.",
+    ),
     gauge(
         "althing_room_requests_waiting",
         &[],
         "Stanzas from this node that their rooms have not handled yet.",
     ),
-    counter(
-        "althing_room_messages_total",
-        &[],
-        "Messages to all occupants that the rooms of this node have accepted.",
-    ),
+    counter("althing_room_messages_total", &[], "Group chat messages accepted by this node's rooms."),
     counter(
         "althing_room_loads_total",
         &[],
-        "Rooms that this node has read from the store: at their first use, or to take them over.",
+        "Rooms that this node loaded from the store, on first use or takeover.",
     ),
     counter(
         "althing_room_catch_ups_total",
@@ -252,18 +239,18 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_tls_certificate_expiry_timestamp_seconds",
         &[],
-        "Time at which the TLS certificate for clients expires, in seconds since 1970.",
+        "Expiry of the client-facing TLS certificate, as a Unix timestamp.",
     ),
-    counter("althing_acme_orders_total", &["result"], "Attempts of this node to get a certificate by ACME."),
+    counter("althing_acme_orders_total", &["result"], "ACME certificate orders attempted by this node."),
     gauge(
         "althing_acme_names_missing",
         &[],
-        "Names for which this node has no certificate by ACME, or an expired one.",
+        "Names whose ACME certificate is missing or expired on this node.",
     ),
     gauge(
         "althing_acme_names_failing",
         &[],
-        "Names that need a new certificate by ACME, and whose last attempt has failed.",
+        "Names that need a new ACME certificate and whose last order failed.",
     ),
     counter("althing_logins_total", &["mechanism", "result"], "Completed SASL logins, successful or not."),
     counter(
@@ -274,30 +261,26 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_source_requests_total",
         &["source", "result"],
-        "Logins and lookups of recipients that a source of accounts had to decide.",
+        "Logins and recipient lookups handled by an external account source.",
     ),
     counter(
         "althing_source_failures_total",
         &["source"],
-        "Failures of a source of accounts, also if another of its servers or older keys have served the request.",
+        "Account source failures, including those masked by a fallback server or cached keys.",
     ),
     gauge(
         "althing_directories_failing",
         &[],
-        "Directories whose last synchronization has failed, on whichever node. `althing directory status` shows why.",
+        "Directories whose last synchronization has failed, on any node. `althing directory status` shows why.",
     ),
-    histogram("althing_source_duration_seconds", WAITING, &[], "Time for a request to a source of accounts."),
+    histogram("althing_source_duration_seconds", WAITING, &[], "Duration of requests to an account source."),
     histogram(
         "althing_session_setup_duration_seconds",
         HANDLING,
         &[],
         "Time from the accepted connection to the bound resource.",
     ),
-    counter(
-        "althing_registrations_total",
-        &["result"],
-        "Attempts of clients to create an account (XEP-0077).",
-    ),
+    counter("althing_registrations_total", &["result"], "In-band registration attempts (XEP-0077)."),
     counter("althing_push_total", &["outcome"], "Push notifications (XEP-0357)."),
     counter("althing_reports_total", &["report"], "Abuse reports by users (XEP-0377) and filter rules."),
     gauge("althing_block_list_entries", &[], "Entries of the real-time block lists that this node applies."),
@@ -321,7 +304,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_stanza_errors_total",
         &["condition"],
-        "Stanza errors that this server has created, except answers to a resource binding.",
+        "Stanza errors that this server has created, except responses to resource binding.",
     ),
     counter(
         "althing_stream_errors_total",
@@ -331,7 +314,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_own_requests_total",
         &["outcome"],
-        "IQ requests that the server itself has sent, and answers to them that it has ignored.",
+        "IQ requests that the server itself has sent, and responses to them that it has ignored.",
     ),
     counter(
         "althing_mailbox_full_total",
@@ -351,7 +334,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_presence_waiting",
         &[],
-        "Presence stanzas that wait until messages are sent, because more than 32 KiB wait for their client.",
+        "Presence stanzas deferred behind messages because their client's backlog exceeds 32 KiB.",
     ),
     gauge(
         "althing_sessions_detached",
@@ -378,14 +361,9 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_turns_waiting",
         &[],
-        "New connections, steps of logins, first presences and ends of sessions that wait for the burst throttle.",
+        "New connections, login steps, initial presences and session closures waiting for the burst throttle.",
     ),
-    histogram(
-        "althing_turn_wait_seconds",
-        WAITING,
-        &[],
-        "Time that these have waited for the burst throttle.",
-    ),
+    histogram("althing_turn_wait_seconds", WAITING, &[], "Time spent waiting for the burst throttle."),
     gauge("althing_components", &[], "Components that are connected to this node."),
     counter(
         "althing_component_handshakes_total",
@@ -435,7 +413,7 @@ pub const METRICS: &[Metric] = &[
         "althing_message_wait_seconds",
         HANDLING,
         &[],
-        "Time from the routing of a message until it is committed, if its account had no other message waiting or being stored: the wait of ordinary users.",
+        "Time from the routing of a message until it is committed, if its account had no other message waiting or being stored: the latency that ordinary users see.",
     ),
     counter("althing_keeps_total", &["result"], "Messages that had to be stored, by the result."),
     counter(
@@ -446,19 +424,19 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_last_backup_timestamp_seconds",
         &[],
-        "Time at which `althing backup` last succeeded through any node, in seconds since 1970; read every minute. 0 if none is known.",
+        "Time at which `althing backup` last succeeded through any node, as a Unix timestamp; read every minute. 0 if none is known.",
     ),
     counter(
         "althing_drain_deferrals_total",
         &[],
-        "Requests to drain this node that had to wait, because the cluster could not spare it. `althing drain` repeats its request.",
+        "Requests to drain this node that had to wait, because the cluster could not spare it. `althing drain` retries.",
     ),
     gauge(
         "althing_memory_limit_bytes",
         &[],
         "Memory of the machine, or the limit of the container or systemd unit if that is lower; read every 5 s. 0 if it is not known.",
     ),
-    gauge("althing_storage_queue_commands", &[], "Writes that wait for the store; measured every 5 s."),
+    gauge("althing_storage_queue_commands", &[], "Writes queued for the store; sampled every 5 s."),
     gauge("althing_storage_size_bytes", &[], "Size of the store on the disk; measured every 5 s."),
     gauge("althing_storage_free_bytes", &[], "Free space on the disk of the store; measured every second."),
     gauge(
@@ -500,25 +478,25 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         &["group"],
         "Index of the last Raft log entry that this node has applied.",
     ),
-    gauge("althing_raft_voters", &["group"], "Members of the Raft group with a vote."),
-    gauge("althing_raft_learners", &["group"], "Members of the Raft group without a vote."),
+    gauge("althing_raft_voters", &["group"], "Voting members of the Raft group."),
+    gauge("althing_raft_learners", &["group"], "Non-voting members (learners) of the Raft group."),
     gauge(
         "althing_raft_reads_waiting",
         &["group"],
         "Linearizable reads that wait until the leader has been asked for its commit index.",
     ),
-    counter(
-        "althing_raft_leader_changes_total",
-        &["group"],
-        "Changes of the leader that this node has noticed.",
-    ),
+    counter("althing_raft_leader_changes_total", &["group"], "Leader changes seen by this node."),
     counter(
         "althing_raft_snapshot_failures_total",
         &["group"],
         "Snapshots that this node, as the leader, could not transfer to a reachable member: a disk was full, or the connection broke.",
     ),
     counter("althing_raft_proposals_total", &["group"], "Batches of commands that this node has proposed."),
-    counter("althing_raft_commands_total", &["group"], "Commands in these batches."),
+    counter(
+        "althing_raft_commands_total",
+        &["group"],
+        "Commands in the batches that this node has proposed.",
+    ),
     histogram(
         "althing_raft_proposal_duration_seconds",
         DISK,
@@ -543,7 +521,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     gauge(
         "althing_cluster_replicas_may_fail",
         &[],
-        "Replicas that may still fail, as this node sees it. It is negative if the node reaches no majority.",
+        "Replicas that can fail without losing quorum, as seen by this node. Negative if it cannot reach a quorum.",
     ),
     gauge("althing_cluster_members", &[], "Members of the cluster, including those that are down."),
     counter(
@@ -554,13 +532,17 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     counter(
         "althing_cluster_balance_closed_total",
         &[],
-        "Connections of idle clients that this node has closed because it had more sessions than the others.",
+        "Idle client connections that this node closed to rebalance sessions.",
     ),
-    counter("althing_cluster_balance_moved_total", &[], "Clients that have then continued on another node."),
+    counter(
+        "althing_cluster_balance_moved_total",
+        &[],
+        "Clients that resumed on another node after rebalancing.",
+    ),
     gauge(
         "althing_cluster_certificate_expiry_timestamp_seconds",
         &[],
-        "Time at which the certificate for connections between nodes expires, in seconds since 1970.",
+        "Expiry of the node's cluster certificate, as a Unix timestamp.",
     ),
     gauge(
         "althing_link_up",
@@ -570,9 +552,13 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     gauge(
         "althing_link_waiting",
         &["peer", "lane"],
-        "Tasks and requests for the other node that wait to be sent or answered.",
+        "Tasks and requests for the peer that are queued or in flight.",
     ),
-    gauge("althing_link_waiting_bytes", &["peer", "lane"], "Size of these tasks and requests."),
+    gauge(
+        "althing_link_waiting_bytes",
+        &["peer", "lane"],
+        "Size of the tasks and requests for the peer that are queued or in flight.",
+    ),
     counter(
         "althing_link_connects_total",
         &["peer", "lane"],
@@ -581,7 +567,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     counter(
         "althing_link_resent_total",
         &["peer", "lane"],
-        "Frames that were sent again after the lane had been connected again.",
+        "Frames retransmitted after the lane reconnected.",
     ),
     counter(
         "althing_tasks_sent_total",
@@ -650,24 +636,24 @@ pub const DATABASE_METRICS: &[Metric] = &[
     gauge("althing_database_full", &[], "1 if the database has reported a full disk in the last seconds."),
     counter("althing_database_transactions_total", &[], "Committed transactions of this node."),
     counter("althing_database_changes_total", &[], "Changes in the committed transactions."),
-    counter("althing_database_round_trips_total", &[], "Round trips to the database for changes."),
+    counter("althing_database_round_trips_total", &[], "Database round trips for writes."),
     counter(
         "althing_database_misses_total",
         &[],
-        "Round trips for rows that a change or a query had not named ahead.",
+        "Round trips for rows that a write or query had not prefetched.",
     ),
     counter(
         "althing_database_deferred_total",
         &[],
-        "Changes that were put off to a later transaction, because another node had locked their rows.",
+        "Changes that were deferred to a later transaction, because another node had locked their rows.",
     ),
     counter(
         "althing_database_lock_waits_total",
         &[],
         "Transactions that waited for the locks of other nodes.",
     ),
-    counter("althing_database_retries_total", &[], "Transactions that failed and were repeated."),
-    counter("althing_database_connects_total", &[], "Connections that the node has opened for changes."),
+    counter("althing_database_retries_total", &[], "Transactions that failed and were retried."),
+    counter("althing_database_connects_total", &[], "Write connections opened by this node."),
     counter("althing_database_queries_total", &[], "Queries of this node."),
     counter("althing_database_query_round_trips_total", &[], "Round trips to the database for queries."),
     counter(
@@ -683,7 +669,7 @@ pub const PROCESS_METRICS: &[(&str, &str)] = &[
     ("process_max_fds", "Maximum number of open file descriptors."),
     ("process_open_fds", "Open file descriptors."),
     ("process_resident_memory_bytes", "Resident memory."),
-    ("process_start_time_seconds", "Start time of the process, in seconds since 1970."),
+    ("process_start_time_seconds", "Start time of the process, as a Unix timestamp."),
     ("process_threads", "Threads of the process."),
     ("process_virtual_memory_bytes", "Virtual memory."),
 ];
@@ -702,8 +688,8 @@ fn push_row(out: &mut String, metric: &Metric) {
 #[must_use]
 pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut out = "# Metrics\n\n\
-         Made by `althing reference metrics`; do not edit.\n\n\
-         `GET /metrics` on `listen.http` returns these metrics in the text format of Prometheus. Times are in seconds, sizes in bytes.\n\n\
+         Generated by `althing reference metrics`; do not edit.\n\n\
+         `GET /metrics` on `listen.http` returns these metrics in the Prometheus text format. Times are in seconds, sizes in bytes.\n\n\
          | name | kind | labels | meaning |\n|---|---|---|---|\n"
         .to_owned();
     METRICS.iter().for_each(|metric| push_row(&mut out, metric));
@@ -714,7 +700,7 @@ pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> St
     out.push_str("\nAdditional metrics of a node that uses PostgreSQL:\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n");
     DATABASE_METRICS.iter().for_each(|metric| push_row(&mut out, metric));
     out.push_str(
-        "\nValues of labels. Error conditions and SASL mechanisms have the names from their RFCs. A mechanism that the server\n\
+        "\nLabel values. Error conditions and SASL mechanisms have the names from their RFCs. A mechanism that the server\n\
          does not support is counted as `other`.\n\n| metric | label | value | meaning |\n|---|---|---|---|\n",
     );
     for (metric, label, values) in VALUES {
@@ -725,7 +711,7 @@ pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> St
     for (name, title) in modules {
         out.push_str(&format!("| `althing_module_handled_total` | `module` | `{name}` | {title} |\n"));
     }
-    out.push_str("\nMetrics of the process, on Linux only:\n\n| name | meaning |\n|---|---|\n");
+    out.push_str("\nProcess metrics, on Linux only:\n\n| name | meaning |\n|---|---|\n");
     for (name, help) in PROCESS_METRICS {
         out.push_str(&format!("| `{name}` | {help} |\n"));
     }

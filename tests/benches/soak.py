@@ -27,7 +27,7 @@ FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
 DAY_S = 120
-# How long a message stays: a day, `MIN_ROUND_INTERVAL` of server/node/src/retention.rs, and a minute for the round.
+# How long a message stays: a day, `MIN_ROUND_INTERVAL` of server/services/src/retention.rs, and a minute for the round.
 MAX_AGE_S = DAY_S + 2 * 60
 EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
 SETTINGS = {

@@ -6,9 +6,9 @@
 mod cursor;
 #[path = "../../../server/modules/src/inbox/position.rs"]
 mod position;
-#[path = "../../../server/node/src/operations/keys/secret.rs"]
+#[path = "../../../server/admin/src/operations/keys/secret.rs"]
 mod secret;
-#[path = "../../../server/node/src/api/syntax.rs"]
+#[path = "../../../server/admin/src/api/syntax.rs"]
 mod syntax;
 
 use std::fmt::{Debug, Display};

@@ -2,7 +2,7 @@
 //! parts of a name apart.
 #![no_main]
 
-#[path = "../../../server/node/src/directory/dn.rs"]
+#[path = "../../../server/services/src/directory/dn.rs"]
 mod dn;
 
 use dn::normalize;

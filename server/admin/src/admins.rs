@@ -12,7 +12,7 @@ use althing_storage::{GetAccount, StorageError};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Logs each address in `xmpp.admins` that has no account. Retries until the store answers or the node stops.
-pub(super) async fn warn_missing_admins(node: &NodeContext) {
+pub async fn warn_missing_admins(node: &NodeContext) {
     while !*node.stopping.borrow() {
         match missing(node).await {
             Ok(missing) => {

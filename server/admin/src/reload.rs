@@ -21,8 +21,8 @@ use althing_storage::StoredDomain;
 use super::admin::Health;
 use super::admin::protocol::ReloadReport;
 use super::admins::warn_missing_admins;
+use super::certificates::{publish_certificate, warn_uncovered_domains};
 use super::domains;
-use super::parts::{publish_certificate, warn_about_settings, warn_uncovered_domains};
 use super::telemetry::LogFilter;
 
 /// Where the configuration of a node comes from.
@@ -41,7 +41,8 @@ pub struct Reloader {
 }
 
 impl Reloader {
-    pub(super) fn new(context: Arc<NodeContext>, health: Arc<Health>, source: Source) -> Self {
+    /// Creates a reloader for a node that was started from `source`.
+    pub fn new(context: Arc<NodeContext>, health: Arc<Health>, source: Source) -> Self {
         context.metrics.config_loaded(context.config().fingerprint());
         Reloader { context, health, source }
     }
@@ -139,4 +140,13 @@ impl Reloader {
         node.offer(stream);
         Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })
     }
+}
+
+/// Logs the settings that do not have their effect, and returns the texts.
+pub fn warn_about_settings(config: &Config) -> Vec<String> {
+    let warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
+    for reason in &warnings {
+        warn!(reason, "a setting does not have its effect");
+    }
+    warnings
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use hyper::{HeaderMap, Response, StatusCode};
 
-use althing_node::operations::console::hash_of;
+use althing_admin::operations::console::hash_of;
 
 use crate::router::with;
 

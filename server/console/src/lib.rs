@@ -20,8 +20,8 @@ use althing_engine::core::context::NodeContext;
 
 /// The imports of most pages.
 mod prelude {
-    pub(crate) use althing_node::operations::Error;
-    pub(crate) use althing_node::operations::values::Limit;
+    pub(crate) use althing_admin::operations::Error;
+    pub(crate) use althing_admin::operations::values::Limit;
     pub(crate) use maud::{Markup, html};
 
     pub(crate) use crate::form::Form;
@@ -42,7 +42,7 @@ struct Console {
 /// Serves the console at the ports of the node's API.
 pub fn serve(node: &NodeContext) {
     let console = Arc::new(Console::default());
-    althing_node::api::serve_console(node, move |node, client, request| {
+    althing_admin::api::serve_console(node, move |node, client, request| {
         Box::pin(router::answer(Arc::clone(&console), node, client, request))
     });
 }

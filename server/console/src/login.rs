@@ -8,11 +8,11 @@ use maud::{Markup, html};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
+use althing_admin::operations::console::{hash_of, new_secret};
+use althing_admin::operations::{Error, ErrorKind};
 use althing_engine::auth::check_password;
 use althing_engine::auth::slowdown::{Attempt, record_login};
 use althing_engine::core::context::NodeContext;
-use althing_node::operations::console::{hash_of, new_secret};
-use althing_node::operations::{Error, ErrorKind};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::Secret;
 use althing_proto::stream::PasswordVerdict;

@@ -11,9 +11,9 @@ use hyper::{Method, Request, Response, StatusCode};
 use maud::{Markup, html};
 use tracing::{Instrument as _, info_span};
 
+use althing_admin::api::read_body;
+use althing_admin::operations::{Error, ErrorKind};
 use althing_engine::core::context::NodeContext;
-use althing_node::api::read_body;
-use althing_node::operations::{Error, ErrorKind};
 
 use crate::pages::SECTIONS;
 use crate::syntax::{Fields, is_same_origin, text, url};

@@ -14,9 +14,9 @@ use ring::hmac;
 use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
+use althing_admin::operations::console::hash_of;
+use althing_admin::operations::{Caller, Error, Role, Scope};
 use althing_engine::core::context::NodeContext;
-use althing_node::operations::console::hash_of;
-use althing_node::operations::{Caller, Error, Role, Scope};
 use althing_proto::jid::Jid;
 use althing_storage::{
     ConsoleLogin, GetAccountStatus, GetApiKey, GetConsoleLogin, MAX_CONSOLE_LOGINS, StorageError,

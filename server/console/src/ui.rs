@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use althing_node::operations::Error;
+use althing_admin::operations::Error;
 use althing_proto::time::Timestamp;
 
 use crate::visit::Visit;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use maud::Markup;
 use tokio::time::timeout;
 
+use althing_admin::operations::{Caller, Error, ErrorKind, Operation, Operations};
 use althing_engine::core::context::NodeContext;
-use althing_node::operations::{Caller, Error, ErrorKind, Operation, Operations};
 
 use crate::Console;
 use crate::session::Session;

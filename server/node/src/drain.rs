@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tracing::{info, warn};
 
+pub use althing_admin::drain::{Drain, DrainStage};
 use althing_cluster::cluster::Cluster;
 use althing_cluster::controller::{MemberReply, MemberRequest, MembershipState};
 
@@ -13,47 +13,6 @@ use super::{Node, stop};
 
 /// Interval at which a node renews its permission to stop.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How far a node is drained. It only advances.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DrainStage {
-    /// The node serves.
-    Serving,
-    /// The node hands its sessions over.
-    HandingOver {
-        /// Whether the other nodes keep serving, so that the sessions must not reach them all at once.
-        is_paced: bool,
-    },
-    /// The node has no sessions, no rooms and no leadership.
-    Drained,
-}
-
-/// The stage of a node, which the admin socket reads and advances.
-#[derive(Debug, Clone)]
-pub struct Drain(watch::Sender<DrainStage>);
-
-impl Default for Drain {
-    fn default() -> Self {
-        Drain(watch::Sender::new(DrainStage::Serving))
-    }
-}
-
-impl Drain {
-    /// The present stage.
-    #[must_use]
-    pub fn stage(&self) -> DrainStage {
-        *self.0.borrow()
-    }
-
-    /// Begins to hand everything over, unless that has begun.
-    pub fn begin(&self, is_paced: bool) {
-        self.0.send_modify(|stage| {
-            if *stage == DrainStage::Serving {
-                *stage = DrainStage::HandingOver { is_paced };
-            }
-        });
-    }
-}
 
 impl Node {
     /// Drains the node when an operator or the cluster asks for it. Never returns: a drained node keeps running, and keeps its vote,

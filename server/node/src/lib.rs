@@ -1,37 +1,20 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
-pub mod acme;
-pub mod admin;
-mod admins;
-pub mod api;
-pub mod backup;
 pub mod cluster;
-pub mod database;
-mod directory;
-mod domains;
 pub mod drain;
-mod erasure;
-pub mod events;
-pub mod history;
-pub mod identity;
 mod memory_limit;
-pub mod missing_keys;
-pub mod operations;
+pub mod offline;
 mod parts;
-mod privileges;
+mod paths;
+pub mod probes;
 mod recovery;
 mod rejoin;
-mod reload;
-mod renewal;
-mod retention;
 mod stop;
 mod storage_format;
 pub mod tasks;
-pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod ticks;
-mod webhooks;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -43,6 +26,8 @@ use prometheus::Registry as MetricsRegistry;
 use tokio::task::JoinHandle;
 use tracing::info;
 
+use althing_admin::admins;
+use althing_admin::reload::warn_about_settings;
 use althing_base::config::{Backend, Config};
 use althing_base::metrics::{DatabaseCollector, Listener, NodeMetrics};
 use althing_base::runtime::workers::Workers;
@@ -57,6 +42,8 @@ use althing_engine::session::stream_management::stream_records;
 use althing_engine::session::{bans, handoff, last_logins, node_loss};
 use althing_modules::{anonymous, proxy65, rooms, upload};
 use althing_net::listener;
+use althing_services::certificates::renewal;
+use althing_services::{directory, domains, retention, webhooks};
 use althing_storage::StorageError;
 
 use admin::http::ProbeServer;
@@ -68,8 +55,8 @@ use drain::{Drain, DrainStage};
 use identity::Identity;
 use operations::Operations;
 use operations::ad_hoc::REGISTRY;
-use parts::{CoreServices, load_tls, warn_about_settings};
-pub use reload::{Reloader, Source};
+use parts::{CoreServices, load_tls};
+pub use paths::*;
 
 /// How long the start of a node waits for the secret of message ids. A node whose cluster has no majority starts all the same.
 const MAX_SECRET_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -157,7 +144,7 @@ impl Node {
             tls,
             modules: REGISTRY,
         })?;
-        parts::add_state(&mut context)?;
+        althing_admin::add_state(&mut context)?;
         let context = Arc::new(context);
         context.offer(Clone::clone(&*context.stream_config()));
         domains::expect_read(&context);

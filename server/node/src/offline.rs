@@ -16,14 +16,13 @@ use althing_engine::routing::rooms::requests::LocalRooms;
 use althing_modules::REGISTRY;
 use althing_storage::Storage;
 
-use super::protocol::{Answer, Request};
-use super::{NodeAdmin, operator, status, users};
-use crate::operations::OPERATOR_NAME;
+use crate::admin::protocol::{Answer, Request};
+use crate::admin::{NodeAdmin, status};
+use crate::stop;
 use crate::tasks::NodeExecutor;
-use crate::{parts, stop};
 
 /// A node around an open store, without sockets, sessions and periodic tasks.
-pub struct OfflineAdmin(NodeAdmin);
+pub struct OfflineAdmin(NodeAdmin, Arc<NodeContext>);
 
 impl OfflineAdmin {
     /// Creates the node. It must be called in a runtime.
@@ -54,12 +53,12 @@ impl OfflineAdmin {
             tls: None,
             modules: REGISTRY,
         })?;
-        parts::add_state(&mut context)?;
+        althing_admin::add_state(&mut context)?;
         // No room is started: each one reads its rows when the server runs it.
         context.add_state(LocalRooms(|_, _| Box::pin(async { Some(Vec::new()) })));
         let context = Arc::new(context);
         executor.set_node(&context);
-        Ok(OfflineAdmin(NodeAdmin::new(Arc::clone(&context), status::single(&context), None)))
+        Ok(OfflineAdmin(NodeAdmin::new(Arc::clone(&context), status::single(&context), None), context))
     }
 
     /// Answers a request. Afterwards the store can be closed.
@@ -67,16 +66,8 @@ impl OfflineAdmin {
     /// # Errors
     /// The request has failed.
     pub async fn ask(&self, request: Request) -> anyhow::Result<Answer> {
-        let operations = &self.0.operations;
-        let answering = async {
-            match request {
-                // Without a timeout, because nothing would go on with it.
-                Request::UserDelete { jid } => users::delete(operations, jid).await.map_err(Into::into),
-                request => Box::pin(self.0.perform(request)).await,
-            }
-        };
-        let answer = OPERATOR_NAME.scope(operator::own_name().await, answering).await;
-        stop::wait_for_background_jobs(&operations.node).await;
+        let answer = self.0.answer_offline(request).await;
+        stop::wait_for_background_jobs(&self.1).await;
         answer
     }
 }

@@ -15,16 +15,14 @@ use althing_cluster::link::Links;
 use althing_cluster::link::hello::ClusterId;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{LocalRoutes, Routes};
-use althing_engine::core::context::NodeContext;
+use althing_services::certificates::{publish_certificate, warn_uncovered_domains};
 use althing_storage::{EmbeddedOptions, Storage};
 
 use super::acme::{self, Copies};
 use super::admin::Health;
-use super::backup::making::CurrentBackup;
 use super::cluster::ClusterPart;
 use super::database::{Database, ensure_unused};
 use super::identity::ensure_alone;
-use super::operations::CurrentOperations;
 use super::tasks::NodeExecutor;
 
 /// The parts that differ between a single server and a member of a cluster.
@@ -128,49 +126,4 @@ pub(super) fn load_tls(
     warn_uncovered_domains(&tls, config);
     publish_certificate(&tls, metrics, health);
     Ok(Some(Arc::new(tls)))
-}
-
-/// Logs the settings that do not have their effect, and returns the texts.
-pub(super) fn warn_about_settings(config: &Config) -> Vec<String> {
-    let warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
-    for reason in &warnings {
-        warn!(reason, "a setting does not have its effect");
-    }
-    warnings
-}
-
-/// Logs the domains whose clients will refuse the certificate, and returns them. Also logs [`TlsContext::warnings`].
-pub(super) fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<String> {
-    for reason in tls.warnings(config, althing_base::runtime::clock::now()) {
-        warn!(reason, "a certificate is missing or not valid");
-    }
-    let uncovered = tls.uncovered(&config.xmpp.domains);
-    if !uncovered.is_empty() {
-        warn!(
-            ?uncovered,
-            "the certificate is not for all of xmpp.domains: clients of the others will refuse it"
-        );
-    }
-    uncovered
-}
-
-/// Publishes in metrics and health checks when the served certificate expires.
-pub(super) fn publish_certificate(tls: &TlsContext, metrics: &NodeMetrics, health: &Health) {
-    health.set_certificate_expiry(tls.ready_until());
-    metrics.certificate_expires(tls.first_expiry());
-}
-
-/// The runtime state of the parts above the engine and the modules.
-pub(super) fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
-    althing_net::add_state(context)?;
-    context.add_state(CurrentBackup::default());
-    context.add_state(CurrentOperations::default());
-    context.add_state(super::domains::Domains::default());
-    context.add_state(super::operations::audit::Audit::default());
-    context.add_state(super::directory::NewRequests::default());
-    context.add_state(super::events::KnownEnd::default());
-    context.add_state(super::webhooks::Webhooks::default());
-    context.add_state(super::history::History::default());
-    super::api::add_state(context);
-    Ok(())
 }

@@ -25,7 +25,7 @@ use tracing::{debug, error, warn};
 use althing_base::config::Http;
 use althing_cluster::descriptors;
 
-use super::health::{Check, Health};
+use crate::admin::health::{Check, Health};
 
 /// Maximum size of a request head, in bytes.
 const MAX_HEAD: usize = 128 * 1024;

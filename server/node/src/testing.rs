@@ -10,6 +10,6 @@ use crate::tasks::NodeExecutor;
 #[must_use]
 pub fn context() -> NodeContext {
     let mut context = althing_engine::testing::context_with(REGISTRY, NodeExecutor::new(None));
-    crate::parts::add_state(&mut context).unwrap();
+    althing_admin::add_state(&mut context).unwrap();
     context
 }

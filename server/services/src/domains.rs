@@ -49,28 +49,28 @@ impl Default for Domains {
 }
 
 /// Returns the stored domains, and keeps others from replacing the configuration.
-pub(crate) fn lock(node: &NodeContext) -> MutexGuard<'_, Vec<StoredDomain>> {
+pub fn lock(node: &NodeContext) -> MutexGuard<'_, Vec<StoredDomain>> {
     node.state::<Domains>().stored.lock()
 }
 
 /// Records that the store of a node that starts may have domains.
-pub(crate) fn expect_read(node: &NodeContext) {
+pub fn expect_read(node: &NodeContext) {
     node.state::<Domains>().are_known.send_replace(false);
 }
 
 /// Whether the configuration has the added domains. Before, the node would take their rooms and users for those of other servers.
-pub(crate) fn are_known(node: &NodeContext) -> bool {
+pub fn are_known(node: &NodeContext) -> bool {
     *node.state::<Domains>().are_known.borrow()
 }
 
 /// Waits until [`are_known`].
-pub(crate) async fn known(node: &NodeContext) {
+pub async fn known(node: &NodeContext) {
     // The node owns the sender, so the channel cannot be closed.
     let _ = node.state::<Domains>().are_known.subscribe().wait_for(|are_known| *are_known).await;
 }
 
 /// As [`known`], for a limited time. Returns whether they are known.
-pub(crate) async fn are_known_soon(node: &NodeContext) -> bool {
+pub async fn are_known_soon(node: &NodeContext) -> bool {
     are_known(node) || timeout(READ_TIMEOUT, known(node)).await.is_ok()
 }
 
@@ -79,7 +79,7 @@ fn first_version() -> u16 {
 }
 
 /// Whether all nodes know added domains.
-pub(crate) fn is_supported(node: &NodeContext) -> bool {
+pub fn is_supported(node: &NodeContext) -> bool {
     node.storage.engine.has_version(first_version())
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn is_supported(node: &NodeContext) -> bool {
 ///
 /// # Errors
 /// The store does not answer. The domains stay as they are.
-pub(crate) async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
+pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     let domains = node.state::<Domains>();
     let _reading = domains.reading.lock().await;
     let stored = node.storage.ask(ListStoredDomains).await?;
@@ -147,7 +147,7 @@ fn serve(node: &Arc<NodeContext>, config: &Arc<Config>) -> anyhow::Result<()> {
 }
 
 /// Replaces the configuration, and notifies components and the streams of other servers.
-pub(crate) fn set_config(node: &NodeContext, config: &Arc<Config>) {
+pub fn set_config(node: &NodeContext, config: &Arc<Config>) {
     node.set_config(Arc::clone(config));
     node.components().configure(config);
     node.state::<IncomingStreams>().reloads.send_replace(());
@@ -157,7 +157,7 @@ pub(crate) fn set_config(node: &NodeContext, config: &Arc<Config>) {
 ///
 /// # Errors
 /// It has an address of an added domain for something else.
-pub(crate) fn add_to_reloaded(
+pub fn add_to_reloaded(
     node: &NodeContext,
     reloaded: &Config,
     stored: &[StoredDomain],
@@ -182,7 +182,7 @@ async fn end_sessions(node: &NodeContext) {
 }
 
 /// Reads the domains if the cluster can have any. Returns whether they were read.
-pub(crate) async fn try_reload(node: &Arc<NodeContext>) -> bool {
+pub async fn try_reload(node: &Arc<NodeContext>) -> bool {
     if is_supported(node) {
         return reload(node)
             .await
@@ -197,7 +197,7 @@ pub(crate) async fn try_reload(node: &Arc<NodeContext>) -> bool {
 }
 
 /// Reads the domains at intervals, until the task is dropped.
-pub(crate) async fn follow(node: Arc<NodeContext>) {
+pub async fn follow(node: Arc<NodeContext>) {
     loop {
         let delay = match try_reload(&node).await {
             true => RELOAD_INTERVAL,
@@ -209,7 +209,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>) {
 }
 
 /// Makes all nodes read the domains. Returns the number of those that have not confirmed it.
-pub(crate) async fn reload_everywhere(node: &NodeContext) -> usize {
+pub async fn reload_everywhere(node: &NodeContext) -> usize {
     let (task, mut unanswered) = (ReloadDomains {}.into(), 0);
     for (member, reply) in node.links.ask_each(node.nodes_up(), &task, READ_TIMEOUT).await {
         let error = match reply {

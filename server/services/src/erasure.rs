@@ -44,7 +44,8 @@ const PARALLEL_CHANGES: usize = 50;
 /// The stanzas that rooms have passed on come before the account. Its deletion can end a room, and only the room can tell which
 /// occupant id is the user's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Position {
+#[allow(missing_docs, reason = "`stage` describes each variant")]
+pub enum Position {
     #[default]
     Sessions,
     Archives(Bytes),
@@ -69,7 +70,7 @@ pub(crate) enum Position {
 
 impl Position {
     /// The name of the stage, for a person.
-    pub(crate) fn stage(&self) -> &'static str {
+    pub fn stage(&self) -> &'static str {
         match self {
             Position::Sessions => "sessions",
             Position::Archives(_) => "archives of other users",
@@ -86,18 +87,22 @@ impl Position {
 
 /// The numbers of things that one call has removed.
 #[derive(Debug, Default)]
-pub(crate) struct Removed {
-    pub(crate) messages: u64,
-    pub(crate) room_messages: u64,
-    pub(crate) items: u64,
-    pub(crate) reports: u64,
+pub struct Removed {
+    /// Messages outside rooms.
+    pub messages: u64,
+    /// Messages in rooms.
+    pub room_messages: u64,
+    /// Pubsub items.
+    pub items: u64,
+    /// Abuse reports.
+    pub reports: u64,
 }
 
 /// The position after a step; `None` at the end.
 type Next = Result<Option<Position>, RoomError>;
 
 /// Erases `user` for some seconds. Returns the position of the next call; `None` if the erasure is complete.
-pub(crate) async fn erase(
+pub async fn erase(
     node: &Arc<NodeContext>,
     user: &BareJid,
     mut position: Position,

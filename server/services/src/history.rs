@@ -39,7 +39,7 @@ pub struct Sample {
 pub(crate) struct History(Mutex<Vec<Sample>>);
 
 /// The samples of this node.
-pub(crate) fn of_node(node: &NodeContext) -> Vec<Sample> {
+pub fn of_node(node: &NodeContext) -> Vec<Sample> {
     node.state::<History>().0.lock().clone()
 }
 
@@ -55,7 +55,7 @@ pub async fn of_all_nodes(node: &NodeContext) -> Vec<Option<Vec<Sample>>> {
 }
 
 /// Takes the samples, at the same times on all nodes.
-pub(crate) async fn run(node: Arc<NodeContext>) {
+pub async fn run(node: Arc<NodeContext>) {
     let mut before = Sample::default();
     loop {
         let now_ms = node.now().as_millis();

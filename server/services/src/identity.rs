@@ -76,7 +76,7 @@ impl Identity {
     ///
     /// # Errors
     /// The file cannot be read or written.
-    pub(super) fn renew(config: &Config) -> anyhow::Result<()> {
+    pub fn renew(config: &Config) -> anyhow::Result<()> {
         let (mut bytes, path) = (random()?, config.node.data_dir.join(FILE));
         bytes[8..].copy_from_slice(&Identity::load_or_create(config)?.decoy_secret);
         write(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))

@@ -17,7 +17,7 @@ pub const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped.
-pub(super) async fn run(node: Arc<NodeContext>) {
+pub async fn run(node: Arc<NodeContext>) {
     let mut is_known = false;
     loop {
         is_known |= refresh(&node).await.unwrap_or_else(|error| {
@@ -29,7 +29,7 @@ pub(super) async fn run(node: Arc<NodeContext>) {
 }
 
 /// Asks the store and changes the offer. Returns `false` if the cluster cannot have imported accounts, since it has older nodes.
-pub(super) async fn refresh(node: &NodeContext) -> Result<bool, StorageError> {
+pub async fn refresh(node: &NodeContext) -> Result<bool, StorageError> {
     let domains: Vec<DomainPart> = node.stream_config().domains.clone();
     let question =
         GetMissingKeys { domains: domains.iter().map(|domain| domain.as_str().to_owned()).collect() };

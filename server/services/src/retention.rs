@@ -41,7 +41,7 @@ struct Round {
 }
 
 /// Runs until it is dropped. `now` reads the clock.
-pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
+pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     tokio::join!(delete_messages(&node, &now), delete_other_rows(&node, &now));
 }
 

@@ -1,11 +1,12 @@
 //! PURE: where a vCard (XEP-0054) has the fields of a profile.
+#![allow(missing_docs, reason = "each constant is named after its field")]
 
 use althing_proto::ns;
 use althing_proto::xml::Element;
 
 /// The place of a text in a vCard.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Field {
+pub enum Field {
     /// A child of the vCard.
     Plain(&'static str),
     /// One of several parts of a child.
@@ -14,20 +15,20 @@ pub(crate) enum Field {
     Described(&'static str, &'static str),
 }
 
-pub(crate) const FULL_NAME: Field = Field::Plain("FN");
-pub(crate) const GIVEN_NAME: Field = Field::Part("N", "GIVEN");
-pub(crate) const FAMILY_NAME: Field = Field::Part("N", "FAMILY");
-pub(crate) const NICKNAME: Field = Field::Plain("NICKNAME");
-pub(crate) const EMAIL: Field = Field::Described("EMAIL", "USERID");
-pub(crate) const PHONE: Field = Field::Described("TEL", "NUMBER");
-pub(crate) const ORGANIZATION: Field = Field::Part("ORG", "ORGNAME");
-pub(crate) const TITLE: Field = Field::Plain("TITLE");
-pub(crate) const URL: Field = Field::Plain("URL");
-pub(crate) const DESCRIPTION: Field = Field::Plain("DESC");
+pub const FULL_NAME: Field = Field::Plain("FN");
+pub const GIVEN_NAME: Field = Field::Part("N", "GIVEN");
+pub const FAMILY_NAME: Field = Field::Part("N", "FAMILY");
+pub const NICKNAME: Field = Field::Plain("NICKNAME");
+pub const EMAIL: Field = Field::Described("EMAIL", "USERID");
+pub const PHONE: Field = Field::Described("TEL", "NUMBER");
+pub const ORGANIZATION: Field = Field::Part("ORG", "ORGNAME");
+pub const TITLE: Field = Field::Plain("TITLE");
+pub const URL: Field = Field::Plain("URL");
+pub const DESCRIPTION: Field = Field::Plain("DESC");
 
 impl Field {
     /// Its first value. `None` if that is blank.
-    pub(crate) fn read(self, vcard: &Element) -> Option<String> {
+    pub fn read(self, vcard: &Element) -> Option<String> {
         let element = match self {
             Field::Plain(name) => vcard.get_child(name, ns::VCARD)?,
             Field::Part(name, part) => vcard.get_child(name, ns::VCARD)?.get_child(part, ns::VCARD)?,
@@ -40,7 +41,7 @@ impl Field {
     }
 
     /// Replaces its first value. An empty text removes all values.
-    pub(crate) fn write(self, vcard: &mut Element, text: &str) {
+    pub fn write(self, vcard: &mut Element, text: &str) {
         match self {
             Field::Plain(name) => set_child(vcard, name, text),
             Field::Described(name, _) if text.is_empty() => set_child(vcard, name, text),

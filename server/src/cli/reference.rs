@@ -69,7 +69,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/modules/src/invitations/subscription.rs"),
     ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/modules/src/invitations/registration.rs"),
     ("XEP-0227", "Portable Import/Export Format", "server/src/cli/moving"),
-    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/node/src/acme"),
+    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/services/src/acme"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/base/src/tls/mod.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),
@@ -147,8 +147,8 @@ fn specifications() -> String {
     let modules = REGISTRY.iter().map(|module| {
         let spec = module.spec();
         let place = match spec.name {
-            "admin" => "server/node/src/operations/ad_hoc".to_owned(),
-            "privileges" => "server/node/src/privileges".to_owned(),
+            "admin" => "server/admin/src/operations/ad_hoc".to_owned(),
+            "privileges" => "server/admin/src/privileges".to_owned(),
             name => format!("server/modules/src/{name}"),
         };
         (spec.document, spec.version, spec.title, place)

@@ -16,7 +16,7 @@ from harness.xmpp import b64
 from servers import BenchLab, BenchServer, Database, administer, metric
 
 KEEP_ALL = "archive.retention_days = 0"
-# `MIN_ROUND_INTERVAL` in server/node/src/retention.rs. It applies to up to 12,000 accounts.
+# `MIN_ROUND_INTERVAL` in server/services/src/retention.rs. It applies to up to 12,000 accounts.
 ROUND_INTERVAL_S = 60
 # A measurement has at least this much time before and after the beginning of a round.
 BEFORE_ROUND_S, AFTER_ROUND_S = 8, 20

@@ -77,7 +77,7 @@ def test_each_path_of_the_configuration_is_mounted(configuration, container):
 
 
 def test_probes_ask_for_what_the_server_answers(container):
-    source = (ROOT / "server/node/src/admin/http.rs").read_text()
+    source = (ROOT / "server/node/src/probes.rs").read_text()
     served = re.findall(r'"(/\w+)" if is_read =>', source)
     for probe, path in (("startupProbe", "/startupz"), ("livenessProbe", "/livez"), ("readinessProbe", "/readyz")):
         assert container[probe]["httpGet"] == {"path": path, "port": "http"}

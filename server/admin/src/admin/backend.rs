@@ -101,7 +101,11 @@ impl NodeAdmin {
                 Answer::Done { changed: true }
             }
             Request::DatabaseTakeOver { force } => {
-                self.operations.members.database()?.take_over(&self.context, force).await?
+                let what = "the database to forget the sessions of its former owner";
+                match self.operations.members.database()?.take_over(&self.context, force).await? {
+                    Some(changed) => Answer::Done { changed },
+                    None => Answer::Progress { waiting_for: Some(what.to_owned()) },
+                }
             }
             Request::DatabaseCheck => {
                 Answer::Database(Box::new(self.operations.members.database()?.report().await?))

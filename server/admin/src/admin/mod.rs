@@ -1,20 +1,17 @@
-//! The administration interfaces: metrics and health checks over HTTP, and requests over a Unix socket or mutual TLS.
+//! The requests of the command line, over a Unix socket or mutual TLS.
 
 pub mod backend;
 pub mod bans;
-pub mod certificates;
 pub mod client;
 pub mod domain_check;
 pub mod groups;
-pub mod health;
-pub mod http;
 pub mod invitations;
 pub mod line;
 pub mod members;
 pub mod moving;
-pub mod offline;
+mod offline;
 mod operator;
-pub(crate) mod port;
+pub mod port;
 pub mod probe;
 pub mod protocol;
 pub mod remote;
@@ -28,8 +25,8 @@ mod statistics;
 pub mod status;
 pub mod users;
 
+pub use althing_services::acme::report as certificates;
+pub use althing_services::health::{self, Check, Health};
 pub use backend::{AdminBackend, NodeAdmin, account_address};
 pub use client::AdminClient;
-pub use health::{Check, Health};
-pub use http::serve;
 pub use socket::AdminSocket;

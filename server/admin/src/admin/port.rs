@@ -16,7 +16,7 @@ use althing_net::listener;
 
 use super::backend::AdminBackend;
 use super::socket::serve_connection;
-use crate::cluster::AdminTls;
+use crate::certificates::AdminTls;
 use crate::operations::OPERATOR_NAME;
 
 /// Maximum number of connections on all addresses, including those in the handshake.
@@ -29,7 +29,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The open listeners. Dropping this closes them and their connections.
-pub(crate) struct AdminPort {
+pub struct AdminPort {
     _accepting: JoinSet<()>,
 }
 
@@ -46,7 +46,7 @@ impl AdminPort {
     ///
     /// # Errors
     /// An address cannot be used.
-    pub(crate) fn open(
+    pub fn open(
         addresses: &[SocketAddr],
         tls: AdminTls,
         backend: Arc<dyn AdminBackend>,

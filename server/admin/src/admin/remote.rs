@@ -17,7 +17,7 @@ use althing_base::runtime::clock;
 use super::AdminClient;
 use super::protocol::{Answer, Request};
 use super::status::ClusterStatus;
-use crate::cluster::admin_connector;
+use crate::certificates::admin_connector;
 
 /// Timeout for one address, from the connection to the node's status.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The request of `althing servers`.
 
 use crate::operations::server::ListServers;
-pub(crate) use crate::operations::server::NodeLinks;
+pub use crate::operations::server::NodeLinks;
 pub use crate::operations::server::{Link, LinkStream, ServersReport};
 use crate::operations::{Caller, Error, Operations};
 

@@ -218,7 +218,7 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
 }
 
 /// Adds the state of the database to the status from `source`.
-pub(crate) fn with_database(source: StatusSource, database: Arc<Database>) -> StatusSource {
+pub fn with_database(source: StatusSource, database: Arc<Database>) -> StatusSource {
     Arc::new(move || {
         let (name, host) = (database.name(), database.engine().status().host);
         ClusterStatus {

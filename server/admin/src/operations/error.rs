@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_services::events::ReadError;
 use althing_storage::StorageError;
 
 macro_rules! kinds {
@@ -126,6 +127,15 @@ impl From<StorageError> for Error {
             _ => ErrorKind::Internal,
         };
         Error::new(kind, error)
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Storage(error) => error.into(),
+            gap @ ReadError::Gap { .. } => Error::new(ErrorKind::Gone, gap),
+        }
     }
 }
 

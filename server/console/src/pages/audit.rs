@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use althing_storage::{EventCursor, EventKind};
 
-use althing_node::events::{self, Bounds, Event};
-use althing_node::operations::events::{ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_admin::operations::events::{ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_services::events::{self, Bounds, Event};
 
 use super::parts::{hint, listing, more, post_form, time, unknown_action};
 use crate::prelude::*;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use althing_node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role};
-use althing_node::operations::server::{GetCluster, RemoveNode, SetReplicas, drain_member};
-use althing_node::operations::values::Progress;
+use althing_admin::admin::status::{ClusterStatus, MemberState, MemberStatus, Role};
+use althing_admin::operations::server::{GetCluster, RemoveNode, SetReplicas, drain_member};
+use althing_admin::operations::values::Progress;
 
 use crate::prelude::*;
 

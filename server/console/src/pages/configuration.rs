@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use althing_admin::operations::ErrorKind;
 use althing_base::config::{Config, SECTIONS};
-use althing_node::operations::ErrorKind;
 
 use crate::prelude::*;
 

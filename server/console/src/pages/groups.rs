@@ -1,6 +1,6 @@
 //! Shared groups, and the members of one.
 
-use althing_node::operations::groups::{
+use althing_admin::operations::groups::{
     AddGroupMember, CreateGroup, DeleteGroup, GetGroup, ListGroups, RemoveGroupMember,
 };
 

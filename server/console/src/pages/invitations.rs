@@ -1,6 +1,6 @@
 //! Invitations, and the link and QR code of a new one.
 
-use althing_node::operations::invitations::{
+use althing_admin::operations::invitations::{
     CreateInvitation, ListInvitations, ListedInvitation, RevokeInvitation,
 };
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use althing_node::operations::Scope;
-use althing_node::operations::keys::{CreateKey, ListKeys, RevokeKey};
-use althing_node::operations::values::Time;
+use althing_admin::operations::Scope;
+use althing_admin::operations::keys::{CreateKey, ListKeys, RevokeKey};
+use althing_admin::operations::values::Time;
 
 use super::parts::{hint, listing, more, post_form, secret, shown_once, time, unknown_action, words};
 use crate::prelude::*;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt as _;
 
+use althing_admin::operations::reports::{CloseReport, ListReports, Report};
+use althing_admin::operations::server::{AddBan, GetStatistics, ListBans, RemoveBan, StatisticsReport};
 use althing_base::config::FilterRule;
-use althing_node::operations::reports::{CloseReport, ListReports, Report};
-use althing_node::operations::server::{AddBan, GetStatistics, ListBans, RemoveBan, StatisticsReport};
 
 use super::parts::{hint, listing, more, post_form, text_time, time, unknown_action, user_link, word};
 use crate::prelude::*;

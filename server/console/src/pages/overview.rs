@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tokio::time::timeout;
 
-use althing_node::admin::certificates::{self, CertificatesReport};
-use althing_node::admin::status::{ClusterStatus, MemberState};
-use althing_node::history::{self, INTERVAL_S, Sample};
-use althing_node::operations::server::GetCluster;
+use althing_admin::admin::certificates::{self, CertificatesReport};
+use althing_admin::admin::status::{ClusterStatus, MemberState};
+use althing_admin::operations::server::GetCluster;
 use althing_proto::time::Timestamp;
+use althing_services::history::{self, INTERVAL_S, Sample};
 use althing_storage::GetLastBackup;
 
 use crate::prelude::*;

@@ -6,8 +6,8 @@ use qrcode::render::svg;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use althing_node::operations::ErrorKind;
-use althing_node::operations::values::Time;
+use althing_admin::operations::ErrorKind;
+use althing_admin::operations::values::Time;
 use althing_proto::jid::{self, Jid};
 use althing_proto::time::Timestamp;
 

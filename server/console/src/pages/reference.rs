@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use althing_node::api::openapi;
-use althing_node::operations::{Method, SUBJECTS, Spec};
+use althing_admin::api::openapi;
+use althing_admin::operations::{Method, SUBJECTS, Spec};
 
 use crate::prelude::*;
 

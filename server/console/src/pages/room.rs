@@ -1,6 +1,6 @@
 //! One room: its occupants, members and options, and its moderation.
 
-use althing_node::operations::rooms::{
+use althing_admin::operations::rooms::{
     DestroyRoom, GetRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, PurgeRoomMessages, PutRoom,
     PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember, RoomOptionChanges, RoomOptions,
 };

@@ -1,6 +1,6 @@
 //! The list of rooms, and the form for a new one.
 
-use althing_node::operations::rooms::{
+use althing_admin::operations::rooms::{
     ListRooms, NewRoomMember, PutRoom, RoomAffiliation, RoomOptionChanges,
 };
 

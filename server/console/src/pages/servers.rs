@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use althing_node::operations::ErrorKind;
-use althing_node::operations::server::{Link, ListServers, ServersReport};
+use althing_admin::operations::ErrorKind;
+use althing_admin::operations::server::{Link, ListServers, ServersReport};
 
 use crate::prelude::*;
 

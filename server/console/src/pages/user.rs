@@ -2,14 +2,14 @@
 
 use futures_util::FutureExt as _;
 
-use althing_node::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
-use althing_node::operations::rooms::ListUserRooms;
-use althing_node::operations::sessions::{Availability, EndSessions, ListSessions, Session};
-use althing_node::operations::users::{
+use althing_admin::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
+use althing_admin::operations::rooms::ListUserRooms;
+use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
+use althing_admin::operations::users::{
     CreateResetLink, DeleteUser, GetDelivery, GetUser, ListDevices, PutUser, RevokeDevices, User, UserAction,
     UserDelivery,
 };
-use althing_node::operations::values::Time;
+use althing_admin::operations::values::Time;
 
 use super::parts::{
     hint, if_read, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action,

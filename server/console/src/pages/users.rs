@@ -2,8 +2,8 @@
 
 use althing_proto::sasl::Secret;
 
-use althing_node::operations::users::{ListUsers, PutUser, UserAction};
-use althing_node::operations::values::Password;
+use althing_admin::operations::users::{ListUsers, PutUser, UserAction};
+use althing_admin::operations::values::Password;
 
 use super::parts::{domain_field, hint, listing, more, post_form, unknown_action, user_link};
 use super::user;

@@ -1,6 +1,6 @@
 //! Webhooks, with their lag and their last error.
 
-use althing_node::operations::webhooks::{
+use althing_admin::operations::webhooks::{
     AddWebhook, ListWebhooks, NewWebhookSecret, RemoveWebhook, ReplayWebhook, RotateWebhookSecret,
     SkipWebhookEvents, TestWebhook, WebhookStatus,
 };

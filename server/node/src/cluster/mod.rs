@@ -1,10 +1,7 @@
 //! Connects the crate `cluster` to the node's store, sessions, metrics and admin socket.
 
-mod admin_tls;
 pub(crate) mod balance;
-pub mod certificate;
 pub mod events;
-mod issuer;
 pub mod journal;
 pub mod status;
 pub mod store;
@@ -38,8 +35,7 @@ use althing_storage::{EmbeddedOptions, Storage};
 use super::database::{Database, MOVE};
 use super::identity::CLUSTER_DIRECTORY;
 use super::tasks::NodeExecutor;
-pub(crate) use admin_tls::{AdminTls, admin_connector};
-pub use certificate::NodeCertificate;
+pub use althing_services::certificates::{AdminTls, NodeCertificate, node as certificate};
 pub(crate) use events::follow;
 pub(crate) use journal::{follow_standing, log_changes};
 pub(crate) use status::source;

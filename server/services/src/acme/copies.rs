@@ -25,7 +25,7 @@ const DIRECTORY_LINE: &str = "Directory: ";
 
 /// The certificates of this node, by name.
 #[derive(Default)]
-pub(crate) struct Copies {
+pub struct Copies {
     /// `None` if the node has no data directory.
     folder: Option<PathBuf>,
     issued: BTreeMap<String, Issued>,
@@ -35,7 +35,7 @@ pub(crate) struct Copies {
 
 impl Copies {
     /// Reads the files of the configured names. A damaged one is logged, and replaced from the store later. Blocks.
-    pub(crate) fn load(config: &Config) -> Copies {
+    pub fn load(config: &Config) -> Copies {
         let folder = (config.storage.backend != Backend::Memory).then(|| config.node.data_dir.join(FOLDER));
         let mut copies = Copies { folder, ..Copies::default() };
         for name in config.acme_names() {
@@ -52,7 +52,7 @@ impl Copies {
     }
 
     /// The certificates for handshakes.
-    pub(crate) fn served(&self) -> &Arc<IssuedCertificates> {
+    pub fn served(&self) -> &Arc<IssuedCertificates> {
         &self.served
     }
 

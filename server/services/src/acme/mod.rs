@@ -6,6 +6,7 @@
 mod copies;
 mod failure;
 mod order;
+pub mod report;
 mod rows;
 mod schedule;
 mod transport;
@@ -23,9 +24,9 @@ use althing_base::tls::certificate::read_chain;
 use althing_cluster::node_id::NodeId;
 use althing_engine::core::context::NodeContext;
 
-use super::admin::Health;
-use super::parts::publish_certificate;
-pub(crate) use copies::Copies;
+use crate::certificates::publish_certificate;
+use crate::health::Health;
+pub use copies::Copies;
 use order::Attempt;
 pub(crate) use rows::{RowError, Rows};
 use schedule::NameRow;
@@ -37,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const QUIET_FAILURES: u32 = 5;
 
 /// The end of the error if `acme.listen` cannot be bound.
-pub(super) const LISTEN_CURE: &str = " (port 80 needs CAP_NET_BIND_SERVICE; if a web server has it, set another port here, and let \
+pub const LISTEN_CURE: &str = " (port 80 needs CAP_NET_BIND_SERVICE; if a web server has it, set another port here, and let \
                                       that server forward /.well-known/acme-challenge/ to it)";
 
 /// Checks the files that `[acme]` names.
@@ -52,7 +53,7 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Keeps the certificates of this node current, and orders them while it is the first node. Runs until it is dropped.
-pub(super) async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Copies) {
+pub async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Copies) {
     let mut manager =
         CertificateManager { node, health, copies, rows: Rows::default(), unused: BTreeSet::new() };
     let mut failures = 0_u32;

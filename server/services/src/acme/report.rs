@@ -111,7 +111,7 @@ pub async fn report(node: &NodeContext) -> CertificatesReport {
 
 /// Ends the pauses after failed attempts. With `name`, it does so for this name only, which also gets a new certificate if it
 /// has one.
-pub(super) async fn renew(node: &NodeContext, name: Option<&str>) -> anyhow::Result<CertificatesReport> {
+pub async fn renew(node: &NodeContext, name: Option<&str>) -> anyhow::Result<CertificatesReport> {
     let config = Arc::clone(&node.config());
     ensure!(config.acme.enabled, "acme.enabled is false: to renew a certificate, replace the files of [tls]");
     let mut names = config.acme_names();

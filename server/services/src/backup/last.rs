@@ -15,7 +15,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Records that a backup is complete now.
-pub(crate) async fn record(node: &NodeContext) -> Result<(), StorageError> {
+pub async fn record(node: &NodeContext) -> Result<(), StorageError> {
     let time = node.now();
     node.storage.run(RecordBackup { time }).await?;
     show(node, Some(time));
@@ -23,7 +23,7 @@ pub(crate) async fn record(node: &NodeContext) -> Result<(), StorageError> {
 }
 
 /// Keeps the metric up to date. Never returns.
-pub(crate) async fn follow(node: Arc<NodeContext>) {
+pub async fn follow(node: Arc<NodeContext>) {
     let version = althing_storage::Query::from(GetLastBackup).since();
     loop {
         let mut delay = RETRY_DELAY;

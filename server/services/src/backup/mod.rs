@@ -13,6 +13,6 @@
 //! uploaded files, over its admin socket. The rows say which uploaded files belong to the backup.
 
 pub mod file;
-pub(crate) mod last;
+pub mod last;
 pub mod making;
 pub mod source;

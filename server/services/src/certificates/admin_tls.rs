@@ -22,7 +22,7 @@ const ALPN: &[u8] = b"althing-admin";
 
 /// The TLS configuration of a node's admin port. Clones share it.
 #[derive(Clone)]
-pub(crate) struct AdminTls(Arc<ArcSwap<ServerConfig>>);
+pub struct AdminTls(Arc<ArcSwap<ServerConfig>>);
 
 impl AdminTls {
     /// `ca` is the content of `cluster.ca`, and `pair` the certificate of the node.
@@ -47,7 +47,7 @@ impl AdminTls {
     }
 
     /// The acceptor for the next connection.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+    pub fn acceptor(&self) -> TlsAcceptor {
         self.0.load_full().into()
     }
 }
@@ -56,7 +56,7 @@ impl AdminTls {
 ///
 /// # Errors
 /// A file of `[cluster]` is not set, missing or invalid.
-pub(crate) fn admin_connector(cluster: &Cluster, now: Timestamp) -> anyhow::Result<TlsConnector> {
+pub fn admin_connector(cluster: &Cluster, now: Timestamp) -> anyhow::Result<TlsConnector> {
     let ca = cluster.ca.as_ref().context("--server needs cluster.ca: use the configuration of the nodes")?;
     let ca = read(ca).context("cluster.ca")?;
     let pair = match (&cluster.ca_key, &cluster.certificate, &cluster.key) {

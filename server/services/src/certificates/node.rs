@@ -23,11 +23,11 @@ use super::issuer::{self, PemPair};
 #[derive(Clone)]
 pub struct NodeCertificate {
     /// The TLS configuration for the links.
-    pub(crate) tls: LinkTls,
+    pub tls: LinkTls,
     /// The TLS configuration for `listen.admin`.
-    pub(crate) admin: AdminTls,
+    pub admin: AdminTls,
     /// When the certificate, or one between it and the CA, expires.
-    pub(crate) until: Timestamp,
+    pub until: Timestamp,
     /// The reason why other nodes would refuse the certificate now.
     pub refused: Option<String>,
     /// The files, as they were just before they were read.

@@ -16,15 +16,14 @@ use althing_base::tls::certificate::FilesHash;
 use althing_base::tls::{ServedCertificate, TlsContext};
 use althing_engine::core::context::NodeContext;
 
-use super::admin::Health;
-use super::cluster::NodeCertificate;
-use super::parts::{publish_certificate, warn_uncovered_domains};
+use super::{NodeCertificate, publish_certificate, warn_uncovered_domains};
+use crate::health::Health;
 
 /// Interval between two reads of the files.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Keeps the certificate for clients current. Runs until it is dropped.
-pub(super) async fn follow_client_certificate(node: Arc<NodeContext>, health: Arc<Health>) {
+pub async fn follow_client_certificate(node: Arc<NodeContext>, health: Arc<Health>) {
     let mut files = FileWatch::default();
     repeat(move || {
         let (Some(served), config) = (node.tls(), node.config()) else { return };
@@ -58,7 +57,7 @@ fn load_for_clients(config: &Config, served: &TlsContext) -> anyhow::Result<Arc<
 
 /// Keeps the certificates of the links current. `current` is the one with which they were started. Runs until it is
 /// dropped.
-pub(super) async fn follow_node_certificate(
+pub async fn follow_node_certificate(
     node: Arc<NodeContext>,
     mut current: NodeCertificate,
     metrics: ClusterMetrics,

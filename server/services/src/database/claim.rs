@@ -17,7 +17,7 @@ const FILE: &str = "database";
 const USED: &str = "used";
 
 /// The cure for a data directory that belongs to another backend.
-pub(crate) const MOVE: &str = "To change the store, make a backup with the former settings, and restore it into a server with an \
+pub const MOVE: &str = "To change the store, make a backup with the former settings, and restore it into a server with an \
                                empty node.data_dir";
 
 /// A node's record of its use of a database.

@@ -21,12 +21,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The incarnations for which this node has begun a fence.
 #[derive(Debug, Default)]
-pub(crate) struct Fences(BTreeMap<NodeId, Incarnation>);
+pub struct Fences(BTreeMap<NodeId, Incarnation>);
 
 impl Fences {
     /// Returns when `lost` can commit nothing in an incarnation up to `through`. It does not wait for a database that is away, so
     /// that presence and requests go on: the sessions then look for messages again when the fence is set.
-    pub(crate) async fn set(&mut self, node: &Arc<NodeContext>, lost: NodeId, through: Incarnation) {
+    pub async fn set(&mut self, node: &Arc<NodeContext>, lost: NodeId, through: Incarnation) {
         let Some(database) = node.storage.engine.postgres() else { return };
         if self.0.insert(lost, through) == Some(through) {
             return;

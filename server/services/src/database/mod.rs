@@ -39,9 +39,9 @@ use althing_storage::postgres::{DatabaseError, Identity, Postgres, PostgresOptio
 
 use super::identity::ensure_alone;
 use claim::Claim;
-pub(crate) use claim::MOVE;
+pub use claim::MOVE;
 pub use claim::ensure_unused;
-pub(crate) use fences::Fences;
+pub use fences::Fences;
 
 /// First and maximum delay between two attempts to use the database.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -106,7 +106,7 @@ impl Database {
     ///
     /// # Errors
     /// A file cannot be read or written.
-    pub(crate) fn of_member(
+    pub fn of_member(
         config: &Config,
         options: PostgresOptions,
         node: NodeId,
@@ -168,13 +168,13 @@ impl Database {
     }
 
     /// Returns when an attempt to use the database has failed.
-    pub(crate) async fn has_obstacle(&self) {
+    pub async fn has_obstacle(&self) {
         // This cannot fail, because `self` has the sender.
         let _ = self.obstacle.subscribe().wait_for(Option::is_some).await;
     }
 
     /// As [`ExternalStore::prepare`], for a single server. The engine shuts out its earlier processes by itself.
-    pub(crate) async fn prepare_single(&self) {
+    pub async fn prepare_single(&self) {
         self.prepare(single_owner(self.node), Incarnation(1)).await;
     }
 

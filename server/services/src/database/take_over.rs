@@ -16,7 +16,6 @@ use althing_storage::postgres;
 use althing_storage::postgres::DatabaseError;
 
 use super::Database;
-use crate::admin::protocol::Answer;
 
 /// How long a request waits for the end. The command then asks again.
 const ANSWER_DELAY: Duration = Duration::from_secs(2);
@@ -28,25 +27,22 @@ const MIN_IDLE: Duration = Duration::from_secs(10);
 pub(super) struct Running(Mutex<Option<JoinHandle<anyhow::Result<bool>>>>);
 
 impl Database {
-    /// Begins the take-over or waits for it: [`Answer::Progress`] while it runs, then [`Answer::Done`]. Without `force`, a
+    /// Begins the take-over or waits for it: `None` while it runs, then whether the owner has changed. Without `force`, a
     /// database that its owner still uses is refused.
     ///
     /// # Errors
     /// Why the database was not taken over.
-    pub(crate) async fn take_over(
+    pub async fn take_over(
         self: &Arc<Self>,
         node: &Arc<NodeContext>,
         force: bool,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<Option<bool>> {
         let mut running = self.take_over.0.lock().await;
         let task =
             running.get_or_insert_with(|| tokio::spawn(Arc::clone(self).take(Arc::clone(node), force)));
-        let Ok(result) = timeout(ANSWER_DELAY, task).await else {
-            let what = "the database to forget the sessions of its former owner";
-            return Ok(Answer::Progress { waiting_for: Some(what.to_owned()) });
-        };
+        let Ok(result) = timeout(ANSWER_DELAY, task).await else { return Ok(None) };
         *running = None;
-        Ok(Answer::Done { changed: result.context("the node stops")?? })
+        Ok(Some(result.context("the node stops")??))
     }
 
     /// The owner that the primary names.

@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 impl Database {
     /// Ends the sessions of all nodes each time the database has lost commits. It then gives the numbers of the lost messages to
     /// new ones, which these sessions would take for duplicates. Runs until it is dropped.
-    pub(crate) async fn follow_losses(&self, node: &NodeContext) {
+    pub async fn follow_losses(&self, node: &NodeContext) {
         let mut known = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -60,7 +60,7 @@ impl Database {
     }
 
     /// Returns the reason when another server has taken the place of this one. Its sessions could only fail from then on.
-    pub(crate) async fn replaced(&self) -> String {
+    pub async fn replaced(&self) -> String {
         let mut changes = self.engine.watch();
         loop {
             let problem = changes.borrow_and_update().problem.clone();

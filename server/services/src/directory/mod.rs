@@ -46,10 +46,10 @@ const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Tells this node of a request that it has stored itself, before it would read it.
 #[derive(Default)]
-pub(crate) struct NewRequests(pub(crate) Notify);
+pub struct NewRequests(pub Notify);
 
 /// Runs until it is dropped. It does not use the store unless a directory is synchronized.
-pub(crate) async fn run(node: Arc<NodeContext>) {
+pub async fn run(node: Arc<NodeContext>) {
     let follow = async {
         loop {
             read_states(&node).await;
@@ -60,7 +60,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
 }
 
 /// Updates this node's copy of the administrators, and the metric. If the store does not answer, both stay as they are.
-pub(crate) async fn read_states(node: &NodeContext) {
+pub async fn read_states(node: &NodeContext) {
     let (config, mut admins, mut failing) = (Arc::clone(&node.config()), Vec::new(), 0);
     for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
         let state = match node.storage.ask(GetDirectoryState { domain: source.domain.clone() }).await {

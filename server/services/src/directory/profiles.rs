@@ -17,7 +17,7 @@ use althing_proto::xml::Element;
 use althing_storage::{CopiedProfile, NoteCopiedProfile, StorageError};
 
 use super::round::{Round, SyncError, Users};
-use crate::operations::profiles::fields::{self, Field};
+use crate::vcard_fields::{self as fields, Field};
 
 /// Attributes that change with an entry. The last two, of OpenLDAP and Active Directory, also show two changes within a second.
 pub(super) const VERSION_ATTRIBUTES: [&str; 3] = ["modifyTimestamp", "entryCSN", "uSNChanged"];

@@ -13,14 +13,12 @@ use tokio::time::{Instant, sleep_until};
 
 use althing_engine::core::context::NodeContext;
 use althing_storage::{
-    EventCursor, EventKind, EventKinds, EventLog, EventPage, EventText, GetEventLog, MAX_PAGE,
-    ReadEventTexts, ReadEvents, StorageError,
+    EventCursor, EventKinds, EventLog, EventPage, EventText, GetEventLog, MAX_PAGE, ReadEventTexts,
+    ReadEvents, StorageError,
 };
 
-use crate::operations::{Error, ErrorKind};
-
 pub use render::Event;
-pub(crate) use upkeep::run;
+pub use upkeep::run;
 
 /// How often a node asks for the end of the log while readers wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,15 +63,6 @@ pub enum ReadError {
     Storage(#[from] StorageError),
 }
 
-impl From<ReadError> for Error {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Storage(error) => error.into(),
-            gap @ ReadError::Gap { .. } => Error::new(ErrorKind::Gone, gap),
-        }
-    }
-}
-
 /// The part of the log that can be read.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
@@ -100,27 +89,6 @@ pub async fn bounds(node: &NodeContext, kinds: EventKinds) -> Result<Bounds, Sto
     let log =
         if node.storage.has_events() { node.storage.ask(GetEventLog).await? } else { EventLog::default() };
     Ok(Bounds { first: log.start(kinds), last: log.end() })
-}
-
-/// Parses `all`, names of kinds, and the first words of names, such as `room`.
-///
-/// # Errors
-/// A name matches no kind.
-pub fn parse_kinds<S: AsRef<str>>(names: &[S]) -> Result<EventKinds, Error> {
-    let mut kinds = EventKinds::default();
-    for name in names.iter().map(AsRef::as_ref) {
-        let is_named = |kind: &EventKind| kind.name() == name || kind.name().split('.').next() == Some(name);
-        let named =
-            if name == "all" { EventKinds::ALL } else { EventKinds::ALL.iter().filter(is_named).collect() };
-        if named.is_empty() {
-            let all = Vec::from_iter(EventKind::ALL.iter().map(|kind| kind.name())).join(", ");
-            return Err(Error::invalid(format!(
-                "\"{name}\" is no kind of events; use all, or some of {all}"
-            )));
-        }
-        kinds = kinds.with(named);
-    }
-    Ok(kinds)
 }
 
 /// Up to `limit` events after a cursor. Returns as soon as there is one, and without any after `wait`.

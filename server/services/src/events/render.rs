@@ -13,7 +13,7 @@ use althing_proto::xml::Element;
 use althing_storage::{AuditedAction, EventCursor, EventKind, EventKinds, Fact, LoggedEvent};
 
 use super::Filter;
-use crate::operations::values::{Time, payload_of};
+use crate::values::{Time, payload_of};
 
 /// An event, in the JSON format of CloudEvents 1.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -24,7 +24,7 @@ const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const DAY_S: u64 = 24 * 3_600;
 
 /// Runs until it is dropped.
-pub(crate) async fn run(node: Arc<NodeContext>) {
+pub async fn run(node: Arc<NodeContext>) {
     let has_watched = Cell::new(false);
     tokio::join!(maintain(&node, &has_watched), check_deliveries(&node, &has_watched));
 }

@@ -15,7 +15,7 @@ use althing_storage::{GetWebhookSecrets, StorageError, Webhook, WebhookSecrets};
 
 use super::Webhooks;
 use crate::events::Event;
-use crate::operations::values::Time;
+use crate::values::Time;
 
 /// The JSON batch format of CloudEvents 1.0.
 const CONTENT_TYPE: &str = "application/cloudevents-batch+json";
@@ -29,7 +29,8 @@ const PREVIOUS_SECRET_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Why an endpoint has not accepted a request. No text has the path of the URL, which may be a secret.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PostError {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum PostError {
     #[error("the webhook has no secret, because it comes from a backup: rotate it")]
     NoSecret,
     #[error("the URL cannot be used")]
@@ -50,20 +51,20 @@ impl From<HttpError> for PostError {
 }
 
 /// The URL of a webhook with its secrets.
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     url: Option<Uri>,
     secrets: Option<WebhookSecrets>,
 }
 
 impl Endpoint {
     /// Reads the secrets of `webhook`.
-    pub(crate) async fn load(node: &NodeContext, webhook: &Webhook) -> Result<Self, StorageError> {
+    pub async fn load(node: &NodeContext, webhook: &Webhook) -> Result<Self, StorageError> {
         let secrets = node.storage.ask(GetWebhookSecrets { id: webhook.id }).await?;
         Ok(Endpoint { url: webhook.url.parse().ok(), secrets })
     }
 
     /// Posts a JSON array of events. Only a status of 2xx is a success.
-    pub(crate) async fn post(&self, node: &NodeContext, id: &str, body: Bytes) -> Result<(), PostError> {
+    pub async fn post(&self, node: &NodeContext, id: &str, body: Bytes) -> Result<(), PostError> {
         let secrets = self.secrets.as_ref().ok_or(PostError::NoSecret)?;
         let (client, now) = (client(node).await?, node.now());
         let previous = secrets.previous.filter(|_| now.since(secrets.changed) < PREVIOUS_SECRET_LIFETIME);
@@ -84,7 +85,7 @@ async fn client(node: &NodeContext) -> io::Result<&HttpClient> {
 }
 
 /// An event about the webhook itself, which is not in the log. It has no data yet.
-pub(crate) fn own_event(webhook: &Webhook, kind: &str, id: &str, time: Timestamp) -> Event {
+pub fn own_event(webhook: &Webhook, kind: &str, id: &str, time: Timestamp) -> Event {
     Event {
         specversion: "1.0".to_owned(),
         id: id.to_owned(),

@@ -1,6 +1,6 @@
 //! The delivery of events to webhooks. Each webhook has one holder in the cluster, which keeps it until it stops or fails.
 
-pub(crate) mod endpoint;
+pub mod endpoint;
 mod pace;
 mod sender;
 
@@ -38,12 +38,12 @@ pub(crate) struct Webhooks {
 }
 
 /// Makes this node read the webhooks soon.
-pub(crate) fn reload_here(node: &NodeContext) {
+pub fn reload_here(node: &NodeContext) {
     node.state::<Webhooks>().changed.notify_one();
 }
 
 /// Makes all nodes read the webhooks soon.
-pub(crate) async fn reload_everywhere(node: &NodeContext) {
+pub async fn reload_everywhere(node: &NodeContext) {
     let task = ReloadWebhooks {}.into();
     // A node that does not answer reads them after `RELOAD_INTERVAL`.
     node.links.ask_each(node.nodes_up(), &task, ANNOUNCE_TIMEOUT).await;
@@ -140,7 +140,7 @@ impl Senders {
 }
 
 /// Runs the senders of this node, until the task is dropped.
-pub(crate) async fn supervise(node: Arc<NodeContext>) {
+pub async fn supervise(node: Arc<NodeContext>) {
     let (mut senders, mut known, mut next_reload) = (Senders::default(), None, Instant::now());
     loop {
         let candidates = candidates(&node);

@@ -114,6 +114,8 @@ fn is_metric(word: &str) -> bool {
         "althing_engine",
         "althing_modules",
         "althing_net",
+        "althing_services",
+        "althing_admin",
         "althing_node",
         "althing_server",
         "althing_tests",

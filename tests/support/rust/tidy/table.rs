@@ -33,6 +33,8 @@ pub const CODE: &[&str] = &[
     "server/engine/src/",
     "server/modules/src/",
     "server/net/src/",
+    "server/services/src/",
+    "server/admin/src/",
     "server/node/src/",
     "server/console/src/",
     "server/moving/src/",
@@ -104,14 +106,15 @@ const ACTIX_PLACES: &[&str] = &[
     "server/engine/src/session/handle.rs",
     "server/base/src/runtime/workers.rs",
     "server/engine/src/session/actor",
-    "server/node/src/admin/",
+    "server/admin/src/admin/",
     "server/node/src/lib.rs",
     "server/src/cli/",
     "server/src/main.rs",
 ];
 const NET_PLACES: &[&str] = &[
     "server/net/src/",
-    "server/node/src/admin/",
+    "server/admin/src/admin/",
+    "server/node/src/probes.rs",
     "server/src/cli/",
     "server/base/src/runtime/http_client.rs",
     "cluster/src/link/",
@@ -156,11 +159,11 @@ pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
         "permits for cores: a login waits for one, and logins are bounded",
     ),
     (
-        "server/node/src/backup/making.rs",
+        "server/services/src/backup/making.rs",
         "questions",
         "whoever makes a backup asks for one part after the other",
     ),
-    ("server/node/src/admin/http.rs", "report_start", "the thread reports its start"),
+    ("server/node/src/probes.rs", "report_start", "the thread reports its start"),
     ("server/src/cli/dev/child.rs", "last_lines", "the last lines of the log of a child of `althing dev`"),
 ];
 

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
-use crate::events::parse_kinds;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// A kind of events.
@@ -114,4 +113,25 @@ impl Operation for SwitchEventKinds {
         tracing::info!("kinds of events switched by {}", call.caller.role);
         Ok(before.without(disable).with(enable).into())
     }
+}
+
+/// Parses `all`, names of kinds, and the first words of names, such as `room`.
+///
+/// # Errors
+/// A name matches no kind.
+pub fn parse_kinds<S: AsRef<str>>(names: &[S]) -> Result<EventKinds, Error> {
+    let mut kinds = EventKinds::default();
+    for name in names.iter().map(AsRef::as_ref) {
+        let is_named = |kind: &EventKind| kind.name() == name || kind.name().split('.').next() == Some(name);
+        let named =
+            if name == "all" { EventKinds::ALL } else { EventKinds::ALL.iter().filter(is_named).collect() };
+        if named.is_empty() {
+            let all = Vec::from_iter(EventKind::ALL.iter().map(|kind| kind.name())).join(", ");
+            return Err(Error::invalid(format!(
+                "\"{name}\" is no kind of events; use all, or some of {all}"
+            )));
+        }
+        kinds = kinds.with(named);
+    }
+    Ok(kinds)
 }

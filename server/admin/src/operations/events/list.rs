@@ -91,7 +91,7 @@ impl ListEvents {
             None => call.caller.domains.clone(),
         };
         let mut kinds =
-            events::parse_kinds(&Vec::from_iter(self.kinds.as_deref().unwrap_or("all").split(',')))?;
+            super::parse_kinds(&Vec::from_iter(self.kinds.as_deref().unwrap_or("all").split(',')))?;
         let audit = EventKinds::from(EventKind::Audit);
         match call.caller.need(Scope::ServerRead) {
             Err(error) if kinds == audit => return Err(error),

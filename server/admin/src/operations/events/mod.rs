@@ -5,7 +5,7 @@ mod list;
 
 use super::Entry;
 
-pub use kinds::{EventKindList, EventKindState, ListEventKinds, SwitchEventKinds};
+pub use kinds::{EventKindList, EventKindState, ListEventKinds, SwitchEventKinds, parse_kinds};
 pub use list::{EventBatch, ListEvents};
 
 pub(super) const TABLE: &[Entry] =

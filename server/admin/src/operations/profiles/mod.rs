@@ -1,6 +1,5 @@
 //! The profile and the avatar of a user: a part of the vCard (XEP-0054), and their copies in personal eventing (XEP-0163).
 
-pub(crate) mod fields;
 mod get;
 mod get_avatar;
 mod put;

@@ -8,9 +8,9 @@ use althing_modules::vcard;
 use althing_proto::roster::MAX_TEXT_BYTES;
 use althing_proto::xml::Element;
 
-use super::fields;
 use crate::operations::values::{Changed, check_text};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::vcard_fields as fields;
 
 /// Change the profile of a user
 ///

@@ -103,7 +103,7 @@ pub async fn drain_member(node: &NodeContext, caller: &Caller, id: &str) -> Resu
 }
 
 /// Answers [`drain_member`] of another node.
-pub(crate) async fn drain_for(node: &NodeContext, task: DrainFor) -> Result<Option<String>, String> {
+pub async fn drain_for(node: &NodeContext, task: DrainFor) -> Result<Option<String>, String> {
     let role = if task.is_administrator { Role::Administrator } else { Role::Operator };
     let caller = Caller { role, name: task.name, ..Caller::operator() };
     let operations = Operations::of(node).map_err(|error| error.detail)?;

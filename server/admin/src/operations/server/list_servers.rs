@@ -86,7 +86,7 @@ impl LinkStream {
 
 /// The reply to [`ListServerLinks`]. Nodes of different releases exchange it: fields never change.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct NodeLinks {
+pub struct NodeLinks {
     senders: Vec<(Pair, SenderStatus)>,
     /// Each with the address of the other server.
     incoming: Vec<(Pair, String, Authentication)>,
@@ -94,7 +94,7 @@ pub(crate) struct NodeLinks {
 
 impl NodeLinks {
     /// The links of this node.
-    pub(crate) fn of(node: &NodeContext) -> Self {
+    pub fn of(node: &NodeContext) -> Self {
         let incoming = incoming::list(node).into_iter();
         NodeLinks {
             senders: node.state::<Senders>().list(),

@@ -20,11 +20,11 @@ use crate::admin::status::ClusterStatus;
 
 pub use add_ban::{AddBan, AddedBan};
 pub use bans::ListedBan;
-pub(crate) use drain::drain_for;
+pub use drain::drain_for;
 pub use drain::{DrainNode, drain_member};
 pub use get_cluster::GetCluster;
 pub use list_bans::ListBans;
-pub(crate) use list_servers::NodeLinks;
+pub use list_servers::NodeLinks;
 pub use list_servers::{Link, LinkStream, ListServers, ServersReport};
 pub use remove_ban::{RemoveBan, RemovedBan};
 pub use remove_node::RemoveNode;

@@ -8,6 +8,7 @@ use althing_storage::{EventKinds, MAX_WEBHOOKS, SwitchEvents, Webhook, WebhookPr
 
 use super::{NewWebhookSecret, all, random};
 use crate::events;
+use crate::operations::events::parse_kinds;
 use crate::operations::values::{MAX_NAME_BYTES, check_name};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 use crate::webhooks::reload_everywhere;
@@ -48,7 +49,7 @@ impl Operation for AddWebhook {
         let name = self.name.unwrap_or_else(|| default_name(&host));
         check_name(&name)?;
         call.name_target(&name);
-        let kinds = events::parse_kinds(&self.events)?;
+        let kinds = parse_kinds(&self.events)?;
         if kinds.is_empty() {
             return Err(Error::invalid("a webhook needs at least one kind of events"));
         }

@@ -2,7 +2,7 @@
 //!
 //! The store still has an account for each user, with all data but without keys. It is created at the first login, when a
 //! message for the user arrives (`server/engine/src/routing/new_accounts.rs`), when an operation names the user, or by the
-//! synchronization of a directory (`server/node/src/directory/mod.rs`).
+//! synchronization of a directory (`server/services/src/directory/mod.rs`).
 //!
 //! | file       | content                                                |
 //! |------------|--------------------------------------------------------|

@@ -1,4 +1,4 @@
-//! XEP-0356: what the stream of a privileged component and the router have to know. `server/node/src/privileges/` performs the
+//! XEP-0356: what the stream of a privileged component and the router have to know. `server/admin/src/privileges/` performs the
 //! requests of such components.
 
 use std::collections::BTreeSet;

@@ -1,0 +1,37 @@
+//! The certificates that a node presents to clients, to other nodes and on its admin port. [`acme`](crate::acme) orders them.
+
+mod admin_tls;
+mod issuer;
+pub mod node;
+pub mod renewal;
+
+use tracing::warn;
+
+use althing_base::config::Config;
+use althing_base::metrics::NodeMetrics;
+use althing_base::tls::TlsContext;
+
+use crate::health::Health;
+pub use admin_tls::{AdminTls, admin_connector};
+pub use node::NodeCertificate;
+
+/// Logs the domains whose clients will refuse the certificate, and returns them. Also logs [`TlsContext::warnings`].
+pub fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<String> {
+    for reason in tls.warnings(config, althing_base::runtime::clock::now()) {
+        warn!(reason, "a certificate is missing or not valid");
+    }
+    let uncovered = tls.uncovered(&config.xmpp.domains);
+    if !uncovered.is_empty() {
+        warn!(
+            ?uncovered,
+            "the certificate is not for all of xmpp.domains: clients of the others will refuse it"
+        );
+    }
+    uncovered
+}
+
+/// Publishes in metrics and health checks when the served certificate expires.
+pub fn publish_certificate(tls: &TlsContext, metrics: &NodeMetrics, health: &Health) {
+    health.set_certificate_expiry(tls.ready_until());
+    metrics.certificate_expires(tls.first_expiry());
+}

@@ -1,0 +1,42 @@
+//! The background services of a node. They know neither the operations that control them nor the node that starts them.
+
+pub mod acme;
+pub mod backup;
+pub mod certificates;
+pub mod database;
+pub mod directory;
+pub mod domains;
+pub mod erasure;
+pub mod events;
+pub mod health;
+pub mod history;
+pub mod identity;
+pub mod missing_keys;
+pub mod retention;
+pub mod values;
+pub mod vcard_fields;
+pub mod webhooks;
+
+use althing_engine::core::context::NodeContext;
+
+/// Adds the runtime state of the services to a node.
+pub fn add_state(context: &mut NodeContext) {
+    context.add_state(backup::making::CurrentBackup::default());
+    context.add_state(domains::Domains::default());
+    context.add_state(directory::NewRequests::default());
+    context.add_state(events::KnownEnd::default());
+    context.add_state(webhooks::Webhooks::default());
+    context.add_state(history::History::default());
+}
+
+#[cfg(test)]
+mod testing {
+    use althing_engine::testing::{NoTasks, context_with};
+
+    /// A node with storage in memory and the state of this crate.
+    pub(crate) fn context() -> super::NodeContext {
+        let mut context = context_with(althing_modules::REGISTRY, std::sync::Arc::new(NoTasks));
+        super::add_state(&mut context);
+        context
+    }
+}

@@ -6,11 +6,8 @@ use tracing_subscriber::filter::LevelFilter;
 /// The prefixes of the targets of all log lines of this program.
 const TARGETS: &[&str] = &["actix_", "althing", "mio", "openraft", "rustls", "sled"];
 
-/// The crate whose paths a filter can use for all crates of a node.
-const FACADE: &str = "althing_server";
-
-/// Paths below [`FACADE`], and the targets of their log lines.
-const ALIASES: &[(&str, &str)] = &[
+/// Paths below `althing_server`, and the targets of their log lines.
+const SERVER_ALIASES: &[(&str, &str)] = &[
     ("::config", "althing_base::config"),
     ("::metrics", "althing_base::metrics"),
     ("::runtime", "althing_base::runtime"),
@@ -28,8 +25,18 @@ const ALIASES: &[(&str, &str)] = &[
     ("::node", "althing_node"),
 ];
 
+/// The same for `althing_node`.
+const NODE_ALIASES: &[(&str, &str)] = &[
+    ("", "althing_admin"),
+    ("", "althing_services"),
+    ("::admin", "althing_admin::control"),
+    ("::admin::certificates", "althing_services::acme::report"),
+    ("::admin::http", "althing_node::probes"),
+    ("::renewal", "althing_services::certificates::renewal"),
+];
+
 /// The directives of `filter`, without the spaces around them, which the library would take for a part of a name. Those for
-/// `althing_server` are also given for the crates behind it.
+/// `althing_server` and `althing_node` also apply to the crates that these re-export.
 ///
 /// # Errors
 /// A directive would filter nothing, or cannot be read.
@@ -38,12 +45,8 @@ pub fn directives(filter: &str) -> Result<String, String> {
     if let Some(word) = directives.iter().find(|directive| !has_effect(directive)) {
         return Err(format!("\"{word}\" is neither a level nor module=level"));
     }
-    // Of two directives for one target the later counts, so the more general ones come first.
-    let mut general_first = directives.clone();
-    general_first.sort_by_key(|directive| target_length(directive));
-    let mut all: Vec<String> = general_first.into_iter().flat_map(translate).collect();
-    all.extend(directives.into_iter().map(str::to_owned));
-    let directives = all.join(",");
+    let all = expand(directives.into_iter().map(str::to_owned).collect(), "althing_server", SERVER_ALIASES);
+    let directives = expand(all, "althing_node", NODE_ALIASES).join(",");
     EnvFilter::try_new(&directives).map_err(|error| error.to_string())?;
     Ok(directives)
 }
@@ -52,15 +55,29 @@ fn target_length(directive: &str) -> usize {
     directive.find(['=', '[']).unwrap_or(directive.len())
 }
 
-/// The directives that mean the same as one for a path of [`FACADE`].
-fn translate(directive: &str) -> Vec<String> {
-    let (target, level) = directive.split_at(target_length(directive));
-    let Some(path) = target.strip_prefix(FACADE) else { return Vec::new() };
-    let translated = |(alias, target): &(&str, &str)| {
-        let rest = if alias.starts_with(path) { "" } else { path.strip_prefix(alias)? };
-        Some(format!("{target}{rest}{level}"))
-    };
-    ALIASES.iter().filter_map(translated).collect()
+/// Adds the directives that mean the same as those for paths below `facade`.
+fn expand(directives: Vec<String>, facade: &str, aliases: &[(&str, &str)]) -> Vec<String> {
+    // Of two directives for one target the later counts, so the more general ones come first.
+    let mut general_first = Vec::from_iter(&directives);
+    general_first.sort_by_key(|directive| target_length(directive));
+    let mut all = Vec::new();
+    for directive in general_first {
+        let (target, level) = directive.split_at(target_length(directive));
+        let Some(path) = target.strip_prefix(facade) else { continue };
+        let mut targets = vec![target.to_owned()];
+        for (alias, target) in aliases {
+            let rest = if alias.starts_with(path) { Some("") } else { path.strip_prefix(alias) };
+            // A needlessly specific directive would override the operator's own.
+            if let Some(rest) =
+                rest.filter(|_| !targets.iter().any(|known| target.starts_with(known.as_str())))
+            {
+                targets.push(format!("{target}{rest}"));
+            }
+        }
+        all.extend(targets.iter().skip(1).map(|target| format!("{target}{level}")));
+    }
+    all.extend(directives);
+    all
 }
 
 /// A single word that is no level is taken for a module, of which all is logged: there must be such a module.
@@ -112,6 +129,13 @@ mod tests {
         let all_but_net = "althing_server::net=warn,althing_server=debug";
         assert!(is_logged(all_but_net, "althing_node::admin"));
         assert!(!is_logged(all_but_net, "althing_net::web"));
+        assert!(is_logged(all_but_net, "althing_services::webhooks"));
+        assert!(is_logged("althing_node=debug", "althing_admin::operations::users"));
+        assert!(is_logged("althing_server::node::acme=debug", "althing_services::acme::order"));
+        assert!(is_logged("althing_node::admin::socket=debug", "althing_admin::control::socket"));
+        assert!(!is_logged("althing_node::acme=debug", "althing_services::webhooks"));
+        assert!(!is_logged("althing_node=warn,althing_server=debug", "althing_admin::api"));
+        assert!(!is_logged("althing_admin=warn,althing_node=debug", "althing_admin::control"));
     }
 
     #[test]

@@ -151,23 +151,23 @@ impl<W: Write> Write for EscapedJson<W> {
 pub const FIELDS: &[(&str, &str, &str)] = &[
     ("address", "address:port", "Address on which the node listens."),
     ("affiliation", "text", "New affiliation of a user with a room."),
-    ("answer", "text", "Answer to an HTTP request, with the values of `althing_web_requests_total`."),
+    ("answer", "text", "Response to an HTTP request, with the values of `althing_web_requests_total`."),
     ("applied", "number", "Index in the Raft log of the route table."),
     (
         "by",
         "text",
-        "Who has made a request: the user of the system at the admin socket, the IP address at the admin port, the name of an API key, or the JID that runs an ad-hoc command.",
+        "The caller: the system user on the admin socket, the IP address on the admin port, the name of an API key, or the JID that runs an ad-hoc command.",
     ),
-    ("bytes", "number", "Size of the stanza that is written, or of the part of a snapshot that is done."),
-    ("change", "text", "Change of the members of a Raft group, or of a room."),
+    ("bytes", "number", "Size of the stanza being written, or snapshot bytes completed so far."),
+    ("change", "text", "Membership change in a Raft group, or a change to a room."),
     ("changed", "list", "Configuration keys whose value has changed."),
-    ("cluster", "text", "Id of the cluster."),
+    ("cluster", "text", "Cluster ID."),
     ("command", "text", "Node of the ad-hoc command (XEP-0050) that a user executes."),
     ("condition", "text", "Element name of a stream, stanza or SASL error condition."),
     ("database", "text", "User, hosts and name of the PostgreSQL database."),
     ("deleted", "number", "Number of archived messages that were deleted because of their age or size."),
     ("direction", "text", "`in` (from the client or component) or `out` (to it)."),
-    ("domain", "text", "Domain that was added, changed or removed, or whose source of accounts was asked."),
+    ("domain", "text", "Domain that was added, changed or removed, or whose account source was queried."),
     ("domains", "list", "Domains that the node serves, or the added ones among them."),
     ("error", "text", "The error, followed by its causes."),
     ("expired", "number", "Number of pending messages that were deleted because they have expired."),
@@ -176,8 +176,8 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("from", "JID", "Sender of the stanza."),
     ("group", "text", "Raft group: `routes` or `store`."),
     ("host", "text", "DNS name for which a certificate is ordered."),
-    ("id", "text", "Id of the stanza, which its sender has chosen."),
-    ("incarnation", "number", "Number that grows each time the node starts or loses its lease."),
+    ("id", "text", "Stanza ID, chosen by the sender."),
+    ("incarnation", "number", "Counter that increases each time the node starts or loses its lease."),
     ("invitation", "text", "Id of an invitation, as in `althing invite list`. It does not reveal the link."),
     ("jid", "JID", "Full JID of the session or component, or bare JID of the account."),
     ("key", "text", "Name of an API key."),
@@ -204,20 +204,20 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     (
         "pass",
         "text",
-        "For whom the modules process the stanza: `outbound` (its sender), `server`, `account`, or `inbound` (its receiver).",
+        "For whom the modules process the stanza: `outbound` (its sender), `server`, `account`, or `inbound` (its recipient).",
     ),
     ("path", "text", "File or directory."),
     ("peer", "IP address", "Address of the client or component."),
-    ("possible", "number", "Number of connections that the limit of open files permits."),
+    ("possible", "number", "Number of connections that the open file limit permits."),
     ("reader", "file:line", "Place in the source code that found damaged XML."),
-    ("reason", "text", "Reason for an end, a refusal, a ban or a discarded stanza."),
+    ("reason", "text", "Reason for a disconnection, a rejection, a ban or a discarded stanza."),
     (
         "receivers",
         "number",
         "Number of accounts to which presence is broadcast, or whose presence is requested.",
     ),
-    ("report", "text", "Id of a report of abuse."),
-    ("restart", "list", "Configuration keys whose new value is used after a restart."),
+    ("report", "text", "Abuse report ID."),
+    ("restart", "list", "Configuration keys whose new value takes effect after a restart."),
     ("retry", "time", "Time of the next attempt."),
     ("roster_group", "text", "Name of a shared roster group."),
     (
@@ -226,17 +226,17 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "Name of a filter rule; or the action that RFC 6121 §8.5 demands, as a row of `server/base/src/rules/delivery_rules.rs`.",
     ),
     ("sessions", "number", "Number of sessions."),
-    ("stop", "text", "Step of a stanza on its way through the server, see below."),
+    ("stop", "text", "Stage of stanza processing; see below."),
     ("task", "text", "Kind of the task, as in `cluster/src/task.rs`."),
-    ("to", "JID", "Receiver of the stanza."),
+    ("to", "JID", "Recipient of the stanza."),
     ("total", "number", "Size of a snapshot in bytes."),
     ("tries", "number", "Number of failed attempts to deliver the stanza to another node."),
-    ("uncovered", "list", "Domains of the server that no certificate contains."),
+    ("uncovered", "list", "Server domains that no certificate covers."),
     ("until", "time", "Time at which the certificate or the ban expires."),
     ("url", "text", "URL of the account or the order at the certificate authority."),
-    ("user", "text", "JID or nickname of the user whom the change of a room concerns."),
+    ("user", "text", "JID or nickname of the user affected by a room change."),
     ("via", "text", "Name of the node through which this node joins the cluster."),
-    ("voters", "number", "Number of members with a vote."),
+    ("voters", "number", "Number of voting members."),
     ("wanted", "number", "Configured number, if the operating system permits less."),
     ("webhook", "text", "Name of a webhook."),
 ];
@@ -247,26 +247,29 @@ pub const STOPS: &[(&str, &str)] = &[
     ("stream.component", "The stanza was read from a component's socket, or was written to it."),
     (
         "session.actor",
-        "The session of the sender (`outbound`) or of a receiver (`inbound`) starts to process the stanza.",
+        "The session of the sender (`outbound`) or of a recipient (`inbound`) starts to process the stanza.",
     ),
-    ("pipeline", "The modules process the stanza for its sender, the server, an account or a receiver."),
+    ("pipeline", "The modules process the stanza for its sender, the server, an account or a recipient."),
     ("pipeline.preprocess", "A module has blocked the stanza before other modules could handle it."),
     ("pipeline.process", "A module has handled the stanza."),
     ("pipeline.postprocess", "A module has handled the stanza because no other module did."),
     ("pipeline.filter", "A module has blocked a stanza that another module had created or passed on."),
-    ("router", "The router determines the receiver."),
+    ("router", "The router determines the recipient."),
     (
         "router.rules",
-        "The receiver is an account or an absent resource. The delivery rules of RFC 6121 decide what happens.",
+        "The recipient is an account or an offline resource. The delivery rules of RFC 6121 decide what happens.",
     ),
     (
         "router.component",
-        "The receiver is a component. The stanza goes to one of its connections, which is always the same for a sender.",
+        "The recipient is a component. The stanza goes to one of its connections, which is always the same for a sender.",
     ),
-    ("router.server", "The receiver is on another server. The stanza goes to the node that sends there."),
+    (
+        "router.server",
+        "The recipient is on a remote server. The stanza goes to the node that holds the outgoing stream.",
+    ),
     (
         "router.remote",
-        "The domain of the receiver cannot be reached: federation is off, or its component is not connected.",
+        "The recipient's domain is unreachable: federation is off, or its component is not connected.",
     ),
     ("delivery.fan_out", "Presence is sent to the available sessions of many accounts."),
     ("delivery.probes", "A session has become available and requests the presence of many accounts."),
@@ -274,9 +277,9 @@ pub const STOPS: &[(&str, &str)] = &[
     ("delivery.remote", "The stanza is sent to the node of a session, or could not be delivered there."),
     (
         "task_executor",
-        "This node executes a task from another node. If the task contains a stanza, its way continues here.",
+        "This node executes a task from another node. If the task contains a stanza, its processing continues here.",
     ),
-    ("delivery.keep", "The message is stored until its receiver is available."),
+    ("delivery.keep", "The message is stored until its recipient is available."),
     ("delivery.bounce", "The stanza cannot be delivered. Its sender gets an error, if one is permitted."),
 ];
 
@@ -284,7 +287,7 @@ pub const STOPS: &[(&str, &str)] = &[
 #[must_use]
 pub fn markdown() -> String {
     let mut out = "# Log fields\n\n\
-         Made by `althing reference log-fields`; do not edit.\n\n\
+         Generated by `althing reference log-fields`; do not edit.\n\n\
          With `log.format = \"json\"`, each line is a JSON object with `timestamp`, `level`, `target`, `message`, the fields of\n\
          the event, and `span` with the fields of the innermost span. Messages are in lower case and have a constant text;\n\
          variable data is in the fields.\n\n\
@@ -294,7 +297,7 @@ pub fn markdown() -> String {
         out.push_str(&format!("| `{name}` | {kind} | {meaning} |\n"));
     }
     out.push_str(
-        "\n## The way of one stanza\n\n\
+        "\n## Tracing a stanza\n\n\
          At the level `debug`, each step of a stanza on its way through the server is logged with the field `stop`. Its span\n\
          has the fields `kind`, `id` and `jid`. The first step has no span, and contains these fields itself. So a search for\n\
          the `id` of a stanza finds all its steps.\n\n\

@@ -72,7 +72,7 @@
   function showError(form, notice) {
     if (!notice) {
       notice = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert" });
-      notice.textContent = "The server has not answered. The change may or may not be made.";
+      notice.textContent = "The server did not respond. The change may or may not have been applied.";
     }
     form.querySelector(".notice.bad")?.remove();
     form.prepend(notice);

@@ -91,7 +91,7 @@ impl Form {
                 (self.hidden_fields(visit))
                 (self.fields)
                 @if !self.command.is_empty() {
-                    p.command { span.muted { "As a command" } code {
+                    p.command { span.muted { "Equivalent command" } code {
                         (self.render_command(&self.command))
                         @for option in &self.options { span.option { " " (self.render_command(option)) } }
                     } }

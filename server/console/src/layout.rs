@@ -41,7 +41,7 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, 
     let has_notice = !notice.is_empty() && visit.session.seal(notice) == visit.fields.get("seal");
     let name = visit.node.config().node.name.clone();
     let frame = html! {
-        a.skip href="#content" { "Skip to the content" }
+        a.skip href="#content" { "Skip to content" }
         header.side {
             (brand())
             button.quiet.menu type="button" aria-expanded="false" aria-controls="menu" { "Menu" }
@@ -68,7 +68,7 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, 
         }
         main id="content" tabindex="-1" {
             div.title { h1 { (title) } div.actions { (actions) } }
-            p.notice.warning id="stale" role="status" hidden { "The server does not answer. This page may be out of date." }
+            p.notice.warning id="stale" role="status" hidden { "The server is not responding. This page may be out of date." }
             @if has_notice { (ui::notice(Tone::Good, notice)) }
             (body)
         }

@@ -42,7 +42,7 @@ pub(crate) fn page(link: &str, error: Option<&Error>) -> Markup {
                 p.muted { "For the accounts in " code { "xmpp.admins" } ". On the server, " code { "althing console" }
                     " prints a link that needs no password." }
             } @else {
-                p { "This link logs in one browser, once." }
+                p { "This link can be used once, in one browser." }
                 input type="hidden" name="link" value=(link);
                 button type="submit" autofocus { "Open the console" }
             }
@@ -81,7 +81,10 @@ pub(crate) async fn log_in(
 }
 
 fn used_link() -> Error {
-    Error::new(ErrorKind::Forbidden, "this link is used or has expired: `althing console` prints a new one")
+    Error::new(
+        ErrorKind::Forbidden,
+        "this link has already been used or has expired: `althing console` prints a new one",
+    )
 }
 
 async fn by_link(node: &NodeContext, hash: [u8; 32]) -> Result<ConsoleLogin, Error> {
@@ -95,8 +98,7 @@ async fn by_password(
     client: IpAddr,
     fields: &Fields,
 ) -> Result<ConsoleLogin, Error> {
-    let wrong =
-        || Error::new(ErrorKind::Forbidden, "this is not the address and password of an administrator");
+    let wrong = || Error::new(ErrorKind::Forbidden, "incorrect administrator address or password");
     let throttled = || Error::new(ErrorKind::TooManyRequests, "too many wrong passwords: try again later");
     let user = BareJid::new(fields.get("user").trim()).ok().filter(|user| user.node().is_some());
     let user = user.filter(|user| node.serves(user.domain().as_str())).ok_or_else(wrong)?;

@@ -107,7 +107,7 @@ async fn dispatch(
         }
         Fields::parse(head.uri.query().unwrap_or_default().as_bytes())
     } else {
-        return Err(Error::new(ErrorKind::WrongMethod, "the console has only the methods GET and POST"));
+        return Err(Error::new(ErrorKind::WrongMethod, "the console supports only GET and POST"));
     };
     // The browser knows its scheme, also behind a proxy.
     let is_https = text(headers, "origin").is_some_and(|origin| origin.starts_with("https://"));
@@ -124,7 +124,7 @@ async fn dispatch(
         return Ok(redirect(login::PATH));
     };
     if is_change && !session.has_token(fields.get("token")) {
-        return Err(Error::new(ErrorKind::Forbidden, "this form is out of date: load its page again"));
+        return Err(Error::new(ErrorKind::Forbidden, "this form is out of date: reload the page"));
     }
     let visit = Visit { console, node, caller: session.caller(), session, path: HOME, fields };
     if is_change && path == login::LOGOUT_PATH {
@@ -142,7 +142,7 @@ async fn dispatch(
         return Ok(show(
             &visit,
             section.path,
-            Err(Error::new(ErrorKind::Forbidden, "this session can only read")),
+            Err(Error::new(ErrorKind::Forbidden, "this session can only read, not make changes")),
         ));
     }
     // In a task, so that a browser that goes away does not end a form between two of its operations.

@@ -70,7 +70,7 @@ impl Visit {
     pub(crate) async fn read<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
         let operations = Operations::of(&self.node)?;
         let late =
-            |_| Error::unavailable("a node or the store does not answer: load the page again in a moment");
+            |_| Error::unavailable("a node or the store is not responding: reload the page in a moment");
         timeout(READ_TIMEOUT, Box::pin(operations.run(&self.caller, operation))).await.map_err(late)?
     }
 
@@ -80,7 +80,10 @@ impl Visit {
         let task = async move { operations.run(&caller, operation).await };
         match timeout(CHANGE_TIMEOUT, tokio::spawn(tracing::Instrument::in_current_span(task))).await {
             Ok(Ok(result)) => result,
-            _ => Err(Error::new(ErrorKind::Unknown, "the change is not done yet, and may still be made")),
+            _ => Err(Error::new(
+                ErrorKind::Unknown,
+                "the change has not completed yet, but may still take effect",
+            )),
         }
     }
 }

@@ -16,7 +16,7 @@ use super::{NodeOptions, OTHER_ANSWER};
 /// Arguments of `althing announce`.
 #[derive(Debug, Args)]
 pub(super) struct AnnounceArgs {
-    /// The message; without it standard input is read to its end
+    /// The message; if omitted, it is read from standard input
     text: Option<String>,
     /// Only to the sessions of this account: user@domain
     #[arg(long, conflicts_with = "domain")]

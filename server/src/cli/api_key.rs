@@ -22,13 +22,13 @@ pub(super) enum ApiKeyCommand {
     Create(CreateArgs),
     /// List the keys, with their last use
     List(ListArgs),
-    /// Revoke a key, at once on all nodes
+    /// Revoke a key immediately on all nodes
     Revoke(NameArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct NameArgs {
-    /// The name of the key, which the log shows for its changes
+    /// The key's name, which identifies its changes in the log
     name: String,
     #[command(flatten)]
     node_options: NodeOptions,
@@ -44,7 +44,7 @@ pub(super) struct CreateArgs {
     /// Only for this domain and its rooms; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
     domains: Vec<String>,
-    /// How long the key is valid, such as 12h or 90d; without it, until it is revoked
+    /// How long the key is valid, such as 12h or 90d; by default, until revoked
     #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     duration_s: Option<u64>,
 }

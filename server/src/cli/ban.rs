@@ -15,9 +15,9 @@ use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {
-    /// End the sessions of an IP address or a network, and refuse its clients
+    /// Ban an IP address or network and close its sessions
     Add(AddArgs),
-    /// Let an address or a network connect again
+    /// Lift the ban on an address or network
     Remove(NetworkArgs),
     /// List the bans
     List(ListArgs),
@@ -35,7 +35,7 @@ pub(super) struct NetworkArgs {
 pub(super) struct AddArgs {
     #[command(flatten)]
     network: NetworkArgs,
-    /// How long the ban lasts, such as 30m, 12h or 7d; without it, until it is removed
+    /// How long the ban lasts, such as 30m, 12h or 7d; by default, until removed
     #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     duration_s: Option<u64>,
     /// A note for the list and the log; clients do not see it

@@ -11,7 +11,7 @@ use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DatabaseCommand {
-    /// Give the database of a lost server or cluster to this one, through any running node
+    /// Take over the database of a lost server or cluster, through any running node
     ///
     /// All accounts and messages stay. The former owner cannot use the database afterwards, and its streams cannot be resumed.
     TakeOver(TakeOverArgs),
@@ -22,7 +22,7 @@ pub(super) enum DatabaseCommand {
 pub(super) struct TakeOverArgs {
     #[command(flatten)]
     node_options: NodeOptions,
-    /// Also if nodes of the former owner still use the database; they end then
+    /// Proceed even if the former owner's nodes are still using the database; they will exit
     #[arg(long)]
     force: bool,
 }

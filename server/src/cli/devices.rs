@@ -33,7 +33,7 @@ pub(super) struct RevokeArgs {
     config: AccountOptions,
     /// Address of the account: user@domain
     jid: String,
-    /// Id of the device, from `althing user devices`
+    /// Device ID, from `althing user devices`
     #[arg(required_unless_present = "all", conflicts_with = "all", value_parser = device_id)]
     device: Option<DeviceId>,
     /// Revoke all devices of the account

@@ -20,11 +20,11 @@ const NO_DIRECTORY: &str = "no directory is synchronized: add [sources.ldap.sync
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DirectoryCommand {
-    /// Show the last round of synchronization, and the administrators from the directory
+    /// Show the last synchronization, and the administrators from the directory
     Status(StatusArgs),
     /// Synchronize now, and wait for the result
     Sync(SyncArgs),
-    /// Give accounts, with all data, to the new entries that have their names
+    /// Reassign accounts and their data to new directory entries with the same names
     Adopt(AdoptArgs),
 }
 
@@ -42,7 +42,7 @@ pub(super) struct StatusArgs {
 pub(super) struct SyncArgs {
     #[command(flatten)]
     status: StatusArgs,
-    /// Go on even if many users or all members of groups are gone, and read all profiles again
+    /// Proceed even if many users or all group members are gone, and read all profiles again
     #[arg(long)]
     force: bool,
 }
@@ -52,7 +52,7 @@ pub(super) struct AdoptArgs {
     /// The accounts, as name@domain
     #[arg(value_name = "USER", required_unless_present = "all")]
     users: Vec<String>,
-    /// All enabled accounts of this domain, after a move to a new directory
+    /// All enabled accounts of this domain, after migrating to a new directory
     #[arg(long, value_name = "DOMAIN", conflicts_with = "users")]
     all: Option<String>,
     #[command(flatten)]

@@ -13,11 +13,11 @@ use super::table::table;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DomainCommand {
-    /// Serve another domain on all nodes, without a restart; a removed one gets its data back
+    /// Add a domain on all nodes without a restart; a previously removed domain gets its data back
     Add(SettingsArgs),
     /// List the domains, with their services, administrators and retention
     List(ListArgs),
-    /// Change the settings of an added domain; those that are left out stay
+    /// Change the settings of an added domain; omitted settings are unchanged
     Change(ChangeArgs),
     /// Stop serving an added domain; no data is deleted
     Remove(RemoveArgs),
@@ -27,19 +27,19 @@ pub(super) enum DomainCommand {
 pub(super) struct SettingsArgs {
     /// The domain, such as example.com
     domain: String,
-    /// The address of its rooms; at first conference.DOMAIN
+    /// The address of its room service; initially conference.DOMAIN
     #[arg(long, value_name = "ADDRESS")]
     rooms: Option<String>,
-    /// The address of its publish-subscribe service; at first pubsub.DOMAIN
+    /// The address of its publish-subscribe service; initially pubsub.DOMAIN
     #[arg(long, value_name = "ADDRESS")]
     pubsub: Option<String>,
-    /// The XMPP address of its upload service; at first upload.DOMAIN
+    /// The XMPP address of its upload service; initially upload.DOMAIN
     #[arg(long, value_name = "ADDRESS")]
     upload: Option<String>,
     /// An account of the domain that administers this domain only; can be repeated, and replaces the list
     #[arg(long = "admin", value_name = "JID")]
     admins: Vec<String>,
-    /// Days after which archived messages of its users and rooms are deleted, 0 for never; at first archive.retention_days
+    /// Archive retention for its users and rooms in days, 0 for unlimited; initially archive.retention_days
     #[arg(long, value_name = "DAYS")]
     retention_days: Option<u32>,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(super) struct ChangeArgs {
     /// Remove all its administrators
     #[arg(long, conflicts_with = "admins")]
     no_admins: bool,
-    /// Let archive.retention_days apply again
+    /// Revert to archive.retention_days
     #[arg(long, conflicts_with = "retention_days")]
     reset_retention: bool,
 }
@@ -72,7 +72,7 @@ pub(super) struct ListArgs {
 pub(super) struct RemoveArgs {
     /// The domain
     domain: String,
-    /// Remove it although it has accounts, rooms, pubsub nodes or API keys; they stay in the store and in backups
+    /// Remove it even if it has accounts, rooms, pubsub nodes or API keys; they stay in the store and in backups
     #[arg(long)]
     keep_data: bool,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use super::console::Format;
 /// Arguments of `user erase`.
 #[derive(Debug, Args)]
 pub(super) struct EraseArgs {
-    /// Address of the account, which may be deleted already: user@domain
+    /// Address of the account, which may already be deleted: user@domain
     jid: String,
     #[command(flatten)]
     node_options: NodeOptions,
@@ -39,14 +39,14 @@ pub(super) struct RoomMessageArgs {
     room: String,
     #[command(flatten)]
     message: MessageArgs,
-    /// The reason, which the occupants see
+    /// The reason, shown to the occupants
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct MessageArgs {
-    /// The id of the message in the archive, as `althing export`, reports and the API show it
+    /// The message's archive ID, as shown by `althing export`, reports and the API
     id: String,
     #[command(flatten)]
     node_options: NodeOptions,

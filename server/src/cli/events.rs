@@ -19,13 +19,13 @@ const FOLLOW_WAIT_S: u64 = 10;
 pub(super) struct EventsArgs {
     #[command(subcommand)]
     command: Option<EventsCommand>,
-    /// Print new events as they happen; without --after, only those
+    /// Print new events as they happen; without --after, skip past events
     #[arg(long)]
     follow: bool,
     /// Begin after this cursor, which --json shows for each event
     #[arg(long, value_name = "CURSOR")]
     after: Option<String>,
-    /// Only this kind, or those with this first word, such as audit; can be repeated
+    /// Only this event type or prefix, such as audit; can be repeated
     #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
     kinds: Vec<String>,
     /// Only the events of this domain and its rooms
@@ -39,17 +39,17 @@ pub(super) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 enum EventsCommand {
-    /// Write events of these kinds from now on, on all nodes
+    /// Start recording these event types on all nodes
     Enable(SwitchArgs),
-    /// Write no more events of these kinds
+    /// Stop recording these event types
     Disable(SwitchArgs),
-    /// List the kinds, and whether they are on
+    /// List the event types and whether they are enabled
     Kinds(KindsArgs),
 }
 
 #[derive(Debug, Args)]
 struct SwitchArgs {
-    /// Names of kinds, their first words such as room, or all
+    /// Event types, prefixes such as room, or all
     #[arg(value_name = "KIND", required = true, value_delimiter = ',')]
     kinds: Vec<String>,
     #[command(flatten)]

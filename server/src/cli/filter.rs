@@ -18,7 +18,7 @@ use super::console::Format;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FilterCommand {
-    /// Show what the rules in the configuration file do with a message; URLs are asked, but nothing is sent or reported
+    /// Show how the configured rules treat a message; filter services are called, but nothing is sent or reported
     Test(TestArgs),
 }
 
@@ -27,13 +27,13 @@ pub(super) struct TestArgs {
     /// The sender
     #[arg(long, value_name = "ADDRESS", value_parser = jid::parse)]
     from: Jid,
-    /// The receiver: a user, a room, or ROOM/NICKNAME for a private message
+    /// The recipient: a user, a room, or ROOM/NICKNAME for a private message
     #[arg(long, value_name = "ADDRESS", value_parser = jid::parse)]
     to: Jid,
-    /// The kind of the message [default: groupchat for a room of this server, otherwise chat]
+    /// The message kind [default: groupchat for a room of this server, otherwise chat]
     #[arg(long)]
     kind: Option<Kind>,
-    /// The sender is in the receiver's roster; without this, it is a stranger
+    /// Treat the sender as a contact in the recipient's roster instead of a stranger
     #[arg(long)]
     contact: bool,
     /// The text of the message

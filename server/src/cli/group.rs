@@ -15,13 +15,13 @@ use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
-    /// Create a group without members
+    /// Create an empty group
     Create(GroupArgs),
     /// Remove all members of a group, and delete it
     Delete(GroupArgs),
     /// Add users to a group: they and the other members become contacts
     Add(MemberArgs),
-    /// Remove users from a group; the contacts that they have added themselves stay
+    /// Remove users from a group; contacts they added themselves are kept
     Remove(MemberArgs),
     /// List the groups
     List(ListArgs),

@@ -28,7 +28,7 @@ const RESET_COLORS: &str = "\x1b[0m";
 pub(super) struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
-    /// Reserve this name or address for the new account; without it the person chooses a name
+    /// Reserve this name or address for the new account; by default, the invitee chooses a name
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Make the new user and this account contacts of each other: user@domain
@@ -37,10 +37,10 @@ pub(super) struct InviteArgs {
     /// Add the new user to this shared roster group; can be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// The domain of the new account; without it that of --user or --contact, or the first of xmpp.domains
+    /// The domain of the new account; defaults to the domain of --user or --contact, or the first of xmpp.domains
     #[arg(long)]
     domain: Option<String>,
-    /// How long the invitation is valid, such as 30m, 12h or 14d; without it invitations.valid_days
+    /// How long the invitation is valid, such as 30m, 12h or 14d; defaults to invitations.valid_days
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     valid_for: Option<u64>,
     #[command(flatten)]
@@ -51,9 +51,9 @@ pub(super) struct InviteArgs {
 
 #[derive(Debug, Subcommand)]
 enum InviteCommand {
-    /// List the open invitations of the operator and of users
+    /// List open invitations, whether created by the operator or by users
     List {
-        /// Also those that are used or have expired; they are kept for 30 days after they expire
+        /// Include used and expired invitations; they are kept for 30 days after they expire
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -61,9 +61,9 @@ enum InviteCommand {
         #[command(flatten)]
         format: Format,
     },
-    /// Make an invitation invalid, and release its name
+    /// Revoke an invitation and release its reserved name
     Revoke {
-        /// Its id, as in the list, or its link
+        /// The invitation's ID, as listed, or its link
         invitation: String,
         #[command(flatten)]
         node_options: NodeOptions,

@@ -12,8 +12,8 @@ use super::{NodeOptions, OTHER_ANSWER};
 /// Arguments of `althing log-level`.
 #[derive(Debug, Args)]
 pub(super) struct LogLevelArgs {
-    /// The new filter, as in log.filter: a level (error, warn, info, debug, trace), or levels of parts, such as
-    /// info,althing_engine::session=debug; without it the present one is shown
+    /// The new filter, as in log.filter: a level (error, warn, info, debug, trace), or per-module levels, such as
+    /// info,althing_engine::session=debug; omit it to show the current filter
     filter: Option<String>,
     #[command(flatten)]
     node_options: NodeOptions,

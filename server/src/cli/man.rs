@@ -8,18 +8,18 @@ use clap::{Args, CommandFactory};
 use super::Cli;
 
 /// The last section of `althing(1)`.
-const MORE: &str = "A new server begins with `althing init DOMAIN`.
+const MORE: &str = "Set up a new server with `althing init DOMAIN`.
 
 The configuration is /etc/althing/althing.toml; `althing reference single` prints all its keys. The data is in /var/lib/althing.
 
-The exit code is 0 if the command is done, 1 if it is not, and 2 if its arguments are wrong.
+The exit code is 0 on success, 1 on failure, and 2 for invalid arguments.
 
-The package has the manual in /usr/share/doc/althing/docs, beginning with operators/install.md.";
+The package installs the manual in /usr/share/doc/althing/docs. Start with operators/install.md.";
 
 /// Arguments of `althing man`.
 #[derive(Debug, Args)]
 pub(super) struct ManArgs {
-    /// Directory for the pages, such as /usr/local/share/man/man1; made when missing
+    /// Directory for the pages, such as /usr/local/share/man/man1; created if missing
     dir: PathBuf,
 }
 

@@ -79,16 +79,16 @@ enum Command {
     Init(init::InitArgs),
     /// Run one node until SIGINT or SIGTERM
     Run(run::RunArgs),
-    /// Run a development server on loopback: certificates, configuration and data are made when missing
+    /// Run a development server on loopback, creating certificates, configuration and data as needed
     Dev(dev::DevArgs),
-    /// Say whether a configuration can be used, and if not, everything that is wrong with it
+    /// Validate a configuration and report all errors
     CheckConfig(check_config::CheckConfigArgs),
-    /// Test the database, DNS, certificates, login, web clients, file upload, calls and other servers, and say what to do about defects
+    /// Test the database, DNS, certificates, login, web clients, file upload, calls and federation, and suggest fixes
     Check(check::CheckArgs),
-    /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
+    /// Create, change, list and delete accounts; also works while a single server is stopped
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Print a link and a QR code with which one person creates an account; list and revoke invitations
+    /// Create a single-use invitation link and QR code; list and revoke invitations
     Invite(invite::InviteArgs),
     /// Add, list, change and remove domains, without a restart
     #[command(subcommand)]
@@ -96,63 +96,63 @@ enum Command {
     /// Manage shared roster groups, whose members see each other as contacts
     #[command(subcommand)]
     Group(group::GroupCommand),
-    /// Refuse clients by their IP address, on all nodes
+    /// Ban clients by IP address on all nodes
     #[command(subcommand)]
     Ban(ban::BanCommand),
-    /// Try the rules that filter messages
+    /// Test the message filter rules
     #[command(subcommand)]
     Filter(filter::FilterCommand),
-    /// Print a link that logs one browser in to the web console, within 15 minutes
+    /// Print a single-use login link for the web console, valid for 15 minutes
     Console(web_console::ConsoleArgs),
-    /// Create, list and revoke the keys of the HTTP API
+    /// Create, list and revoke HTTP API keys
     #[command(subcommand)]
     ApiKey(api_key::ApiKeyCommand),
     /// Synchronize accounts, groups and profiles with an LDAP directory
     #[command(subcommand)]
     Directory(directory::DirectoryCommand),
-    /// Print the event log, or turn kinds of events on and off
+    /// Print the event log, or enable and disable event types
     Events(events::EventsArgs),
-    /// Post events to the URL of an application
+    /// Manage webhooks, which post events to your application
     #[command(subcommand)]
     Webhook(webhook::WebhookCommand),
-    /// Show the cluster or change its members, through a running node
+    /// Show cluster status or change membership, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Manage the PostgreSQL database of a server
     #[command(subcommand)]
     Database(database::DatabaseCommand),
-    /// Wait until the cluster can spare a running node, then hand its sessions, rooms and leadership over
+    /// Wait until a node can stop without breaking quorum, then hand over its sessions, rooms and leadership
     Drain(cluster::DrainArgs),
-    /// Say where the sessions of an address are, by the route table of a running node
+    /// Look up which nodes host an address's sessions in the route table
     Route(route::RouteArgs),
-    /// List the sessions of all nodes, or end some
+    /// List or end sessions across all nodes
     #[command(subcommand)]
     Session(session::SessionCommand),
     /// List, inspect, create, change and destroy chat rooms
     #[command(subcommand)]
     Room(room::RoomCommand),
-    /// List and close the reports of abuse that users and filter rules have filed
+    /// List and close abuse reports from users and filter rules
     #[command(subcommand)]
     Report(report::ReportCommand),
     /// Send a message to users who are online, on all nodes
     Announce(announce::AnnounceArgs),
     /// Show how many users, sessions and stanzas each node has
     Stats(stats::StatsArgs),
-    /// Show the streams to and from other servers, and how many stanzas wait for them
+    /// Show federation streams and the number of queued stanzas
     Servers(servers::ServersArgs),
-    /// Show how much a running node logs, or change it until the node restarts or reloads its configuration
+    /// Show a running node's log level, or change it until the node restarts or reloads its configuration
     LogLevel(log_level::LogLevelArgs),
-    /// Have a running node read its configuration and certificates again, as SIGHUP does; exit code 1 when it is refused
+    /// Reload a running node's configuration and certificates, like SIGHUP; exit code 1 if they are rejected
     Reload(reload::ReloadArgs),
-    /// Write a copy of all that the server keeps to a file, through a running node; nobody waits for it
+    /// Back up all server data through a running node, without blocking clients
     Backup(backup::BackupArgs),
-    /// Take a backup in, through a running node of a server that has no accounts; all of it or nothing
+    /// Restore a backup atomically into a running server that has no accounts
     Restore(restore::RestoreArgs),
-    /// Bring in the users of another server: from Prosody's data, or from XEP-0227 files; exit code 3 if a part is broken
+    /// Import users from another server's data or from XEP-0227 files; exit code 3 if some data is broken
     Import(moving::ImportArgs),
-    /// Write accounts, rooms or groups with their data to a file in the format of XEP-0227
+    /// Export accounts, rooms or groups with their data to a XEP-0227 file
     Export(moving::ExportArgs),
-    /// Show, renew and make certificates
+    /// Show, renew and create certificates
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Print a reference: every configuration key, metric, log field or specification
@@ -160,19 +160,19 @@ enum Command {
         /// Which one
         what: reference::Reference,
     },
-    /// Print a script that completes the commands and options of althing in a shell
+    /// Print a shell completion script
     Completion {
         /// The shell
         shell: Shell,
     },
-    /// Write the manual pages of althing and its commands
+    /// Generate man pages for althing and its commands
     Man(man::ManArgs),
 }
 
 /// The option that names the configuration.
 #[derive(Debug, Args)]
 struct ConfigFile {
-    /// TOML file with the configuration; variables ALTHING__SECTION__KEY win over it
+    /// TOML configuration file; ALTHING__SECTION__KEY environment variables override it
     #[arg(long = "config", value_name = "FILE", env = "ALTHING_CONFIG", default_value = DEFAULT_CONFIG)]
     path: PathBuf,
 }
@@ -180,7 +180,7 @@ struct ConfigFile {
 /// The option that names nodes on other machines.
 #[derive(Debug, Args)]
 struct ServerOption {
-    /// Ask a node of a cluster at its listen.admin, with the certificates of the cluster; HOST may have several addresses
+    /// Connect to a cluster node's listen.admin port, using the cluster certificates; HOST may resolve to several addresses
     #[arg(long, value_name = "HOST:PORT", env = "ALTHING_SERVER", value_parser = host_and_port)]
     server: Option<String>,
 }
@@ -200,7 +200,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
 struct NodeOptions {
     #[command(flatten)]
     config: ConfigFile,
-    /// The admin socket of the node, instead of the one in the data directory that --config names
+    /// Path to the node's admin socket; defaults to the one in the configured data directory
     #[arg(long, value_name = "FILE", conflicts_with = "server")]
     socket: Option<PathBuf>,
     #[command(flatten)]

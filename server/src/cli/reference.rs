@@ -19,7 +19,7 @@ pub(super) enum Reference {
     Config,
     /// A configuration file with every key, as TOML
     Single,
-    /// A configuration file of a cluster's node, as TOML
+    /// A configuration file for a cluster node, as TOML
     Cluster,
     /// Metrics, as Markdown
     Metrics,
@@ -31,7 +31,7 @@ pub(super) enum Reference {
     Queues,
     /// The operations of the HTTP API, as Markdown
     Api,
-    /// The same in OpenAPI 3.1
+    /// The HTTP API, as OpenAPI 3.1
     Openapi,
 }
 

@@ -15,7 +15,7 @@ const SHOWN_CHARACTERS: usize = 80;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ReportCommand {
-    /// List the open reports, oldest first; --json has the whole texts
+    /// List the open reports, oldest first; --json includes the full text
     List {
         /// Only the reports of this domain
         #[arg(long)]

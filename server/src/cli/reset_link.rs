@@ -14,7 +14,7 @@ use super::invite::{minute, parse_seconds, qr_code};
 pub(super) struct ResetLinkArgs {
     /// Address of the account: user@domain
     jid: String,
-    /// How long the link is valid, such as 30m or 12h, up to 7d; without it one day
+    /// How long the link is valid, such as 30m or 12h, up to 7d; defaults to one day
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     valid_for: Option<u64>,
     #[command(flatten)]

@@ -26,10 +26,10 @@ use super::{NodeOptions, OTHER_ANSWER};
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     node_options: NodeOptions,
-    /// Only say whether the backup is whole, and what it is of; no node is asked
+    /// Only verify the backup and describe its contents; needs no running node
     #[arg(long)]
     check: bool,
-    /// Leave out the uploaded files
+    /// Exclude uploaded files
     #[arg(long, conflicts_with = "check")]
     no_files: bool,
     #[command(flatten)]

@@ -18,7 +18,7 @@ use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {
-    /// List all rooms, also hidden ones
+    /// List all rooms, including hidden ones
     List {
         #[command(flatten)]
         node_options: NodeOptions,
@@ -54,7 +54,7 @@ pub(super) enum RoomCommand {
         /// owner, admin, member, none, or outcast for a ban
         #[arg(value_parser = parse_affiliation)]
         affiliation: Affiliation,
-        /// The reason, which the occupants see
+        /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -72,24 +72,24 @@ pub(super) enum RoomCommand {
         #[arg(long, conflicts_with = "hats")]
         none: bool,
     },
-    /// Remove an occupant, who can enter again
+    /// Kick an occupant, who can rejoin
     Kick {
         #[command(flatten)]
         target: Target,
         /// The nickname of the occupant
         nick: String,
-        /// The reason, which the occupants see
+        /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Remove all that a user has written in a room, from its archive and from the clients (XEP-0425)
+    /// Remove all of a user's messages from a room's archive and from clients (XEP-0425)
     Purge {
         #[command(flatten)]
         target: Target,
         /// The real address of the author: user@domain
         #[arg(value_parser = parse_address)]
         user: BareJid,
-        /// The reason, which the occupants see
+        /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -102,7 +102,7 @@ pub(super) enum RoomCommand {
         /// The room that the occupants should use instead
         #[arg(long, value_name = "ROOM", value_parser = parse_address)]
         alternative: Option<BareJid>,
-        /// The reason, which the occupants see
+        /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -125,7 +125,7 @@ pub(super) struct OptionArgs {
     /// Options, such as roomname=Lobby or membersonly=true; `althing room show` lists them
     #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
     options: Vec<RoomOption>,
-    /// Protect the room by the password in the first line of standard input
+    /// Read a password for the room from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
 }

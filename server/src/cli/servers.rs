@@ -13,7 +13,7 @@ use super::{NodeOptions, OTHER_ANSWER};
 /// Arguments of `althing servers`.
 #[derive(Debug, Args)]
 pub(super) struct ServersArgs {
-    /// Show only this domain of another server, and its subdomains
+    /// Show only this remote domain and its subdomains
     domain: Option<String>,
     #[command(flatten)]
     node_options: NodeOptions,

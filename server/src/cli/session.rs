@@ -15,9 +15,9 @@ use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
-    /// List the sessions of all nodes, in the order of their addresses
+    /// List the sessions of all nodes, sorted by address
     List(ListArgs),
-    /// End a session, or all sessions of an account, on whatever node
+    /// End a session, or all sessions of an account, on any node
     Kick(KickArgs),
 }
 
@@ -38,7 +38,7 @@ pub(super) struct ListArgs {
 pub(super) struct KickArgs {
     /// user@domain for all sessions of an account, user@domain/resource for one
     jid: String,
-    /// What the client is told
+    /// The reason sent to the client
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]

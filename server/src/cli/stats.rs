@@ -15,10 +15,10 @@ use super::{NodeOptions, OTHER_ANSWER};
 /// Arguments of `althing stats`.
 #[derive(Debug, Args)]
 pub(super) struct StatsArgs {
-    /// Show the figures of all modules and components too
+    /// Include statistics for all modules and components
     #[arg(long)]
     all: bool,
-    /// Show the accounts that cost most on this node now
+    /// Show the accounts that currently cause the most load on this node
     #[arg(long, conflicts_with = "all")]
     top: bool,
     #[command(flatten)]

@@ -27,11 +27,11 @@ const PASSWORD_LINE_BYTES: u64 = 32 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
-    /// Make an account
+    /// Create an account
     Add(Secret),
     /// Set the password of an account, and revoke the login tokens of its devices
     Passwd(NewPassword),
-    /// Create a link with which the user sets a new password, once
+    /// Create a single-use password reset link
     ResetLink(super::reset_link::ResetLinkArgs),
     /// List all accounts: a table on a terminal, otherwise one address per line
     List(UserListArgs),
@@ -41,17 +41,17 @@ pub(super) enum UserCommand {
     Devices(super::devices::ListArgs),
     /// Revoke the login tokens of one device or of all, and end their sessions
     Revoke(super::devices::RevokeArgs),
-    /// Delete an account with its data. The user's messages stay in rooms and with their receivers
+    /// Delete an account with its data. The user's messages stay in rooms and with their recipients
     Delete(AccountArgs),
     /// Delete an account, and remove what its user has written in rooms and to other users of this server
     Erase(super::erase::EraseArgs),
-    /// Remove one message from the archive of a user, and from that of the other party on this server
+    /// Remove one message from a user's archive, and from the other party's archive on this server
     RemoveMessage(super::erase::UserMessageArgs),
-    /// End the sessions of an account and let nobody log in, until it is enabled again
+    /// Disable an account: close its sessions and block logins until it is enabled again
     Disable(AccountArgs),
-    /// Let the user of a disabled account log in again
+    /// Re-enable a disabled account
     Enable(AccountArgs),
-    /// Remove the messages of a sender that wait for any user, such as spam. Archives keep them
+    /// Remove a sender's pending messages to all users, such as spam. Archived copies are kept
     PurgeSent(Sender),
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Sender {
 pub(super) struct UserListArgs {
     #[command(flatten)]
     config: AccountOptions,
-    /// Only those that are disabled
+    /// Only disabled accounts
     #[arg(long)]
     disabled: bool,
     /// Also print state, last login, sessions, contacts and groups; the default on a terminal

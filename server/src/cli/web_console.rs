@@ -11,10 +11,10 @@ use super::console::print_line;
 /// Arguments of `althing console`.
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
-    /// The browser that opens the link can change nothing
+    /// Create a link for a read-only session
     #[arg(long)]
     read_only: bool,
-    /// Print no link, but end all sessions and links of the console
+    /// Revoke all console sessions and login links instead of printing a link
     #[arg(long, conflicts_with = "read_only")]
     end_sessions: bool,
     #[command(flatten)]

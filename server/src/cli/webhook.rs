@@ -18,14 +18,14 @@ use super::table::table;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WebhookCommand {
-    /// Post events to a URL from now on, and print the secret of their signatures; it cannot be shown again
+    /// Start posting events to a URL and print the signing secret, which cannot be shown again
     Add {
-        /// Where the events are posted
+        /// The endpoint to post events to
         url: String,
-        /// Kinds of events, prefixes such as room, or all; they are turned on
+        /// Event types, prefixes such as room, or all; they are enabled automatically
         #[arg(long, value_name = "KIND", required = true, num_args = 1.., value_delimiter = ',')]
         events: Vec<String>,
-        /// The name of the webhook; without it, the host of the URL
+        /// The name of the webhook; defaults to the URL's host
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
@@ -38,27 +38,27 @@ pub(super) enum WebhookCommand {
         #[command(flatten)]
         format: Format,
     },
-    /// Post one event of the kind webhook.test; exit code 1 unless the endpoint accepts it
+    /// Post a webhook.test event; exit code 1 unless the endpoint accepts it
     Test(NameArgs),
-    /// Skip the events that wait
+    /// Skip pending events
     Skip {
         #[command(flatten)]
         webhook: NameArgs,
-        /// Only this many of the oldest ones
+        /// Skip only this many, oldest first
         #[arg(long, value_name = "NUMBER")]
         count: Option<usize>,
     },
-    /// Send the events that the log still has again
+    /// Resend the events that are still in the log
     Replay {
         #[command(flatten)]
         webhook: NameArgs,
-        /// Only those after the event with this cursor
+        /// Only events after this cursor
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
     },
-    /// Print a new secret; for 24 hours, requests are signed with the previous one too
+    /// Generate and print a new secret; for 24 hours, requests are signed with the previous one too
     Rotate(NameArgs),
-    /// Remove a webhook; its kinds of events stay on
+    /// Remove a webhook; its event types stay enabled
     Remove(NameArgs),
 }
 

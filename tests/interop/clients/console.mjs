@@ -136,7 +136,7 @@ async function integrations() {
   await go("API keys");
   await inspect("keys");
   await submit("Revoke", {}, row("shop"));
-  await see("The key is revoked.");
+  await see("Key revoked.");
   assert.equal(await status(), 401);
 
   await go("Webhooks");
@@ -168,7 +168,7 @@ async function users(friend) {
   await row(friend.bare).filter({ hasText: MARKUP }).waitFor();
   await row(ann.jid.split("/")[1]).filter({ hasText: MARKUP }).waitFor();
   await inspect("user");
-  await submit("Create a password link");
+  await submit("Create a password reset link");
   assert.match(await secret(), /^https:/);
   return ann;
 }
@@ -180,7 +180,7 @@ async function webhooks() {
   await inspect("webhooks");
   hook.status = 204;
   await submit("Skip");
-  await see("The events are skipped.");
+  await see("Events skipped.");
   await submit("Replay");
   await until("the replayed event", () => hook.events.some(({ subject }) => subject === ANN));
 }
@@ -188,7 +188,7 @@ async function webhooks() {
 async function rooms(ann, friend) {
   await go("Rooms");
   await submit("Create room", { room: ROOM, name: MARKUP, owner: ANN, kind: { index: 1 } });
-  await see("The room is created.");
+  await see("Room created.");
   for (const [person, nick] of [[ann, "Ann"], [friend, MARKUP]]) {
     await person.xmpp.send(xml("presence", { to: `${ROOM}/${nick}` }, xml("x", "http://jabber.org/protocol/muc")));
     await person.presence(`${ROOM}/${nick}`, undefined);
@@ -198,9 +198,9 @@ async function rooms(ann, friend) {
   await inspect("room");
   await submit("Kick", {}, row(MARKUP));
   await friend.presence(`${ROOM}/${MARKUP}`, "unavailable");
-  await see("The occupant is kicked.");
+  await see("Occupant kicked.");
   await submit("Save options", { description: MARKUP, moderated: true });
-  await see("The options are saved.");
+  await see("Options saved.");
   assert.equal(await main.locator("[name=description]").inputValue(), MARKUP);
   assert.ok(await main.locator("[name=moderated]").isChecked());
   await go("Rooms");
@@ -211,7 +211,7 @@ async function rooms(ann, friend) {
 async function invitations() {
   await go("Groups");
   await submit("Create group", { group: MARKUP });
-  await see("The group is created.");
+  await see("Group created.");
   await submit("Add member", { user: ANN });
   await row(ANN).waitFor();
   await inspect("group");
@@ -224,21 +224,21 @@ async function invitations() {
   await go("Invitations");
   await inspect("invitations");
   await submit("Revoke", {}, row(MARKUP));
-  await see("The invitation is revoked.");
+  await see("Invitation revoked.");
 }
 
 async function moderation(friend) {
   await friend.send("message", { to: ANN, type: "chat" }, { body: `casino ${MARKUP}` });
   await go("Moderation");
   await submit("Ban", { network: "192.0.2.0/24", reason: MARKUP });
-  await see("The network is banned.");
+  await see("Network banned.");
   await eventually(`casino ${MARKUP}`);
   await see("report: 1");
   await inspect("moderation");
   await submit("Close");
-  await see("No report is open.");
+  await see("There are no open reports.");
   await submit("Lift ban");
-  await see("No network is banned.");
+  await see("No networks are banned.");
 }
 
 async function farewell(ann) {
@@ -247,11 +247,11 @@ async function farewell(ann) {
   ann.xmpp.on("error", (error) => ended.push(error.condition));
   await submit("Kick");
   await until("the kicked session", () => ended.includes("policy-violation"));
-  await see("The session has ended.");
+  await see("Session ended.");
   await submit("Disable");
   await see("The account is disabled");
   await submit("Delete");
-  await see("The user is deleted.");
+  await see("User deleted.");
   assert.doesNotMatch(run(althing, "user", "list", "--config", nodes[0].config), /^ann@/m);
   await go("Audit log");
   await eventually("delete_user");

@@ -77,12 +77,12 @@ async fn show(visit: Visit) -> Answer {
         html! {
             @if !is_on {
                 (ui::card("The audit log is off", html! {
-                    (hint("It records who has changed what, by the console, the API and the command line."))
+                    (hint("It records who changed what through the console, the API or the command line."))
                     (enable.button(visit))
                 }))
             }
             (ui::card("Changes", html! {
-                (listing(&["Time", "Who", "Operation", "Targets", "Node"], rows, "No change is recorded."))
+                (listing(&["Time", "Who", "Operation", "Targets", "Node"], rows, "No changes have been recorded."))
                 (more(visit, "/console/audit", &[], "end", older.as_deref()))
             }))
         },

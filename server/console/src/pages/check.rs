@@ -22,7 +22,7 @@ const PARTS: &[(&str, &str)] = &[
     ("", "Everything"),
     ("dns", "DNS"),
     ("certificates", "Certificates"),
-    ("login", "Login and a message"),
+    ("login", "Login and messaging"),
     ("websocket", "Web clients"),
     ("upload", "File upload"),
     ("calls", "Calls"),
@@ -51,7 +51,7 @@ fn page(visit: &Visit, results: &Markup) -> Reply {
         .fields(ui::select("What to test", "part", PARTS, &visit.field("part")))
         .command("althing check {part}");
     let about = html! {
-        p.muted { "The check takes the ways of clients and other servers, with a temporary account. It can take a minute." }
+        p.muted { "The check uses a temporary account to test client and federation connections. It can take a minute." }
         (form.inline(visit))
     };
     Reply::page(SECTION.title, html! { (results) (ui::card("Test this server", about)) })
@@ -70,9 +70,10 @@ async fn run(visit: Visit) -> Answer {
     let asked = visit.field("part");
     let (part, _) =
         PARTS.iter().find(|(part, _)| *part == asked).ok_or_else(|| Error::invalid("no such part"))?;
-    let _running = visit.console.checking.try_lock().map_err(|_| Error::conflict("a check runs already"))?;
+    let _running =
+        visit.console.checking.try_lock().map_err(|_| Error::conflict("a check is already running"))?;
     let failed =
-        |error: std::io::Error| Error::unavailable(format!("`althing check` does not start: {error}"));
+        |error: std::io::Error| Error::unavailable(format!("`althing check` failed to start: {error}"));
     let socket = visit.node.config().node.data_dir.join(SOCKET);
     let mut command = Command::new(own_program().map_err(failed)?);
     command
@@ -90,7 +91,7 @@ async fn run(visit: Visit) -> Answer {
     }
     let head = ["Result", "Part", "Step", "Finding"];
     let results = html! {
-        @if output.status.success() { (ui::notice(Tone::Good, "No step has failed.")) }
+        @if output.status.success() { (ui::notice(Tone::Good, "No steps failed.")) }
         @else { (ui::notice(Tone::Bad, String::from_utf8_lossy(&output.stderr).trim())) }
         @for report in &reports {
             (ui::card(&report.domain, ui::table(&head, report.checks.iter().map(row), Markup::default())))

@@ -49,9 +49,9 @@ async fn show(visit: Visit) -> Answer {
     let replicas = status.replicas.map(|replicas| {
         Form::new("/console/cluster/replicas", "Set replicas")
             .fields(ui::select(
-                "Nodes with a copy of the store",
+                "Number of store replicas",
                 "replicas",
-                &[("3", "3: one may fail"), ("5", "5: two may fail")],
+                &[("3", "3: tolerates one failure"), ("5", "5: tolerates two failures")],
                 &replicas.to_string(),
             ))
             .command("althing cluster replicas {replicas}")
@@ -71,15 +71,15 @@ fn node(visit: &Visit, status: &ClusterStatus, member: &MemberStatus) -> Markup 
     let role = match member.role {
         None => "single server",
         Some(Role::Replica) => "replica",
-        Some(Role::Copying) => "copies the store",
+        Some(Role::Copying) => "copying the store",
         Some(Role::Spare) => "spare",
         Some(Role::BeingRemoved) => "being removed",
     };
     let name = &member.name;
     let form = |action, label: &str| Form::new(action, label).hidden("id", &member.id).hidden("name", name);
     let drain = form("/console/cluster/drain", "Drain").command("althing drain  # on {name}").confirm(format!(
-        "Move the sessions and rooms of {name} to the other nodes? It serves neither clients nor this console until you \
-         start it again."
+        "Move the sessions and rooms of {name} to the other nodes? It will not serve clients or this console until \
+         you restart it."
     ));
     let remove = form("/console/cluster/remove", "Remove")
         .command("althing cluster remove {name}")
@@ -109,7 +109,7 @@ async fn advance<F: Future<Output = Result<Progress, Error>>>(done: &str, step: 
     while let Some(what) = step().await?.waiting_for {
         if Instant::now() >= deadline {
             return Err(Error::conflict(format!(
-                "not done yet: it waits for {what}. Send the form again to go on"
+                "still waiting for {what}. Submit the form again to continue"
             )));
         }
         sleep(PROGRESS_INTERVAL).await;
@@ -119,18 +119,20 @@ async fn advance<F: Future<Output = Result<Progress, Error>>>(done: &str, step: 
 
 async fn drain(visit: Visit) -> Answer {
     // One call only: the node may be this one, which closes its ports when the drain begins.
-    let notice =
-        match Box::pin(drain_member(&visit.node, &visit.caller, &visit.field("id"))).await?.waiting_for {
-            None => "The node is drained.".to_owned(),
-            Some(what) => format!(
-                "The drain waits for {what}. If the node is not shown as draining or down, drain it again."
-            ),
-        };
+    let notice = match Box::pin(drain_member(&visit.node, &visit.caller, &visit.field("id")))
+        .await?
+        .waiting_for
+    {
+        None => "Node drained.".to_owned(),
+        Some(what) => format!(
+            "The drain is waiting for {what}. If the node is not shown as draining or down, drain it again."
+        ),
+    };
     Ok(Reply::done(SECTION.path, notice))
 }
 
 async fn remove(visit: Visit) -> Answer {
-    advance("The node is removed.", || visit.run(RemoveNode { id: visit.field("id") })).await
+    advance("Node removed.", || visit.run(RemoveNode { id: visit.field("id") })).await
 }
 
 async fn set_replicas(visit: Visit) -> Answer {

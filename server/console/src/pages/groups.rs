@@ -36,7 +36,7 @@ async fn show(visit: Visit) -> Answer {
         SECTION.title,
         html! {
             (ui::card("Shared groups", html! {
-                (listing(&["Group", "Members"], rows, "There are no groups. The members of a group have each other as contacts, without asking."))
+                (listing(&["Group", "Members"], rows, "There are no groups. Group members automatically become each other's contacts."))
                 (more(visit, "/console/groups", &[], "after", groups.next.as_deref()))
             }))
             @if visit.may_change() { (ui::card("New group", create.inline(visit))) }
@@ -60,7 +60,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
         })
         .command("althing group add {group} {user}");
     let delete = form(group, "delete", "Delete group")
-        .confirm(format!("Delete {group}? Its members lose the contacts that it has given them."))
+        .confirm(format!("Delete {group}? Its members will lose the contacts they gained through it."))
         .command("althing group delete {group}");
     Ok(Reply::page(
         group,
@@ -80,19 +80,19 @@ async fn act(visit: Visit) -> Answer {
     let here = url("/console/groups", &[("group", &group)]);
     let notice = match visit.field("task").as_str() {
         "create" => match visit.run(CreateGroup { group }).await?.changed {
-            true => "The group is created.",
-            false => "The group exists already.",
+            true => "Group created.",
+            false => "The group already exists.",
         },
         "add" => match visit.run(AddGroupMember { group, user }).await?.skipped {
-            0 => "The member is added.",
-            _ => "The member is added, but lacks some contacts, because a contact list is full.",
+            0 => "Member added.",
+            _ => "Member added, but some contacts are missing because a contact list is full.",
         },
         "remove" => {
             visit.run(RemoveGroupMember { group, user }).await?;
-            "The member is removed."
+            "Member removed."
         }
         "delete" => match visit.run(DeleteGroup { group }).await?.waiting_for {
-            None => return Ok(Reply::done(url("/console/groups", &[]), "The group is deleted.")),
+            None => return Ok(Reply::done(url("/console/groups", &[]), "Group deleted.")),
             Some(_) => "Some members are left. Delete the group again to continue.",
         },
         _ => return Err(unknown_action()),

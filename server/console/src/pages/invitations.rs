@@ -21,10 +21,10 @@ async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let list = ListInvitations { domain: None, after: visit.optional("after"), limit: Limit(50) };
     let invitations = visit.read(list).await?;
-    let durations = [("", "The usual time"), ("3600", "1 hour"), ("86400", "1 day"), ("2592000", "30 days")];
+    let durations = [("", "Default"), ("3600", "1 hour"), ("86400", "1 day"), ("2592000", "30 days")];
     let create = post_form("/console/invitations", "create", "Create invitation")
         .fields(html! {
-            (ui::input("Name of the account (optional)", "user", "text", "")) (hint("Without one, the invitee chooses it."))
+            (ui::input("Account name (optional)", "user", "text", "")) (hint("Leave empty to let the invitee choose."))
             (domain_field(visit))
             (ui::input("First contact (optional)", "contact", "text", "")) (hint("The address of a user."))
             (ui::input("Shared group (optional)", "group", "text", ""))
@@ -39,7 +39,7 @@ async fn show(visit: Visit) -> Answer {
             @if visit.node.config().invitations.enabled { @if visit.may_change() { (ui::card("New invitation", create.inline(visit))) } }
             @else { (hint("Invitations are off. Set `invitations.enabled = true` in the configuration.")) }
             (ui::card("All invitations", html! {
-                (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. With one, a person creates an account and chooses its password."))
+                (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. An invitation lets someone create an account and choose a password."))
                 (more(visit, "/console/invitations", &[], "after", invitations.next.as_deref()))
             }))
         },
@@ -50,7 +50,7 @@ fn row(visit: &Visit, invitation: &ListedInvitation) -> Markup {
     let is_open = invitation.state == "open";
     let revoke = post_form("/console/invitations", "revoke", "Revoke")
         .hidden("id", &invitation.id)
-        .confirm("Revoke this invitation? Its link stops working.")
+        .confirm("Revoke this invitation? Its link will stop working.")
         .command("althing invite revoke {id}");
     html! {
         td { code { (invitation.id) } }
@@ -92,7 +92,7 @@ async fn act(visit: Visit) -> Answer {
         }
         "revoke" => {
             visit.run(RevokeInvitation { id: visit.field("id"), domain: None }).await?;
-            Ok(Reply::done(here, "The invitation is revoked."))
+            Ok(Reply::done(here, "Invitation revoked."))
         }
         _ => Err(unknown_action()),
     }

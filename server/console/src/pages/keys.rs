@@ -22,7 +22,7 @@ async fn show(visit: Visit) -> Answer {
     let rows = keys.items.iter().map(|key| {
         let revoke = post_form("/console/keys", "revoke", "Revoke")
             .hidden("name", &key.name)
-            .confirm(format!("Revoke {}? Applications with this key stop working.", key.name))
+            .confirm(format!("Revoke {}? Applications using this key will stop working.", key.name))
             .command("althing api-key revoke {name}");
         html! {
             td { (key.name) }
@@ -34,14 +34,14 @@ async fn show(visit: Visit) -> Answer {
         }
     });
     let durations =
-        [("", "Until it is revoked"), ("86400", "1 day"), ("2592000", "30 days"), ("31536000", "365 days")];
+        [("", "Until revoked"), ("86400", "1 day"), ("2592000", "30 days"), ("31536000", "365 days")];
     let create = post_form("/console/keys", "create", "Create key")
         .fields(html! {
-            (ui::required("Name", "name", "text")) (hint("The audit log shows it."))
-            (ui::input("Domains (optional)", "domains", "text", "")) (hint("Separated by commas. Without any, the key is for all."))
+            (ui::required("Name", "name", "text")) (hint("Shown in the audit log."))
+            (ui::input("Domains (optional)", "domains", "text", "")) (hint("Comma-separated. Leave empty for all domains."))
             (ui::select("Valid for", "valid_s", &durations, ""))
             fieldset {
-                legend { "The key may" }
+                legend { "Scopes" }
                 @for scope in Scope::ALL { (ui::checkbox(&format!("`{}` {}", scope.name(), scope.about()), "scope", scope.name(), false)) }
             }
         })
@@ -81,7 +81,7 @@ async fn act(visit: Visit) -> Answer {
         }
         "revoke" => {
             visit.run(RevokeKey { name }).await?;
-            Ok(Reply::done(here, "The key is revoked."))
+            Ok(Reply::done(here, "Key revoked."))
         }
         _ => Err(unknown_action()),
     }

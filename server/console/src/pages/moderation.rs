@@ -37,27 +37,26 @@ async fn show(visit: Visit) -> Answer {
             td { (lift.command("althing ban remove {network}").dialog(visit)) }
         }
     });
-    let durations =
-        [("3600", "1 hour"), ("86400", "1 day"), ("604800", "7 days"), ("", "Until it is lifted")];
+    let durations = [("3600", "1 hour"), ("86400", "1 day"), ("604800", "7 days"), ("", "Until lifted")];
     let ban = post_form("/console/moderation", "ban", "Ban")
         .fields(html! {
             (ui::required("IP address or network", "network", "text")) (hint("Such as 192.0.2.0/24"))
             (ui::select("Duration", "duration_s", &durations, "86400"))
             (ui::input("Note (optional)", "reason", "text", "")) (hint("Clients do not see it."))
         })
-        .confirm("Ban this address or network? All its sessions end.")
+        .confirm("Ban this address or network? All its sessions will be closed.")
         .command("althing ban add {network}")
         .options(&["--for {duration_s}s", "--reason {reason}"]);
     Ok(Reply::page(
         SECTION.title,
         html! {
             (ui::card("Reports", html! {
-                (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "No report is open. Users file them when they block somebody, and filter rules when they match."))
+                (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "There are no open reports. Users can file one when they block someone, and filter rules when they match."))
                 (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
             }))
             (ui::card("Filters", filters.unwrap_or_else(|error| ui::notice(Tone::Warning, &error.detail))))
             (ui::card("Bans", html! {
-                (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No network is banned. To keep one user out, disable the account."))
+                (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No networks are banned. To keep one user out, disable the account."))
                 (more(visit, "/console/moderation", &[], "bans", bans.next.as_deref()))
             }))
             @if visit.may_change() { (ui::card("New ban", ban.inline(visit))) }
@@ -68,7 +67,7 @@ async fn show(visit: Visit) -> Answer {
 fn report_row(visit: &Visit, report: &Report) -> Markup {
     let close = post_form("/console/moderation", "close", "Close")
         .hidden("id", &report.id)
-        .confirm("Close this report? It is deleted.")
+        .confirm("Close this report? It will be deleted.")
         .command("althing report close {id}");
     html! {
         td { (time(Some(report.time))) }
@@ -100,8 +99,8 @@ async fn filters(visit: &Visit) -> Result<Markup, Error> {
         (listing(&["Rule", "Conditions", "Action", "Matches"], rows, hint))
         @if let Some(statistics) = &statistics {
             p { small {
-                "Each node counts since its start."
-                @for node in statistics.nodes.iter().filter(|node| node.figures.is_none()) { " " (node.node) " does not answer." }
+                "Counters reset when a node restarts."
+                @for node in statistics.nodes.iter().filter(|node| node.figures.is_none()) { " " (node.node) " is not responding." }
             } }
         }
     })
@@ -139,16 +138,16 @@ async fn act(visit: Visit) -> Answer {
     let notice = match visit.field("task").as_str() {
         "close" => {
             visit.run(CloseReport { id: visit.field("id"), domain: None }).await?;
-            "The report is closed."
+            "Report closed."
         }
         "ban" => {
             let (duration_s, reason) = (visit.number("duration_s")?, visit.optional("reason"));
             visit.run(AddBan { network, duration_s, reason }).await?;
-            "The network is banned."
+            "Network banned."
         }
         "unban" => {
             visit.run(RemoveBan { network }).await?;
-            "The ban is lifted."
+            "Ban lifted."
         }
         _ => return Err(unknown_action()),
     };

@@ -41,17 +41,17 @@ async fn show(visit: Visit) -> Answer {
                 (service(&status)) (redundancy(&status))
                 (certificate(certificates.ok().as_ref(), node.now()))
                 @if let Ok(Ok(time)) = last_backup { (backup(time, node.now())) }
-                @else { (tile(Tone::Plain, "Last backup", "Unknown", "The store does not answer.")) }
+                @else { (tile(Tone::Plain, "Last backup", "Unknown", "The store is not responding.")) }
             }
             @for warning in &warnings { (ui::notice(Tone::Warning, warning)) }
             @if silent > 0 {
-                (ui::notice(Tone::Warning, format!("Nodes that do not answer, and are missing in the charts: {silent}.")))
+                (ui::notice(Tone::Warning, format!("These nodes are not responding and are missing from the charts: {silent}.")))
             }
         }
         div.charts {
             (chart("sessions", "Sessions", &sums, |sum| Some(sum.sessions as f64)))
             (chart("messages", "Messages per second", &sums, |sum| Some(sum.messages as f64 / INTERVAL_S as f64)))
-            (chart("delay", "Delay until stored, mean ms", &sums, delay))
+            (chart("delay", "Mean commit latency, ms", &sums, delay))
         }
     };
     Ok(Reply::page("Overview", body))
@@ -66,13 +66,13 @@ fn service(status: &ClusterStatus) -> Markup {
         return tile(
             Tone::Good,
             "Service",
-            "Users are served",
+            "Serving users",
             &format!("Sessions on all nodes: {}", status.sessions),
         );
     }
     let problem = status.database.as_ref().and_then(|database| database.problem.clone());
-    let waiting = || format!("It waits for {}.", status.waiting_for.as_deref().unwrap_or("a leader"));
-    tile(Tone::Bad, "Service", "This node does not serve", &problem.unwrap_or_else(waiting))
+    let waiting = || format!("Waiting for {}.", status.waiting_for.as_deref().unwrap_or("a leader"));
+    tile(Tone::Bad, "Service", "This node is not serving users", &problem.unwrap_or_else(waiting))
 }
 
 pub(super) fn redundancy(status: &ClusterStatus) -> Markup {
@@ -93,7 +93,7 @@ pub(super) fn redundancy(status: &ClusterStatus) -> Markup {
 
 fn certificate(report: Option<&CertificatesReport>, now: Timestamp) -> Markup {
     let Some(report) = report else {
-        return tile(Tone::Plain, "Certificates", "Unknown", "The store does not answer.");
+        return tile(Tone::Plain, "Certificates", "Unknown", "The store is not responding.");
     };
     if let Some(name) = report.names.iter().find(|name| !name.valid) {
         return tile(
@@ -110,7 +110,12 @@ fn certificate(report: Option<&CertificatesReport>, now: Timestamp) -> Markup {
     let Some((end, name)) = ends.min() else { return tile(Tone::Plain, "Certificates", "None", "") };
     let days = end.since(now).as_secs() / DAY_S;
     let tone = if days < CERTIFICATE_WARNING_DAYS { Tone::Warning } else { Tone::Good };
-    tile(tone, "Certificates", &format!("{days} days left"), &format!("That of {name} expires first."))
+    tile(
+        tone,
+        "Certificates",
+        &format!("{days} days left"),
+        &format!("The certificate for {name} expires next."),
+    )
 }
 
 fn backup(time: Option<Timestamp>, now: Timestamp) -> Markup {
@@ -119,11 +124,11 @@ fn backup(time: Option<Timestamp>, now: Timestamp) -> Markup {
     };
     let hours = now.since(time).as_secs() / HOUR_S;
     let (tone, age) = match hours {
-        0 => (Tone::Good, "Within the hour".to_owned()),
+        0 => (Tone::Good, "Less than an hour ago".to_owned()),
         1..BACKUP_WARNING_HOURS => (Tone::Good, format!("{hours} h ago")),
         _ => (Tone::Warning, format!("{} days ago", hours / 24)),
     };
-    tile(tone, "Last backup", &age, "Made by `althing backup`.")
+    tile(tone, "Last backup", &age, "Created with `althing backup`.")
 }
 
 /// PURE: the sums of all nodes. The newest interval is left out while some nodes have not finished it.

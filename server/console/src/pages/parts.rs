@@ -81,7 +81,7 @@ pub(super) fn shown_once(title: &str, content: &Markup, back: &str) -> Reply {
 }
 
 pub(super) fn secret(about: &Markup, secret: &str) -> Markup {
-    html! { p { (about) " Copy it now: it is not shown again." } (ui::secret(secret)) }
+    html! { p { (about) " Copy it now: it will not be shown again." } (ui::secret(secret)) }
 }
 
 /// A secret link with its QR code.

@@ -24,8 +24,8 @@ async fn show(_: Visit) -> Answer {
 fn render(document: &Value) -> Markup {
     html! {
         p {
-            "Send a key as " code { "Authorization: Bearer KEY" } ". Generators of clients read "
-            a href="/v1/openapi.json" { "the description in OpenAPI" } "."
+            "Send a key as " code { "Authorization: Bearer KEY" } ". To generate a client, use "
+            a href="/v1/openapi.json" { "the OpenAPI description" } "."
         }
         @for subject in SUBJECTS {
             (ui::card(subject.name, html! { @for entry in subject.entries { (operation(document, &entry.spec)) } }))
@@ -52,7 +52,7 @@ fn operation(document: &Value, spec: &Spec) -> Markup {
             @for paragraph in text(&operation["description"]).split("\n\n") { p { (ui::prose(paragraph)) } }
             (ui::table(&["Request", "Type", "Meaning"], request, html! {}))
             @if body["example"].as_object().is_some_and(|example| !example.is_empty()) {
-                p { "Example of a body: " code { (body["example"].to_string()) } }
+                p { "Example request body: " code { (body["example"].to_string()) } }
             }
             (ui::table(&["Answer", "Type", "Meaning"], fields(document, answer, "", false), html! {}))
         }

@@ -33,10 +33,10 @@ pub(super) async fn show(visit: Visit) -> Answer {
         .command("althing room affiliate {room} {user} {affiliation}");
     let purge = form(room, "purge", "Remove messages")
         .fields(html! {
-            (ui::required("Author", "user", "text")) (hint("The real address. Ban the user first, or it can go on writing."))
-            (ui::input("Reason (optional)", "reason", "text", "")) (hint("The occupants see it."))
+            (ui::required("Author", "user", "text")) (hint("The user's real address. Ban the user first to prevent further posts."))
+            (ui::input("Reason (optional)", "reason", "text", "")) (hint("Shown to the occupants."))
         })
-        .confirm("Remove all messages of this user from the room? This cannot be undone.")
+        .confirm("Remove all messages by this user from the room? This cannot be undone.")
         .command("althing room purge {room} {user}")
         .options(&["--reason {reason}"]);
     let options = &found.options;
@@ -66,7 +66,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
             (ui::card("Options", html! {
                 @if visit.may_change() { (options_form(room, options).inline(visit)) } @else { (options_list(options)) }
             }))
-            @if visit.may_change() { (ui::card("Remove the messages of a user", purge.inline(visit))) }
+            @if visit.may_change() { (ui::card("Remove a user's messages", purge.inline(visit))) }
         },
     ))
 }
@@ -116,14 +116,14 @@ fn options_form(room: &str, options: &RoomOptions) -> Form {
         .fields(html! {
             (ui::input("Name", "name", "text", &options.name))
             (ui::input("Description", "description", "text", &options.description))
-            (ui::checkbox("Listed among the public rooms", "public", "on", options.public))
-            (ui::checkbox("Only members can enter", "members_only", "on", options.members_only))
-            (ui::checkbox("Others than members need permission to write", "moderated", "on", options.moderated))
+            (ui::checkbox("Public: listed in the room directory", "public", "on", options.public))
+            (ui::checkbox("Only members can join", "members_only", "on", options.members_only))
+            (ui::checkbox("Moderated: non-members need permission to post", "moderated", "on", options.moderated))
             (ui::checkbox("Messages are archived", "archived", "on", options.archived))
             (ui::checkbox("Members can invite", "members_can_invite", "on", options.members_can_invite))
             (ui::checkbox("Participants can change the subject", "subject", "on", options.participants_can_change_subject))
-            (ui::checkbox("Everybody sees real addresses", "shows_addresses", "on", options.shows_addresses))
-            (ui::checkbox("Stays when it is empty; otherwise it is deleted with its archive", "persistent", "on", options.persistent))
+            (ui::checkbox("Everyone can see real addresses", "shows_addresses", "on", options.shows_addresses))
+            (ui::checkbox("Persistent: otherwise the room and its archive are deleted when it is empty", "persistent", "on", options.persistent))
             (ui::select("Who can send private messages", "private_messages", &senders, &word(&options.private_messages)))
         })
         .command("althing room set {room} OPTION=VALUE")
@@ -160,20 +160,20 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let notice = match visit.field("task").as_str() {
         "destroy" => {
             visit.run(DestroyRoom { room, reason }).await?;
-            return Ok(Reply::done(url("/console/rooms", &[]), "The room is destroyed."));
+            return Ok(Reply::done(url("/console/rooms", &[]), "Room destroyed."));
         }
         "kick" => {
             visit.run(KickOccupant { room, nick: visit.raw("nick"), reason }).await?;
-            "The occupant is kicked."
+            "Occupant kicked."
         }
         "affiliate" => {
             let affiliation = choice(visit, "affiliation")?;
             visit.run(PutRoomMember { room, user, affiliation, reason, invite: true }).await?;
-            "The rights are set."
+            "Affiliation updated."
         }
         "remove" => {
             visit.run(RemoveRoomMember { room, user, reason }).await?;
-            "The entry is removed."
+            "Entry removed."
         }
         "options" => {
             // `PutRoom` would create a room that was destroyed since the form was shown.
@@ -182,20 +182,20 @@ pub(super) async fn act(visit: Visit) -> Answer {
             visit
                 .run(PutRoom { room, options, members: Vec::new(), invite: false, only_create: false })
                 .await?;
-            "The options are saved."
+            "Options saved."
         }
         "purge" => {
             let after = visit.optional("after");
             let purge =
                 PurgeRoomMessages { room: room.clone(), user: user.clone(), reason: reason.clone(), after };
             let purged = visit.run(purge).await?;
-            let Some(next) = purged.next else { return Ok(Reply::done(here, "The messages are removed.")) };
+            let Some(next) = purged.next else { return Ok(Reply::done(here, "Messages removed.")) };
             let rest = form(&room, "purge", "Continue")
                 .hidden("user", &user)
                 .hidden("reason", reason.unwrap_or_default())
                 .hidden("after", &next);
             let content = html! {
-                p { "Messages removed: " (purged.removed) ". The older part of the archive is not searched yet." }
+                p { "Messages removed: " (purged.removed) ". The older part of the archive has not been searched yet." }
                 (rest.button(visit))
             };
             return Ok(shown_once("Remove messages", &content, &here));

@@ -38,10 +38,10 @@ async fn show(visit: Visit) -> Answer {
     });
     let list = html! {
         form.search method="get" action=(url("/console/room", &[])) {
-            input type="search" name="room" required aria-label="Address of a room" placeholder="Address of a room";
+            input type="search" name="room" required aria-label="Room address" placeholder="Room address";
             button.quiet type="submit" { "Open" }
         }
-        (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you create one below."))
+        (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you can create one below."))
         (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
     };
     let service =
@@ -51,8 +51,8 @@ async fn show(visit: Visit) -> Answer {
         .fields(html! {
             (ui::required("Address", "room", "text")) (hint(&example))
             (ui::input("Name (optional)", "name", "text", ""))
-            (ui::required("Owner", "owner", "text")) (hint("The address of a user, who gets an invitation."))
-            (ui::select("Kind", "kind", &[(PRIVATE, "Private: only members can enter"), (PUBLIC, "Public: everybody can find and enter it")], PRIVATE))
+            (ui::required("Owner", "owner", "text")) (hint("The owner's address. They will receive an invitation."))
+            (ui::select("Kind", "kind", &[(PRIVATE, "Private: only members can join"), (PUBLIC, "Public: anyone can find and join it")], PRIVATE))
         })
         .command("althing room create {room} --owner {owner} {kind}")
         .options(&["roomname={name}"]);
@@ -79,5 +79,5 @@ async fn act(visit: Visit) -> Answer {
         visit.optional("owner").map(|user| NewRoomMember { user, affiliation: RoomAffiliation::Owner });
     let (room, members) = (visit.field("room"), Vec::from_iter(owner));
     let stored = visit.run(PutRoom { room, options, members, invite: true, only_create: true }).await?;
-    Ok(Reply::done(url("/console/room", &[("room", &stored.room)]), "The room is created."))
+    Ok(Reply::done(url("/console/room", &[("room", &stored.room)]), "Room created."))
 }

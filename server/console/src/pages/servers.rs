@@ -18,10 +18,7 @@ async fn show(visit: Visit) -> Answer {
     let list = match visit.read(ListServers { domain: visit.optional("domain") }).await {
         Ok(report) => list(report),
         Err(error) if error.kind == ErrorKind::Conflict => {
-            return Ok(Reply::page(
-                SECTION.title,
-                ui::empty("This server talks to no others", &error.detail),
-            ));
+            return Ok(Reply::page(SECTION.title, ui::empty("Federation is disabled", &error.detail)));
         }
         Err(error) => ui::failure(&error),
     };
@@ -37,12 +34,12 @@ fn list(ServersReport { mut links, silent_nodes }: ServersReport) -> Markup {
     links.sort_by_key(|link| Reverse((waiting(link), link.failure.is_some())));
     let head = ["Server", "Own domain", "Outgoing", "Incoming streams", "Waiting stanzas", "Last failure"];
     let empty = ui::empty(
-        "No streams to other servers",
-        "They open with the first stanza. `althing check domain DOMAIN` tries one.",
+        "No streams to remote servers",
+        "Streams open on demand. To test one, run `althing check domain DOMAIN`.",
     );
     html! {
         @if !silent_nodes.is_empty() {
-            (ui::notice(Tone::Warning, format!("No answer from {}.", silent_nodes.join(", "))))
+            (ui::notice(Tone::Warning, format!("No response from {}.", silent_nodes.join(", "))))
         }
         (ui::table(&head, links.iter().take(Limit::MAX).map(row), empty))
         @if links.len() > Limit::MAX { p.muted { "These are the " (Limit::MAX) " longest queues. Search for other domains." } }

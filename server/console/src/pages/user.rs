@@ -81,12 +81,12 @@ pub(super) async fn show(visit: Visit) -> Answer {
             (ui::card("Delivery", html! {
                 @if let Ok(sessions) = &sessions {
                     ul { @for finding in findings(&account, &sessions.items, &delivery, !blocks.items.is_empty()) { li { (finding) } } }
-                } @else { (hint("Whether a client is connected is not known now.")) }
+                } @else { (hint("Connection status is currently unavailable.")) }
                 (waiting(&delivery))
             }))
             (ui::card("Push notifications", push(&delivery)))
             (ui::card("Sessions", if_read(&sessions, listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected."))))
-            (ui::card("Devices", if_read(&devices, listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with the password have only sessions."))))
+            (ui::card("Devices", if_read(&devices, listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with a password appear only as sessions."))))
             (ui::card("Contacts", html! {
                 (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group get each other as contacts."))
                 (next("contacts", &contacts.next))
@@ -97,7 +97,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
                 }))
             }
             (ui::card("Rooms", html! {
-                (listing(&["Room", "Name"], room_rows, "The user is no member of a room of this server."))
+                (listing(&["Room", "Name"], room_rows, "The user is not a member of any room on this server."))
                 (next("rooms", &rooms.next))
             }))
         },
@@ -113,11 +113,11 @@ fn summary(visit: &Visit, account: &User) -> Markup {
     let switch = match account.disabled {
         true => form(user, "enable", "Enable").command("althing user enable {user}"),
         false => form(user, "disable", "Disable")
-            .confirm(format!("Disable {user}? All sessions end. The data stays."))
+            .confirm(format!("Disable {user}? All their sessions will be closed. Their data will be kept."))
             .command("althing user disable {user}"),
     };
     let delete = form(user, "delete", "Delete")
-        .confirm(format!("Delete {user} with its contacts and archive? This cannot be undone. Others keep its messages, unless you run althing user erase."))
+        .confirm(format!("Delete {user} and their contacts and archive? This cannot be undone. Recipients keep this user's messages unless you run althing user erase."))
         .command("althing user delete {user}");
     html! {
         (ui::facts(vec![
@@ -128,7 +128,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
         ]))
         .actions {
             @if !account.disabled {
-                (form(user, "reset", "Create a password link").command("althing user reset-link {user}").dialog(visit))
+                (form(user, "reset", "Create a password reset link").command("althing user reset-link {user}").dialog(visit))
             }
             (switch.dialog(visit))
             (delete.dialog(visit))
@@ -151,7 +151,7 @@ fn findings(
     let cases = [
         (account.disabled, "The account is disabled, so no client can log in."),
         (account.last_login.is_none() && sessions.is_empty(), "The user has never logged in."),
-        (is_receiving, "A client is connected, and gets new messages at once."),
+        (is_receiving, "A client is connected and receives new messages immediately."),
         (
             is_connected && !is_receiving,
             "A client is connected, but has sent no presence or a negative priority. It gets only what is sent to its full address.",
@@ -159,13 +159,13 @@ fn findings(
         (!is_connected, "No client is connected. New messages wait for the next connection."),
         (
             !is_connected && (!delivery.push_enabled || delivery.push.is_empty()),
-            "No push notification tells the user of them.",
+            "The user will not get push notifications for them.",
         ),
-        (is_push_failing, "Push notifications fail, so a sleeping phone is not woken."),
-        (has_blocks, "The user blocks some addresses. Their messages are refused."),
+        (is_push_failing, "Push notifications are failing, so a sleeping phone will not wake up."),
+        (has_blocks, "The user has blocked some addresses. Messages from them are rejected."),
         (
             delivery.waiting == 0,
-            "No message waits. One that is missing was acknowledged by a client, has expired, or was stopped by a block or a filter.",
+            "No messages are waiting. A missing message was either acknowledged by a client, expired, or was stopped by a block or filter.",
         ),
     ];
     cases.into_iter().filter_map(|(is_true, text)| is_true.then_some(text)).collect()
@@ -181,7 +181,7 @@ fn waiting(delivery: &UserDelivery) -> Markup {
                         (0, 0) => "the next client",
                         (0, 1) => "one device",
                         (0, devices) => { (devices) " devices" },
-                        _ => "the acknowledgement of a client",
+                        _ => "a client's acknowledgement",
                     }
                 }
                 td { (time(Some(message.expires))) }
@@ -214,7 +214,7 @@ fn push(delivery: &UserDelivery) -> Markup {
             }
         }
     });
-    let hint = "No app has registered for push. The user turns it on in the app.";
+    let hint = "No app has registered for push. The user can enable it in the app.";
     listing(&["Service", "Client", "State"], rows, hint)
 }
 
@@ -229,8 +229,8 @@ fn session_row(visit: &Visit, session: &Session) -> Markup {
         td { (ui::badge(tone, word(&session.show))) " " (session.status.as_deref().unwrap_or_default()) }
         td {
             @match session.detached {
-                None => (ui::badge(Tone::Warning, "its node does not answer")),
-                Some(true) => (ui::badge(Tone::Warning, "waits to be resumed")),
+                None => (ui::badge(Tone::Warning, "its node is not responding")),
+                Some(true) => (ui::badge(Tone::Warning, "awaiting resumption")),
                 Some(false) => { (session.ip.as_deref().unwrap_or_default()) " " (word(&session.transport)) },
             }
         }
@@ -242,8 +242,8 @@ fn session_row(visit: &Visit, session: &Session) -> Markup {
 
 fn subscription(contact: &Contact) -> &'static str {
     match contact.subscription {
-        _ if contact.pending_in => "waits for the user's approval",
-        _ if contact.pending_out => "waits for the contact's approval",
+        _ if contact.pending_in => "awaiting the user's approval",
+        _ if contact.pending_out => "awaiting the contact's approval",
         ContactSubscription::Both => "both see each other",
         ContactSubscription::To => "the user sees the contact",
         ContactSubscription::From => "the contact sees the user",
@@ -254,7 +254,7 @@ fn subscription(contact: &Contact) -> &'static str {
 pub(super) async fn reset_link(visit: &Visit, user: String) -> Answer {
     let link = visit.run(CreateResetLink { user, valid_s: None }).await?;
     let expires = althing_proto::time::Timestamp::from_xep0082(&link.expires).map(Time);
-    let about = html! { "With this link, " (link.user) " chooses a password. It works once, until " (time(expires)) "." };
+    let about = html! { "With this link, " (link.user) " can choose a password. It works once, until " (time(expires)) "." };
     let content = shared_link(&about, &link.url.or(link.uri).unwrap_or_default());
     Ok(shown_once("Password link", &content, &url("/console/user", &[("user", &link.user)])))
 }
@@ -263,26 +263,26 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let user = visit.field("user");
     let here = url("/console/user", &[("user", &user)]);
-    let silent = || Error::unavailable("a node does not answer, so a session may be left: try again");
+    let silent = || Error::unavailable("a node is not responding, so a session may still be open: try again");
     let notice = match visit.field("task").as_str() {
         "reset" => return reset_link(visit, user).await,
         "delete" => {
             visit.run(DeleteUser { user }).await?;
-            return Ok(Reply::done(url("/console/users", &[]), "The user is deleted."));
+            return Ok(Reply::done(url("/console/users", &[]), "User deleted."));
         }
         action @ ("disable" | "enable") => {
             let (disabled, only) = (action == "disable", Some(UserAction::Change));
             visit.run(PutUser { user, disabled: Some(disabled), only, ..PutUser::default() }).await?;
-            if disabled { "The user is disabled." } else { "The user is enabled." }
+            if disabled { "User disabled." } else { "User enabled." }
         }
         "kick" => {
             let resource = Some(visit.raw("resource"));
             let reached = visit.run(EndSessions { user, resource, reason: None }).await?;
-            (reached.unanswered == 0).then_some("The session has ended.").ok_or_else(silent)?
+            (reached.unanswered == 0).then_some("Session ended.").ok_or_else(silent)?
         }
         "revoke" => {
             let revoked = visit.run(RevokeDevices { user, device: Some(visit.field("device")) }).await?;
-            (revoked.unanswered == 0).then_some("The device is revoked.").ok_or_else(silent)?
+            (revoked.unanswered == 0).then_some("Device revoked.").ok_or_else(silent)?
         }
         _ => return Err(unknown_action()),
     };

@@ -42,9 +42,9 @@ async fn show(visit: Visit) -> Answer {
         }
     });
     let list = html! {
-        (ui::search(visit, "search", "Start of the name", &ui::checkbox("Only disabled", "disabled", "on", visit.flag("disabled"))))
+        (ui::search(visit, "search", "Name starts with", &ui::checkbox("Only disabled", "disabled", "on", visit.flag("disabled"))))
         @if !users.items.is_empty() { (listing(&["User", "State", "Sessions"], rows, "")) }
-        @else if is_filtered { (hint("No user matches. The search looks at the start of names.")) }
+        @else if is_filtered { (hint("No users found. The search matches the beginning of a name.")) }
         @else { (hint("There are no users yet. Create one below, or send an invitation.")) }
         (more(visit, "/console/users", &["search", "disabled"], "after", users.next.as_deref()))
     };
@@ -52,7 +52,7 @@ async fn show(visit: Visit) -> Answer {
         .fields(html! {
             (ui::required("Name", "name", "text"))
             (domain_field(visit))
-            (ui::input("Password (optional)", "password", "password", "")) (hint("Leave it empty to get a link with which the user chooses one."))
+            (ui::input("Password (optional)", "password", "password", "")) (hint("Leave empty to get a link that lets the user choose one."))
         })
         .command("althing user add {name}@{domain}");
     Ok(Reply::page(
@@ -75,16 +75,16 @@ async fn act(visit: Visit) -> Answer {
         ..PutUser::default()
     };
     if !visit.run(put).await?.created {
-        return Err(Error::conflict(format!("{user} exists already")));
+        return Err(Error::conflict(format!("{user} already exists")));
     }
     match password.is_empty() {
         true => user::reset_link(visit, user).await.map_err(|error| {
             let cure = "`althing user passwd` sets one";
             Error::new(
                 error.kind,
-                format!("The user is created, but has no password: {}. {cure}.", error.detail),
+                format!("The user was created but has no password: {}. {cure}.", error.detail),
             )
         }),
-        false => Ok(Reply::done(url("/console/user", &[("user", &user)]), "The user is created.")),
+        false => Ok(Reply::done(url("/console/user", &[("user", &user)]), "User created.")),
     }
 }

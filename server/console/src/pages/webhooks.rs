@@ -21,8 +21,8 @@ async fn show(visit: Visit) -> Answer {
     let add = post_form("/console/webhooks", "add", "Add webhook")
         .fields(html! {
             (ui::required("URL", "url", "text"))
-            (ui::required("Events", "events", "text")) (hint("Kinds or their first words, separated by commas: `message.stored`, `room`, `audit` or `all`."))
-            (ui::input("Name (optional)", "name", "text", "")) (hint("Without one, it is the host of the URL."))
+            (ui::required("Events", "events", "text")) (hint("Comma-separated event types or prefixes: `message.stored`, `room`, `audit` or `all`."))
+            (ui::input("Name (optional)", "name", "text", "")) (hint("Defaults to the URL's host."))
         })
         .command("althing webhook add {url} --events {events}")
         .options(&["--name {name}"]);
@@ -67,10 +67,10 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Markup {
         ]))
         .actions {
             (form("test", "Test").button(visit))
-            (form("replay", "Replay").confirm("Send all events that the log still has again?").dialog(visit))
-            @if webhook.oldest.is_some() { (form("skip", "Skip").confirm("Skip all events that wait?").dialog(visit)) }
+            (form("replay", "Replay").confirm("Resend all events that are still in the log?").dialog(visit))
+            @if webhook.oldest.is_some() { (form("skip", "Skip").confirm("Skip all pending events?").dialog(visit)) }
             (form("rotate", "New secret").confirm("Replace the secret? The old one stays valid for 24 hours.").dialog(visit))
-            (form("remove", "Remove").confirm(format!("Remove {name}? Events that wait are not sent.")).dialog(visit))
+            (form("remove", "Remove").confirm(format!("Remove {name}? Pending events will not be sent.")).dialog(visit))
         }
     }
 }
@@ -80,7 +80,7 @@ async fn act(visit: Visit) -> Answer {
     let (name, here) = (visit.field("name"), url("/console/webhooks", &[]));
     let show_secret = |new: NewWebhookSecret| {
         let about = html! { "The endpoint of " (new.name) " checks signatures with this secret." };
-        shown_once("Secret of the webhook", &secret(&about, &new.secret), &here)
+        shown_once("Webhook secret", &secret(&about, &new.secret), &here)
     };
     let notice = match visit.field("task").as_str() {
         "add" => {
@@ -93,21 +93,21 @@ async fn act(visit: Visit) -> Answer {
         "rotate" => return visit.run(RotateWebhookSecret { name }).await.map(show_secret),
         "test" => match visit.run(TestWebhook { name }).await?.error {
             Some(error) => {
-                return Err(Error::conflict(format!("the endpoint has not accepted the test: {error}")));
+                return Err(Error::conflict(format!("the endpoint did not accept the test: {error}")));
             }
-            None => "The endpoint has accepted the test.",
+            None => "The endpoint accepted the test.",
         },
         "replay" => {
             visit.run(ReplayWebhook { name, after: None }).await?;
-            "The events are being sent again."
+            "Resending events."
         }
         "skip" => {
             visit.run(SkipWebhookEvents { name, count: None }).await?;
-            "The events are skipped."
+            "Events skipped."
         }
         "remove" => {
             visit.run(RemoveWebhook { name }).await?;
-            "The webhook is removed."
+            "Webhook removed."
         }
         _ => return Err(unknown_action()),
     };

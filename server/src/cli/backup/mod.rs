@@ -37,17 +37,17 @@ const NOT_WRITTEN: &str = "the backup cannot be written";
 pub(super) struct BackupArgs {
     #[command(flatten)]
     node_options: NodeOptions,
-    /// Replace FILE if it exists, when the new backup is complete
+    /// Overwrite FILE once the new backup is complete
     #[arg(long, conflicts_with = "keep")]
     replace: bool,
-    /// FILE is a folder or a bucket: write a file with the date in its name, then delete all but the last N of them
+    /// Treat FILE as a directory or bucket: write a timestamped backup, then keep only the newest N
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
-    /// Leave out the uploaded files
+    /// Exclude uploaded files
     #[arg(long)]
     no_files: bool,
-    /// Where the backup is written; only its owner may read it. "-": standard output. s3://BUCKET/PREFIX: an object with the
-    /// date in its name, with the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    /// Output file, readable only by its owner. "-": standard output. s3://BUCKET/PREFIX: a timestamped object, using the
+    /// credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

@@ -21,10 +21,10 @@ const NODE_DAYS: u32 = 1825;
 /// Arguments of `althing cert cluster`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct CertClusterArgs {
-    /// Directory for the files; made when missing
+    /// Output directory; created if missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Name of a node, as in its node.name; several may follow. Not needed for nodes with cluster.ca_key
+    /// One or more node names, as in node.name. Not needed for nodes with cluster.ca_key
     #[arg(long = "name", value_name = "NAME", num_args = 1..)]
     names: Vec<String>,
 }

@@ -21,10 +21,10 @@ const LAST_LOOPBACK: u8 = 16;
 /// Arguments of `althing cert dev`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct CertDevArgs {
-    /// Directory for the files; made when missing
+    /// Output directory; created if missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Domain the certificate is for, with its conference. and pubsub.; may be given more than once
+    /// Domain to cover, including its conference. and pubsub. subdomains; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN", default_value = "localhost")]
     domains: Vec<String>,
 }

@@ -11,24 +11,24 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
-    /// Show the certificates for clients, when they are renewed, and why an order fails
+    /// Show the client-facing certificates, their renewal times and any order errors
     ///
     /// The exit code is 1 if a name has no valid certificate.
     Status(status::StatusArgs),
-    /// Try the orders that have failed again now (ACME), and wait for the result
+    /// Retry failed ACME orders now and wait for the result
     ///
     /// The exit code is 1 if an order fails again.
     Renew(status::RenewArgs),
-    /// Make a development CA and a server certificate (ECDSA P-256) for DOMAIN, localhost and loopback addresses
+    /// Create a development CA and a server certificate (ECDSA P-256) for DOMAIN, localhost and loopback addresses
     ///
-    /// An existing CA is kept. The server certificate is kept as long as it covers the domains and is valid
-    /// for 30 days more. Files: ca.pem (give it to clients), ca.key, server.pem, server.key.
+    /// An existing CA is kept. The server certificate is kept as long as it covers the domains and is valid for another
+    /// 30 days. Files: ca.pem (give it to clients), ca.key, server.pem, server.key.
     Dev(dev::CertDevArgs),
-    /// Make the CA of a cluster, and a certificate and key (ECDSA P-256) for each node
+    /// Create a cluster CA, and a certificate and key (ECDSA P-256) for each node
     ///
-    /// An existing CA is kept, so that names can be added later. A node's certificate is kept as long as it is
-    /// valid for 30 days more. Files: ca.pem (for all nodes), ca.key, NAME.pem, NAME.key.
-    /// Without --name, only the CA is made: nodes with ca.key as cluster.ca_key issue their own certificates.
+    /// An existing CA is kept, so that names can be added later. A node's certificate is kept as long as it is valid
+    /// for another 30 days. Files: ca.pem (for all nodes), ca.key, NAME.pem, NAME.key. Without --name, only the CA is
+    /// created: nodes with ca.key as cluster.ca_key issue their own certificates.
     Cluster(cluster::CertClusterArgs),
 }
 

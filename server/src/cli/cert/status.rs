@@ -31,9 +31,9 @@ pub(in crate::cli) struct StatusArgs {
 /// Arguments of `althing cert renew`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RenewArgs {
-    /// Order a new certificate for this name, also if it has one
+    /// Order a new certificate for this name, even if it already has one
     name: Option<String>,
-    /// How long to wait for the orders; they go on afterwards
+    /// How long to wait for the orders; they continue in the background
     #[arg(long, value_name = "SECONDS", default_value_t = 180)]
     timeout: u64,
     #[command(flatten)]

@@ -35,11 +35,11 @@ const DELETION_RETRY_PERIOD: Duration = Duration::from_secs(20);
 /// Arguments of `althing check chat`.
 #[derive(Debug, Args)]
 pub(super) struct ChatArgs {
-    /// Where clients connect; without it, the client port of the node that is asked. A port of listen.c2s_tls gets direct
-    /// TLS, any other STARTTLS
+    /// Address to connect to; defaults to the node's client port. Uses direct TLS for a port in listen.c2s_tls, otherwise
+    /// STARTTLS
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     connect: Option<String>,
-    /// Try again after a failure until this time has passed, for example while a new cluster starts
+    /// Keep retrying for this long, for example while a new cluster starts
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     timeout: u64,
     #[command(flatten)]

@@ -13,10 +13,10 @@ use crate::cli::{NodeOptions, OTHER_ANSWER};
 /// Arguments of `althing check domain`.
 #[derive(Debug, Args)]
 pub(super) struct DomainArgs {
-    /// The domain of the other server
+    /// The remote server's domain
     #[arg(value_name = "NAME")]
     domain: String,
-    /// The own domain or service that connects; by default the first domain with accounts
+    /// The local domain or service to connect from; by default the first domain with accounts
     #[arg(long, value_name = "DOMAIN")]
     from: Option<String>,
     #[command(flatten)]

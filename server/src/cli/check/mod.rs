@@ -54,7 +54,7 @@ pub(super) struct CheckArgs {
 /// The options of the checklist and of its parts.
 #[derive(Debug, Args)]
 struct Options {
-    /// PEM file with a certificate authority to trust besides those of this system
+    /// PEM file with a CA to trust in addition to the system's
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ struct Options {
 /// Arguments of `althing check login`.
 #[derive(Debug, Args)]
 struct LoginArgs {
-    /// The user whose password or token is asked for, as user@domain
+    /// The user to log in as: user@domain; prompts for the password or token
     user: Option<String>,
     /// Read the password or token from the first line of standard input instead of asking for it
     #[arg(long, requires = "user")]
@@ -77,11 +77,11 @@ struct LoginArgs {
 
 #[derive(Debug, Subcommand)]
 enum CheckCommand {
-    /// Test only the PostgreSQL database; also before the node is started
+    /// Test only the PostgreSQL database; works even before the node is started
     Database(Options),
-    /// Test only the DNS records for clients, and whether they lead to this server
+    /// Test only the DNS records for clients, and whether they point to this server
     Dns(Options),
-    /// Test only the certificates that the ports serve, and the state of ACME
+    /// Test only the certificates served on each port, and the ACME status
     #[command(alias = "certs")]
     Certificates(Options),
     /// Test only a login and a message on each domain; with a user, show which step of this user's login fails
@@ -93,11 +93,11 @@ enum CheckCommand {
     /// Test only the STUN and TURN servers, with the credentials that users get
     #[command(alias = "turn")]
     Calls(Options),
-    /// Test only the DNS records for other servers, and whether they lead to this server
+    /// Test only the DNS records for federation, and whether they point to this server
     Servers(Options),
-    /// Wait until a temporary account can log in and send a message, also through a load balancer
+    /// Wait until a temporary account can log in and send a message, optionally through a load balancer
     Chat(chat::ChatArgs),
-    /// Test the way to another server and back: DNS, TLS, certificates, authentication and a ping
+    /// Test federation with a remote server in both directions: DNS, TLS, certificates, authentication and a ping
     Domain(domain::DomainArgs),
 }
 

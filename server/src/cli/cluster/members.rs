@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Arguments of `althing cluster replicas`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ReplicasArgs {
-    /// The new number: 3 survive the loss of one node, 5 that of two
+    /// The new replica count: 3 tolerates one node failure, 5 tolerates two
     #[arg(value_parser = replica_count)]
     number: Option<u8>,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub(in crate::cli) struct RemoveArgs {
 /// Arguments of `althing drain`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DrainArgs {
-    /// Let the node serve for this time first, until a load balancer has stopped sending it clients
+    /// Keep serving for this long first, so that a load balancer can stop sending new clients
     #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_DELAY", default_value_t = 0)]
     delay: u32,
     #[command(flatten)]

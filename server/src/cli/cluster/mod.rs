@@ -13,21 +13,21 @@ pub(super) use members::{DrainArgs, drain};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show the members, the leaders and how many nodes may fail; exit code 1 unless the node serves and knows a leader
+    /// Show members, leaders and failure tolerance; exit code 1 unless the node is serving and knows a leader
     Status(status::StatusArgs),
-    /// Found a cluster from the data of a single server
+    /// Bootstrap a cluster from a single server's data
     ///
     /// Restart the server with cluster.enabled = true, start the other nodes of cluster.initial with empty data
     /// directories, and run this on the former single server. It cannot be a single server again afterwards.
     Init(init::InitArgs),
-    /// Show how many nodes have a copy of the store and a vote, or change that number
+    /// Show or change the number of replicas: voting nodes with a copy of the store
     Replicas(members::ReplicasArgs),
-    /// Remove a member for good; if it runs, it first hands over its copy of the store and its sessions
+    /// Permanently remove a member; if it is running, it first hands over its replica and sessions
     Remove(members::RemoveArgs),
-    /// Continue the cluster from its last replica, after most replicas are lost for good
+    /// Recover the cluster from its last replica after permanent quorum loss
     ///
-    /// Run this on the node that still has its data, while it runs. It removes all other members, and changes that have
-    /// not reached this node are lost.
+    /// Run this on the running node that still has its data. It removes all other members, and changes that have not
+    /// reached this node are lost.
     Recover(recover::RecoverArgs),
 }
 

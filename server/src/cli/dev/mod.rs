@@ -47,23 +47,23 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct DevArgs {
     /// Number of nodes; node i listens on 127.0.0.(i+1)
     ///
-    /// More than one make a cluster, whose first nodes are those of the first start. Later there may be more;
-    /// a single node then becomes a cluster with its data.
+    /// Two or more nodes form a cluster, bootstrapped on the first start. You can raise the number later; a single node
+    /// then becomes a cluster and keeps its data.
     #[arg(long, value_name = "N", default_value = "1", value_parser = nodes)]
     nodes: usize,
     /// Domain of the server
     #[arg(long, value_name = "DOMAIN", default_value = "localhost")]
     domain: String,
-    /// Directory for certificates, configuration, data and logs; made when missing
+    /// Directory for certificates, configuration, data and logs; created if missing
     #[arg(long, value_name = "DIR", default_value = ".dev")]
     data: PathBuf,
-    /// Let clients make accounts (XEP-0077), without rate limits
+    /// Let clients register accounts (XEP-0077), without rate limits
     #[arg(long)]
     registration: bool,
     /// Let clients log in without TLS
     #[arg(long)]
     plaintext: bool,
-    /// Let an external component attach (XEP-0114), port 5347; may be given several times
+    /// Accept an external component (XEP-0114) on port 5347; can be repeated
     #[arg(long = "component", value_name = "DOMAIN=SECRET")]
     components: Vec<String>,
     /// Federate with other servers: ports 5269 and 5270; loopback targets are permitted, and SSL_CERT_FILE is trusted
@@ -72,10 +72,10 @@ pub(super) struct DevArgs {
     /// Keep the data in this PostgreSQL database, such as postgresql://USER@localhost/DATABASE
     #[arg(long, value_name = "URL")]
     postgres: Option<Hidden>,
-    /// Make the accounts alice and bob, password "althing-demo"
+    /// Create the accounts alice and bob, password "althing-demo"
     #[arg(long)]
     demo: bool,
-    /// Configuration laid over the one that is made
+    /// Configuration file that overrides the generated settings
     #[arg(long = "config", value_name = "OVERLAY.toml")]
     overlay: Option<PathBuf>,
 }

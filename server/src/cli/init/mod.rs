@@ -27,7 +27,7 @@ const ANSWER_BYTES: u64 = 100;
 /// Arguments of `althing init`.
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
-    /// The domain in the addresses of the users: example.org for alice@example.org
+    /// The domain in user addresses: example.org for alice@example.org
     domain: String,
     /// User name of the administrator
     #[arg(long, value_name = "NAME", default_value = "admin")]
@@ -35,10 +35,10 @@ pub(super) struct InitArgs {
     /// Read the administrator's password from the first line of standard input instead of asking for it
     #[arg(long)]
     password_stdin: bool,
-    /// Accept the terms of the certificate authority instead of being asked
+    /// Accept the certificate authority's terms of service without prompting
     #[arg(long, conflicts_with = "certificate")]
     accept_terms: bool,
-    /// Mail address at which the certificate authority can reach you
+    /// Contact email address to give to the certificate authority
     #[arg(long, value_name = "ADDRESS", conflicts_with = "certificate")]
     email: Option<String>,
     /// Order certificates from this ACME directory instead of Let's Encrypt
@@ -53,7 +53,7 @@ pub(super) struct InitArgs {
     /// Directory for the data [default: /var/lib/althing]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Replace an existing configuration, and keep a copy of it. Accounts and data stay
+    /// Replace an existing configuration, and keep a copy of it. Accounts and data are preserved
     #[arg(long)]
     replace: bool,
     #[command(flatten)]

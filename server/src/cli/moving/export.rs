@@ -56,16 +56,16 @@ pub(in crate::cli) struct ExportArgs {
     /// Only this account
     #[arg(long, value_name = "JID")]
     user: Option<String>,
-    /// For the user: FILE is a new folder that also gets the user's messages in rooms and files, but no keys of the password
+    /// Personal data export: FILE is a new directory that also gets the user's room messages and files, but no password hashes
     #[arg(long, requires = "user", conflicts_with_all = ["replace", "room", "rooms", "groups"])]
     personal: bool,
-    /// This room, in place of all accounts; can be repeated
+    /// This room, instead of all accounts; can be repeated
     #[arg(long, value_name = "JID", value_parser = BareJid::new)]
     room: Vec<BareJid>,
-    /// All rooms, in place of all accounts
+    /// All rooms, instead of all accounts
     #[arg(long, conflicts_with = "room")]
     rooms: bool,
-    /// All shared roster groups, in place of all accounts
+    /// All shared roster groups, instead of all accounts
     #[arg(long)]
     groups: bool,
     /// Only archived messages from this day (UTC) or time on: 2030-01-31, or 2030-01-31T12:00:00Z

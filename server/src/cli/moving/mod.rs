@@ -49,16 +49,16 @@ const EXIT_LEFT_BEHIND: u8 = 4;
 pub(super) struct ImportArgs {
     #[command(flatten)]
     options: AccountOptions,
-    /// Only say what would be imported, and what is skipped or broken
+    /// Only report what would be imported, and what is skipped or broken
     #[arg(long)]
     dry_run: bool,
-    /// Also add data to accounts that exist here already; they keep their passwords and all that they have
+    /// Merge data into existing accounts, which keep their passwords and current data
     #[arg(long)]
     merge: bool,
     /// Only this account or room, even if it was deleted after an earlier import; can be repeated
     #[arg(long, value_name = "JID", value_parser = BareJid::new)]
     only: Vec<BareJid>,
-    /// Leave out messages that are older than archive.retention_days, instead of stopping at the first one
+    /// Skip messages older than archive.retention_days, instead of stopping at the first one
     #[arg(long)]
     skip_expired: bool,
     /// The domain of the accounts, if the database does not name it and this server has several
@@ -67,13 +67,13 @@ pub(super) struct ImportArgs {
     /// The folder with ejabberd's uploaded files: the docroot of mod_http_upload
     #[arg(long, value_name = "FOLDER")]
     uploads: Option<PathBuf>,
-    /// Name each piece of data that is skipped
+    /// List every skipped item
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     format: Format,
     /// Prosody's data directory, ejabberd's dump, an SQLite file, postgresql://USER@HOST/DATABASE (password: PGPASSWORD), or a
-    /// file or directory in the format of XEP-0227
+    /// file or directory in XEP-0227 format
     #[arg(value_name = "PATH")]
     source: PathBuf,
 }

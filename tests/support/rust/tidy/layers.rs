@@ -1,31 +1,21 @@
 //! The layers inside a crate: a module may use only its own layer and those before it.
 
-use super::checks::without_comment;
+use super::imports::{Module, is_within, modules};
 use super::{Finding, Tree};
 
 /// Each import below `folder` refers to the same or an earlier layer in `order`. Tests can use all layers.
 pub fn layers(tree: &Tree, folder: &str, order: &[&[&str]], findings: &mut Vec<Finding>) {
-    for (path, text) in tree.rust() {
-        let Some(file) = path.strip_prefix(folder) else { continue };
-        if file == "lib.rs"
-            || file.contains("tests/")
-            || file.ends_with("tests.rs")
-            || file.ends_with("testing.rs")
-        {
-            continue;
-        }
-        let module = file.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::");
-        let Some(own) = layer_of(&module, order) else {
-            findings.push(Finding::new(path, "its folder is in no layer of `LAYERS`"));
+    for Module { file, name, imports } in
+        modules(tree, folder).into_iter().filter(|module| !module.name.is_empty())
+    {
+        let Some(own) = layer_of(&name, order) else {
+            findings.push(Finding::new(file, "its folder is in no layer of `LAYERS`"));
             continue;
         };
-        let code = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
-        for (index, line) in code.lines().enumerate() {
-            for used in used_paths(without_comment(line), &module) {
-                if layer_of(&used, order).is_some_and(|layer| layer > own) {
-                    let what = format!("`{module}` may not use `{used}`: layers use only those before them");
-                    findings.push(Finding::new(format!("{path}:{}", index + 1), what));
-                }
+        for (line, used) in imports {
+            if layer_of(&used, order).is_some_and(|layer| layer > own) {
+                let what = format!("`{name}` may not use `{used}`: layers use only those before them");
+                findings.push(Finding::new(format!("{file}:{line}"), what));
             }
         }
     }
@@ -33,32 +23,7 @@ pub fn layers(tree: &Tree, folder: &str, order: &[&[&str]], findings: &mut Vec<F
 
 /// The position of the first layer that lists `path` or a module around it.
 fn layer_of(path: &str, order: &[&[&str]]) -> Option<usize> {
-    let contains = |module: &&str| {
-        path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-    };
-    order.iter().position(|layer| layer.iter().any(contains))
-}
-
-/// The paths from the root of the crate that follow `crate::` or `super::` in a line of `module`.
-fn used_paths(line: &str, module: &str) -> Vec<String> {
-    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-    let path_at =
-        |text: &str| text.trim_start().split(|c| !is_in_path(c)).next().unwrap_or_default().to_owned();
-    let parent = module.rsplit_once("::").map_or(String::new(), |(parent, _)| format!("{parent}::"));
-    let mut used = Vec::new();
-    for (keyword, base) in [("crate::", ""), ("super::", parent.as_str())] {
-        for rest in line.split(keyword).skip(1).filter(|rest| !rest.is_empty()) {
-            let path = path_at(rest);
-            match rest[path.len()..].strip_prefix('{') {
-                Some(group) => {
-                    let names = group.split('}').next().unwrap_or_default().split(',');
-                    used.extend(names.map(|name| format!("{base}{path}{}", path_at(name))));
-                }
-                None => used.push(format!("{base}{path}")),
-            }
-        }
-    }
-    used
+    order.iter().position(|layer| layer.iter().any(|module| is_within(path, module)))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! A new rule is a line in [`table`], or a function in [`checks`] if it needs code.
 
 pub mod checks;
+pub mod imports;
 pub mod layers;
 pub mod modules;
 pub mod queues;
@@ -36,8 +37,12 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     checks::words(tree, table::WORDS, &mut findings);
     checks::named_paths(tree, table::TOP_LEVEL, &mut findings);
     checks::crate_sizes(tree, table::CODE, table::MAX_CRATE_LINES, &mut findings);
+    checks::crate_sizes(tree, &["server/node/src/"], table::MAX_NODE_LINES, &mut findings);
     for (folder, order) in table::LAYERS {
         layers::layers(tree, folder, order, &mut findings);
+    }
+    for folder in table::CODE {
+        imports::cycles(tree, folder, table::MAX_CYCLE_FILES, &mut findings);
     }
     modules::registered(tree, &mut findings);
     queues::queues(tree, table::NOT_QUEUES, &mut findings);

@@ -6,6 +6,12 @@ pub const MAX_LINES: usize = 1_200;
 /// Maximum number of lines of a crate's sources. A larger crate makes each change slow to compile.
 pub const MAX_CRATE_LINES: usize = 45_000;
 
+/// The same for `node`, which only connects the other crates. Features belong in `services` or `admin`.
+pub const MAX_NODE_LINES: usize = 10_000;
+
+/// Maximum number of files in an import cycle. None of them can be understood without the others.
+pub const MAX_CYCLE_FILES: usize = 10;
+
 /// Files that can be longer, each with the reason and the date of the exception.
 pub const LONG_FILES: &[(&str, &str)] = &[];
 

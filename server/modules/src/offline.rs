@@ -11,7 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use althing_base::config::Config;
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::clock::Stopwatch;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_engine::core::context::State;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::Stage;
@@ -21,7 +22,6 @@ use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::roster::Subscription;
 use althing_proto::stanza::{Kind, StanzaCondition, StanzaError};
-use althing_proto::time::Timestamp;
 
 use super::{Feature, Module, Spec};
 
@@ -43,27 +43,27 @@ const CONVERSATION_TIMEOUT: Duration = Duration::from_secs(3_600);
 const MAX_CONVERSATIONS: usize = 100_000;
 
 /// The conversations of this node's users with strangers, by a hash of both addresses.
+#[derive(Default)]
 struct Conversations {
     /// How many more each account can begin.
-    allowances: RateLimit<BareJid>,
+    allowances: Limiter,
     /// Those with a message since `since`, and those of the period before.
     current: HashSet<u64>,
     previous: HashSet<u64>,
-    since: Timestamp,
+    since: Stopwatch,
 }
 
 impl Conversations {
     /// Whether `sender` may write in a conversation: it has begun, or the sender can begin another one.
-    fn admit(&mut self, conversation: u64, sender: &BareJid, per_hour: u32, now: Timestamp) -> bool {
-        if self.current.len() >= MAX_CONVERSATIONS || now.since(self.since) >= CONVERSATION_TIMEOUT {
-            (self.previous, self.since) = (std::mem::take(&mut self.current), now);
+    fn admit(&mut self, conversation: u64, sender: &BareJid, per_hour: u32) -> bool {
+        if self.current.len() >= MAX_CONVERSATIONS || self.since.elapsed() >= CONVERSATION_TIMEOUT {
+            (self.previous, self.since) = (std::mem::take(&mut self.current), Stopwatch::default());
         }
         if self.current.contains(&conversation) {
             return true;
         }
-        self.allowances.set(per_hour, per_hour);
-        let is_admitted =
-            self.previous.remove(&conversation) || self.allowances.admit_as(sender.clone(), now);
+        let rate = Rate::per_hour(per_hour, per_hour);
+        let is_admitted = self.previous.remove(&conversation) || self.allowances.admit(sender, rate);
         is_admitted && self.current.insert(conversation)
     }
 }
@@ -84,13 +84,7 @@ impl Module for Offline {
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
-        let (allowances, since) = (RateLimit::new(1, 1), Timestamp::from_millis(0));
-        state.add(Mutex::new(Conversations {
-            allowances,
-            current: HashSet::new(),
-            previous: HashSet::new(),
-            since,
-        }));
+        state.add(Mutex::new(Conversations::default()));
         Ok(())
     }
 
@@ -100,7 +94,7 @@ impl Module for Offline {
             return Verdict::Pass;
         };
         let conversation = node.seen_keys.hash_one((sender.as_str(), receiver.as_str()));
-        if node.state::<Mutex<Conversations>>().lock().admit(conversation, sender, per_hour, view.now) {
+        if node.state::<Mutex<Conversations>>().lock().admit(conversation, sender, per_hour) {
             return Verdict::Pass;
         }
         let text = "you have written to too many users who are not your contacts: try again later";

@@ -10,12 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use minidom::Element;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
 use althing_base::metrics;
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::wire;
 use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
 use althing_engine::core::context::{NodeContext, State};
@@ -44,13 +43,13 @@ const SPEC: Spec =
 const SPAM: &str = "urn:xmpp:reporting:spam";
 const ABUSE: &str = "urn:xmpp:reporting:abuse";
 
-/// Rate limit for the reports of one account: at once, and in an hour. Further reports are counted in the metrics, but
+/// Rate limit for the reports of one account. Further reports are counted in the metrics, but
 /// not delivered.
-const REPORT_RATE: (u32, u32) = (20, 60);
+const REPORT_RATE: Rate = Rate::per_hour(60, 20);
 
 /// The same for the reports of filter rules about one sender, and for all of them on a node.
-const RULE_RATE: (u32, u32) = (5, 10);
-const NODE_RULE_RATE: (u32, u32) = (100, 600);
+const RULE_RATE: Rate = Rate::per_hour(10, 5);
+const NODE_RULE_RATE: Rate = Rate::per_hour(600, 100);
 
 /// Maximum length of the text and of the reason, in bytes. The rest is cut off.
 const MAX_TEXT: usize = 2_000;
@@ -91,11 +90,11 @@ impl Module for Reporting {
     }
 
     fn on_rule_report(&self, node: &Arc<NodeContext>, RuleReport { rule, from, to, text }: &RuleReport) {
-        let (at, mut rates) = (node.now(), node.state::<Reports>().0.lock());
-        if !rates.reported_senders.admit_as(from.to_bare(), at) || !rates.rules.admit_as((), at) {
+        let (at, rates) = (node.now(), node.state::<Reports>());
+        if !rates.reported_senders.admit(from.to_bare(), RULE_RATE) || !rates.rules.admit((), NODE_RULE_RATE)
+        {
             return node.metrics.report(metrics::Report::RateLimited);
         }
-        drop(rates);
         node.metrics.report(metrics::Report::Rule);
         let report = AbuseReport {
             at,
@@ -114,22 +113,11 @@ impl Module for Reporting {
 }
 
 /// The rate limits for reports.
-pub(super) struct Reports(Mutex<Rates>);
-
-struct Rates {
-    reporters: RateLimit<BareJid>,
-    reported_senders: RateLimit<BareJid>,
-    rules: RateLimit<()>,
-}
-
-impl Default for Reports {
-    fn default() -> Self {
-        Reports(Mutex::new(Rates {
-            reporters: RateLimit::new(REPORT_RATE.0, REPORT_RATE.1),
-            reported_senders: RateLimit::new(RULE_RATE.0, RULE_RATE.1),
-            rules: RateLimit::new(NODE_RULE_RATE.0, NODE_RULE_RATE.1),
-        }))
-    }
+#[derive(Default)]
+struct Reports {
+    reporters: Limiter,
+    reported_senders: Limiter,
+    rules: Limiter,
 }
 
 /// The one of `xmpp.domains` to which a user or a room belongs.
@@ -193,7 +181,7 @@ pub(super) async fn take(
             node.metrics.report(metrics::Report::Malformed);
             continue;
         };
-        if !node.state::<Reports>().0.lock().reporters.admit_as(from.clone(), node.now()) {
+        if !node.state::<Reports>().reporters.admit(from, REPORT_RATE) {
             node.metrics.report(metrics::Report::RateLimited);
             continue;
         }
@@ -409,7 +397,7 @@ mod tests {
         node.has_account(&jid("abuse@localhost")).await;
         let alice = jid("alice@localhost");
         assert_eq!(told(&node, &alice, "alice@localhost/x").await, 0, "nobody reports herself");
-        for number in 0..REPORT_RATE.0 {
+        for number in 0..20 {
             assert_eq!(told(&node, &alice, "m@x.example").await, 1, "{number}");
         }
         assert_eq!(told(&node, &alice, "m@x.example").await, 0, "too often");

@@ -4,10 +4,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use althing_base::config::Config;
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
@@ -44,8 +42,8 @@ const MAX_STORE_PAGES: usize = 20;
 const MAX_RESULTS: usize = 50;
 /// Maximum size of the search terms, in bytes.
 const MAX_TERMS_BYTES: usize = 256;
-/// The searches of an account, or of another server: at once, and in an hour.
-const SEARCH_RATE: (u32, u32) = (30, 1_800);
+/// The searches of an account, or of another server.
+const SEARCH_RATE: Rate = Rate::per_hour(1_800, 30);
 
 /// The names in which the two namespaces differ.
 struct Dialect {
@@ -75,7 +73,7 @@ const OLDER: Dialect = Dialect {
     non_anonymous: "none",
 };
 
-struct SearchRates(Mutex<RateLimit<String>>);
+struct SearchRates(Limiter);
 
 pub(super) struct RoomSearch;
 
@@ -89,7 +87,7 @@ impl Module for RoomSearch {
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
-        state.add(SearchRates(Mutex::new(RateLimit::new(SEARCH_RATE.0, SEARCH_RATE.1))));
+        state.add(SearchRates(Limiter::default()));
         Ok(())
     }
 
@@ -136,11 +134,11 @@ fn admit(node: &NodeContext, from: &Jid) -> Result<(), StanzaError> {
     } else {
         from.to_bare().to_string()
     };
-    if node.state::<SearchRates>().0.lock().admit_as(searcher, node.now()) {
+    if node.state::<SearchRates>().0.admit(searcher, SEARCH_RATE) {
         return Ok(());
     }
-    let detail =
-        Element::builder("rate-limit", ERRORS).set(name!("retry-after"), (3_600 / SEARCH_RATE.1).to_string());
+    let detail = Element::builder("rate-limit", ERRORS)
+        .set(name!("retry-after"), SEARCH_RATE.time_for(1).as_secs().to_string());
     Err(error(
         ErrorType::Wait,
         StanzaCondition::ResourceConstraint,

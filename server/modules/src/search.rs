@@ -7,18 +7,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use althing_base::config::{Config, Search as Settings};
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::config::Config;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::wire;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
-use althing_engine::core::module::Apply;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
 use althing_proto::form::{Field, Form, FormError, FormKind};
-use althing_proto::jid::{BareJid, Jid, NodePart, escaping};
+use althing_proto::jid::{BareJid, NodePart, escaping};
 use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -66,14 +64,9 @@ impl Module for Search {
         SPEC
     }
 
-    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
-        state.add(Searches::new(&config.search));
+    fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Searches(Limiter::default()));
         Ok(())
-    }
-
-    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
-        let settings = config.search.clone();
-        Ok(Box::new(move |node| node.state::<Searches>().set(&settings)))
     }
 
     fn interests(&self) -> &'static [Interest] {
@@ -108,7 +101,9 @@ impl Module for Search {
                 );
             }
         };
-        if !view.node.state::<Searches>().admit(view.node, from) {
+        let settings = &view.node.config().search;
+        let rate = Rate::per_hour(settings.per_hour, settings.burst);
+        if !view.node.state::<Searches>().0.admit(from.to_bare(), rate) {
             let text = "too many searches: wait";
             return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
         }
@@ -117,24 +112,7 @@ impl Module for Search {
 }
 
 /// Rate limit for searches, by account.
-pub(super) struct Searches(Mutex<RateLimit<BareJid>>);
-
-impl Searches {
-    /// Creates the limit from the settings in `[search]`.
-    #[must_use]
-    pub(super) fn new(settings: &Settings) -> Self {
-        Searches(Mutex::new(RateLimit::new(settings.burst, settings.per_hour)))
-    }
-
-    /// Applies changed settings, also to users who have searched before.
-    pub(super) fn set(&self, settings: &Settings) {
-        self.0.lock().set(settings.burst, settings.per_hour);
-    }
-
-    fn admit(&self, node: &NodeContext, who: &Jid) -> bool {
-        self.0.lock().admit_as(who.to_bare(), node.now())
-    }
-}
+struct Searches(Limiter);
 
 /// §2.1: returns the search fields, as plain elements and as a form.
 fn fields() -> Element {

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 use althing_base::metrics::ProxyConnection;
+use althing_base::runtime::rate_limit::{Bucket, Rate};
 use althing_engine::core::context::NodeContext;
 use althing_modules::proxy65::{Link, Output, Streams, Transfer};
 use althing_proto::socks5::{self, Parsed, Refusal};
@@ -136,7 +137,9 @@ async fn relay(
     let rate = node.config().proxy65.bytes_per_second;
     // A full buffer causes a pause of one second at most, which is less than any idle timeout.
     let mut buffer = vec![0; if rate == 0 { BUFFER_BYTES } else { BUFFER_BYTES.min(rate) }];
-    let mut next_read = Instant::now();
+    let (started, rate) = (Instant::now(), Rate::per_second(rate as u64, BURST_DURATION));
+    // A new transfer has no burst, so many short transfers are no faster than a long one.
+    let mut bucket = Bucket::empty_until(rate, Duration::ZERO);
     loop {
         let count = input.read(&mut buffer).await?;
         if count == 0 {
@@ -146,12 +149,9 @@ async fn relay(
         node.metrics.proxy65.relayed(count);
         let now = Instant::now();
         *transfer.last_activity.lock() = now;
-        if rate > 0 {
-            let earliest = now.checked_sub(BURST_DURATION).unwrap_or(now);
-            next_read = next_read.max(earliest) + Duration::from_secs_f64(count as f64 / rate as f64);
-            if next_read > now {
-                sleep_until(next_read).await;
-            }
+        let delay = bucket.take(rate, count as u64, now - started);
+        if !delay.is_zero() {
+            sleep_until(now + delay).await;
         }
     }
 }

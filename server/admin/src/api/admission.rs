@@ -16,7 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::clock::Stopwatch;
+use althing_base::runtime::rate_limit::{Bucket, Limiter, Rate, network};
 use althing_engine::core::context::NodeContext;
 use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 
@@ -32,9 +33,8 @@ const PERMITS: usize = 64;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A key can make the requests of this time at once. Further ones wait, for as long at most.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
-/// How many keys that this node does not know an address can try at once, and in an hour, without a delay.
-const STRANGE_KEYS_BURST: u32 = 20;
-const STRANGE_KEYS_PER_HOUR: u32 = 3_600;
+/// How many keys that this node does not know an address can try without a delay.
+const STRANGE_KEY_RATE: Rate = Rate::per_hour(3_600, 20);
 const STRANGE_KEY_DELAY: Duration = Duration::from_millis(500);
 /// How often the use of a key is stored.
 const USE_INTERVAL: Duration = Duration::from_secs(60);
@@ -67,17 +67,11 @@ pub(super) struct Admitted {
 }
 
 /// The keys that were valid when this node saw them last, and the addresses that have tried others.
+#[derive(Default)]
 pub(super) struct Keys {
     /// By hash, so the time of a lookup tells nothing about a secret.
     known: Mutex<HashMap<[u8; 32], Arc<Usage>>>,
-    strangers: Mutex<RateLimit>,
-}
-
-impl Default for Keys {
-    fn default() -> Self {
-        let strangers = RateLimit::new(STRANGE_KEYS_BURST, STRANGE_KEYS_PER_HOUR);
-        Keys { known: Mutex::default(), strangers: Mutex::new(strangers) }
-    }
+    strangers: Limiter,
 }
 
 impl Keys {
@@ -95,8 +89,8 @@ impl Keys {
 struct Usage {
     permits: Arc<Semaphore>,
     polls: Arc<Semaphore>,
-    /// When the admitted requests would be over at the permitted rate.
-    due: Mutex<Instant>,
+    clock: Stopwatch,
+    bucket: Mutex<Bucket>,
     /// When this node has begun to store a use.
     noted: Mutex<Option<Instant>>,
 }
@@ -104,11 +98,17 @@ struct Usage {
 impl Usage {
     fn new() -> Self {
         let [permits, polls] = [(); 2].map(|()| Arc::new(Semaphore::new(PERMITS)));
-        Usage { permits, polls, due: Mutex::new(Instant::now()), noted: Mutex::default() }
+        Usage {
+            permits,
+            polls,
+            clock: Stopwatch::default(),
+            bucket: Mutex::default(),
+            noted: Mutex::default(),
+        }
     }
 
     async fn take_turn(&self, per_second: u32, cost: Cost) -> Result<OwnedSemaphorePermit, Error> {
-        let delay = delay_for_rate(&mut self.due.lock(), Instant::now(), per_second);
+        let delay = delay_for_rate(&mut self.bucket.lock(), self.clock.elapsed(), per_second);
         let Some(delay) = delay else {
             // A client that repeats its request at once would keep a core busy.
             sleep(RATE_WINDOW).await;
@@ -149,15 +149,8 @@ impl Usage {
 }
 
 /// PURE: counts a request, and returns how long it waits. `None` if it is refused.
-fn delay_for_rate(due: &mut Instant, now: Instant, per_second: u32) -> Option<Duration> {
-    let Some(interval) = Duration::from_secs(1).checked_div(per_second) else { return Some(Duration::ZERO) };
-    let next = (*due).max(now) + interval;
-    let delay = (next - now).saturating_sub(RATE_WINDOW);
-    if delay > RATE_WINDOW {
-        return None;
-    }
-    *due = next;
-    Some(delay)
+fn delay_for_rate(bucket: &mut Bucket, now: Duration, per_second: u32) -> Option<Duration> {
+    bucket.try_take(Rate::per_second(per_second.into(), RATE_WINDOW), 1, RATE_WINDOW, now)
 }
 
 /// The key in the header `Authorization` (RFC 6750 §2.1).
@@ -181,7 +174,7 @@ pub(super) async fn admit(
     let (keys, fingerprint) = (node.state::<Keys>(), Fingerprint::parse(text));
     let per_second = node.config().api.requests_per_second;
     let known = fingerprint.and_then(|fingerprint| keys.known.lock().get(&fingerprint.hash).cloned());
-    let is_delayed = known.is_none() && !keys.strangers.lock().admit(client, node.now());
+    let is_delayed = known.is_none() && !keys.strangers.admit(network(client), STRANGE_KEY_RATE);
     if is_delayed {
         sleep(STRANGE_KEY_DELAY).await;
     }
@@ -248,11 +241,10 @@ mod tests {
 
     #[test]
     fn requests_above_the_rate_wait_and_then_are_refused() {
-        let now = Instant::now();
-        let mut due = now;
-        let delays = [(); 5].map(|()| delay_for_rate(&mut due, now, 2).map(|delay| delay.as_millis()));
+        let (mut bucket, now) = (Bucket::default(), Duration::ZERO);
+        let delays = [(); 5].map(|()| delay_for_rate(&mut bucket, now, 2).map(|delay| delay.as_millis()));
         assert_eq!(delays, [Some(0), Some(0), Some(500), Some(1_000), None]);
-        assert_eq!(delay_for_rate(&mut due, now + 2 * RATE_WINDOW, 2), Some(Duration::ZERO));
-        assert_eq!(delay_for_rate(&mut due, now, 0), Some(Duration::ZERO));
+        assert_eq!(delay_for_rate(&mut bucket, now + 2 * RATE_WINDOW, 2), Some(Duration::ZERO));
+        assert_eq!(delay_for_rate(&mut bucket, now, 0), Some(Duration::ZERO));
     }
 }

@@ -7,9 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::anonymous::{PREFIX, is_name};
 use althing_proto::sasl::decoy;
@@ -19,22 +17,15 @@ use althing_storage::{Account, CreateAccount};
 use crate::core::context::NodeContext;
 
 /// Limits how often an address can log in without an account.
-#[derive(Debug)]
-pub struct AnonymousLogins(Mutex<RateLimit>);
-
-impl Default for AnonymousLogins {
-    fn default() -> Self {
-        AnonymousLogins(Mutex::new(RateLimit::new(1, 1)))
-    }
-}
+#[derive(Debug, Default)]
+pub struct AnonymousLogins(Limiter);
 
 impl AnonymousLogins {
     fn admit(&self, node: &NodeContext, peer: IpAddr) -> bool {
         let config = node.config();
-        let mut limit = self.0.lock();
-        limit.set(config.auth.anonymous_per_ip_burst, config.auth.anonymous_per_ip_per_hour);
+        let rate = Rate::per_hour(config.auth.anonymous_per_ip_per_hour, config.auth.anonymous_per_ip_burst);
         let is_unlimited = config.registration.unlimited_on_loopback && peer.to_canonical().is_loopback();
-        is_unlimited || limit.admit(peer, node.now())
+        is_unlimited || self.0.admit(network(peer), rate)
     }
 }
 

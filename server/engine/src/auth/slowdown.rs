@@ -24,14 +24,11 @@ use tracing::info;
 
 use althing_base::config::Auth;
 use althing_base::metrics::Slowed;
-use althing_base::runtime::rate_limit::network;
+use althing_base::runtime::clock::Stopwatch;
+use althing_base::runtime::rate_limit::{Buckets, Rate, network};
 use althing_proto::jid::BareJid;
 
 use crate::core::context::NodeContext;
-
-/// The number of debts in each table. The tables never grow and never forget a debt, so a flood of names or addresses can neither
-/// fill the memory nor reset a count.
-const SLOTS: usize = 1 << 16;
 
 /// The number of recent pairs of account and address with a successful login that are remembered at least. Twice as many at most.
 const KNOWN_PAIRS: usize = 100_000;
@@ -46,16 +43,10 @@ const BIND_MARGIN: Duration = Duration::from_secs(3);
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The wrong passwords that a node has seen.
+#[derive(Default)]
 pub struct Slowdown {
-    /// The origin of the times in `counts`.
-    started: Instant,
+    clock: Stopwatch,
     counts: Mutex<Counts>,
-}
-
-impl Default for Slowdown {
-    fn default() -> Self {
-        Slowdown { started: Instant::now(), counts: Mutex::default() }
-    }
 }
 
 /// A login with a password, from the arrival of the password or its proof until the result.
@@ -127,54 +118,13 @@ impl<'a> Attempt<'a> {
             max_delay: MAX_DELAY.min(self.latest.saturating_duration_since(Instant::now())),
         };
         let mut counts = slowdown.counts.lock();
-        counts.count(&login, Rates::of(&config.auth), slowdown.started.elapsed())
+        counts.count(&login, &config.auth, slowdown.clock.elapsed())
     }
 }
 
 /// Records that `user` has logged in from `peer`, by any mechanism.
 pub fn record_login(node: &NodeContext, user: &BareJid, peer: IpAddr) {
     node.state::<Slowdown>().counts.lock().record_login(user.as_str(), network(peer));
-}
-
-/// A limit for wrong passwords.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Rate {
-    burst: u32,
-    per_hour: u32,
-}
-
-impl Rate {
-    /// The debt for one wrong password.
-    fn cost(self) -> Duration {
-        Duration::from_secs(3_600) / self.per_hour.max(1)
-    }
-}
-
-/// The configured limits.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Rates {
-    address: Rate,
-    account: Rate,
-}
-
-impl Rates {
-    /// How many wrong passwords for one account are few for an address: so few that it cannot use up the burst of the account.
-    fn few_failures(self) -> Rate {
-        Rate { burst: self.account.burst / 2, per_hour: 1 }
-    }
-
-    fn of(auth: &Auth) -> Self {
-        Rates {
-            address: Rate {
-                burst: auth.wrong_passwords_per_ip_burst,
-                per_hour: auth.wrong_passwords_per_ip_per_hour,
-            },
-            account: Rate {
-                burst: auth.wrong_passwords_per_account_burst,
-                per_hour: auth.wrong_passwords_per_account_per_hour,
-            },
-        }
-    }
 }
 
 /// The facts of a login.
@@ -188,47 +138,15 @@ struct Login<'a> {
     max_delay: Duration,
 }
 
-/// PURE: the times at which debts end, by the hashes of their keys. Each key uses two slots and reads the lower one, so it
-/// suffers from the debts of other keys only if both slots collide (a count-min sketch).
-#[derive(Default)]
-struct DebtSketch(Vec<Duration>);
-
-impl DebtSketch {
-    fn slots(key: u64) -> [usize; 2] {
-        [key as usize % SLOTS, (key >> 32) as usize % SLOTS]
-    }
-
-    /// When the debt of `key` ends; `now` if there is none.
-    fn end(&self, key: u64, now: Duration) -> Duration {
-        let [first, second] = Self::slots(key).map(|slot| self.0.get(slot).copied().unwrap_or_default());
-        first.min(second).max(now)
-    }
-
-    /// The time until `key` may send another wrong password.
-    fn delay(&self, key: u64, rate: Rate, now: Duration) -> Duration {
-        (self.end(key, now) - now).saturating_sub(rate.cost() * rate.burst.saturating_sub(1))
-    }
-
-    fn add(&mut self, key: u64, rate: Rate, now: Duration) {
-        let end = self.end(key, now) + rate.cost();
-        self.0.resize(SLOTS, Duration::ZERO);
-        for slot in Self::slots(key) {
-            self.0[slot] = self.0[slot].max(end);
-        }
-    }
-}
-
 /// PURE: all counts of a node.
 #[derive(Default)]
 struct Counts {
-    /// Random, so nobody can choose a name that shares its slots with another one.
+    /// Random, so nobody can choose a name that shares its bucket with another one.
     keys: RandomState,
-    /// The limits with which the debts were made.
-    rates: Rates,
-    addresses: DebtSketch,
-    accounts: DebtSketch,
-    /// For each pair of account and address, by [`Rates::few_failures`].
-    pairs: DebtSketch,
+    addresses: Buckets,
+    accounts: Buckets,
+    /// For each pair of account and address.
+    pairs: Buckets,
     /// The pairs with a successful login. When the set is full, it replaces `known_earlier`.
     known: HashSet<u64>,
     known_earlier: HashSet<u64>,
@@ -236,29 +154,31 @@ struct Counts {
 
 impl Counts {
     /// Counts a login, and returns the delay of its result. `None` if it is refused.
-    fn count(&mut self, login: &Login<'_>, rates: Rates, now: Duration) -> Option<Duration> {
-        if self.rates != rates {
-            // Debts are times, which would mean other numbers of passwords now.
-            (self.rates, self.addresses, self.accounts) =
-                (rates, DebtSketch::default(), DebtSketch::default());
-        }
+    fn count(&mut self, login: &Login<'_>, auth: &Auth, now: Duration) -> Option<Duration> {
+        let account_burst = auth.wrong_passwords_per_account_burst;
+        let account_rate = Rate::per_hour(auth.wrong_passwords_per_account_per_hour, account_burst);
+        let address_rate =
+            Rate::per_hour(auth.wrong_passwords_per_ip_per_hour, auth.wrong_passwords_per_ip_burst);
+        // So few wrong passwords that one address cannot use up the burst of the account.
+        let few_failures = Rate::per_hour(1, (account_burst / 2).max(1));
+        let delay_of = |buckets: &Buckets, key: u64, rate: Rate| buckets.get(&key, rate).delay(rate, 1, now);
         let pair = self.keys.hash_one((login.user, login.network));
         let is_known = self.known.contains(&pair) || self.known_earlier.contains(&pair);
-        let has_few_failures = self.pairs.delay(pair, rates.few_failures(), now).is_zero();
+        let has_few_failures = delay_of(&self.pairs, pair, few_failures).is_zero();
         let account = if is_known { pair } else { self.keys.hash_one((has_few_failures, login.user)) };
         let address = (!is_known && !login.is_shared).then(|| self.keys.hash_one(login.network));
-        let of_address = address.map(|address| self.addresses.delay(address, rates.address, now));
-        let delay = self.accounts.delay(account, rates.account, now).max(of_address.unwrap_or_default());
+        let of_address = address.map(|address| delay_of(&self.addresses, address, address_rate));
+        let delay = delay_of(&self.accounts, account, account_rate).max(of_address.unwrap_or_default());
         if delay > login.max_delay {
             return None;
         }
         if login.is_wrong {
-            self.accounts.add(account, rates.account, now);
+            self.accounts.take(account, account_rate, 1, now);
             if let Some(address) = address {
-                self.addresses.add(address, rates.address, now);
+                self.addresses.take(address, address_rate, 1, now);
             }
             if has_few_failures {
-                self.pairs.add(pair, rates.few_failures(), now);
+                self.pairs.take(pair, few_failures, 1, now);
             }
         }
         Some(delay)
@@ -285,7 +205,7 @@ mod tests {
     /// A login with the default limits, `second` seconds after the start.
     fn log_in(counts: &mut Counts, user: &str, from: u32, is_wrong: bool, second: u64) -> Option<Duration> {
         let login = Login { user, network: address(from), is_shared: false, is_wrong, max_delay: MAX_DELAY };
-        counts.count(&login, Rates::of(&Auth::default()), Duration::from_secs(second))
+        counts.count(&login, &Auth::default(), Duration::from_secs(second))
     }
 
     #[test]

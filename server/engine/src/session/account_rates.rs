@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use althing_base::config::Limits;
+use althing_base::runtime::rate_limit::{Bucket, Rate};
 use althing_proto::jid::BareJid;
 
 use super::workload::{HeavyShare, Pace, Workload};
@@ -75,13 +76,18 @@ impl AccountRate {
         let mut meter = self.0.lock();
         if meter.limit != limit {
             meter.limit = limit;
-            (meter.stanzas, meter.bytes) = (Bucket { full_at: now }, Bucket { full_at: now });
+            (meter.stanzas, meter.bytes) = (Bucket::default(), Bucket::default());
             meter.paused_until = meter.paused_until.min(Some(now));
         }
         let AccountLimit { per_second, burst } = limit;
-        let stanzas = received.stanzas.min(meter.stanzas.credit(per_second.stanzas, burst, now).max(1));
-        let for_stanzas = meter.stanzas.charge(stanzas, per_second.stanzas, burst, now);
-        let pause_until = for_stanzas.max(meter.bytes.charge(received.bytes, per_second.bytes, burst, now));
+        let [stanza_rate, byte_rate] =
+            [per_second.stanzas, per_second.bytes].map(|tokens| Rate::per_second(tokens, burst));
+        let age = now.duration_since(meter.created);
+        let stanzas = received.stanzas.min(meter.stanzas.available(stanza_rate, age).max(1));
+        let for_stanzas = (stanzas > 0).then(|| meter.stanzas.take(stanza_rate, stanzas, age));
+        let for_bytes = (received.bytes > 0).then(|| meter.bytes.take(byte_rate, received.bytes, age));
+        let pause_until =
+            for_stanzas.max(for_bytes).filter(|delay| !delay.is_zero()).map(|delay| now + delay);
         meter.paused_until = meter.paused_until.max(pause_until);
         meter.advance_window(now);
         meter.current.stanzas += stanzas;
@@ -118,32 +124,9 @@ impl AccountRate {
     }
 }
 
-/// A token bucket that can be overdrawn.
-#[derive(Debug)]
-struct Bucket {
-    full_at: Instant,
-}
-
-impl Bucket {
-    /// The number of tokens that can be taken without a pause.
-    fn credit(&self, per_second: u64, burst: Duration, now: Instant) -> u64 {
-        if per_second == 0 {
-            return u64::MAX;
-        }
-        millis(burst.saturating_sub(self.full_at.duration_since(now))).saturating_mul(per_second) / 1_000
-    }
-
-    /// Takes tokens. If there are too few, returns the time at which there would have been enough.
-    fn charge(&mut self, tokens: u64, per_second: u64, burst: Duration, now: Instant) -> Option<Instant> {
-        let cost = Duration::from_nanos(tokens.saturating_mul(1_000_000_000).checked_div(per_second)?);
-        self.full_at = self.full_at.max(now) + cost;
-        let excess = self.full_at.duration_since(now).saturating_sub(burst);
-        (tokens > 0 && !excess.is_zero()).then(|| now + excess)
-    }
-}
-
 #[derive(Debug)]
 struct Meter {
+    created: Instant,
     /// The limit that the buckets were charged by. With another one, they start full.
     limit: AccountLimit,
     stanzas: Bucket,
@@ -166,9 +149,10 @@ struct Usage {
 impl Meter {
     fn new(now: Instant) -> Self {
         Meter {
+            created: now,
             limit: AccountLimit::default(),
-            stanzas: Bucket { full_at: now },
-            bytes: Bucket { full_at: now },
+            stanzas: Bucket::default(),
+            bytes: Bucket::default(),
             paused_until: None,
             window_start: now,
             current: Usage::default(),
@@ -203,8 +187,8 @@ impl Meter {
     /// Whether a new meter would behave the same.
     fn is_idle(&self, now: Instant) -> bool {
         self.workload.is_idle(now)
-            && now
-                >= self.stanzas.full_at.max(self.bytes.full_at).max(self.window_start + 2 * WINDOW_DURATION)
+            && [self.stanzas, self.bytes].iter().all(|bucket| bucket.is_full(now - self.created))
+            && now >= self.window_start + 2 * WINDOW_DURATION
     }
 }
 

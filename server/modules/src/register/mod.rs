@@ -12,18 +12,14 @@ mod removal;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use parking_lot::Mutex;
 
 use althing_base::config::{Config, Registration as Settings};
 use althing_base::metrics::Registration;
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
 use althing_engine::auth::{CreateError, create_account};
 use althing_engine::core::context::{NodeContext, State};
-use althing_engine::core::module::Apply;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::{BareJid, DomainPart, DomainRef, NodePart, escaping};
@@ -53,14 +49,9 @@ impl Module for Register {
         anonymous::remove_if_ended(node, user.clone());
     }
 
-    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
-        state.add(Limiter::new(&config.registration));
+    fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Limiters::default());
         Ok(())
-    }
-
-    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
-        let settings = config.registration.clone();
-        Ok(Box::new(move |node| node.state::<Limiter>().set(&settings)))
     }
 
     fn interests(&self) -> &'static [Interest] {
@@ -88,43 +79,22 @@ fn is_offered(settings: &Settings) -> bool {
     settings.enabled || settings.password_change || settings.removal
 }
 
-/// Rate limit for password changes of one account: at once, and in an hour. Computing the keys takes milliseconds of CPU time.
-const PASSWORDS: (u32, u32) = (5, 20);
+/// Rate limit for password changes of one account. Computing the keys takes milliseconds of CPU time.
+const PASSWORD_RATE: Rate = Rate::per_hour(20, 5);
 
 /// Rate limits for registrations and password changes.
-pub(super) struct Limiter {
-    limit: Mutex<RateLimit>,
-    passwords: Mutex<RateLimit<BareJid>>,
-    unlimited_on_loopback: AtomicBool,
+#[derive(Default)]
+struct Limiters {
+    registrations: Limiter,
+    passwords: Limiter,
 }
 
-impl Limiter {
-    /// Creates the limits from the settings in `[registration]`.
-    #[must_use]
-    pub(super) fn new(settings: &Settings) -> Self {
-        Limiter {
-            limit: Mutex::new(RateLimit::new(settings.per_ip_burst, settings.per_ip_per_hour)),
-            passwords: Mutex::new(RateLimit::new(PASSWORDS.0, PASSWORDS.1)),
-            unlimited_on_loopback: AtomicBool::new(settings.unlimited_on_loopback),
-        }
-    }
-
-    /// Applies changed settings, also to network addresses that are already known.
-    pub(super) fn set(&self, settings: &Settings) {
-        self.limit.lock().set(settings.per_ip_burst, settings.per_ip_per_hour);
-        self.unlimited_on_loopback.store(settings.unlimited_on_loopback, Ordering::Relaxed);
-    }
-
-    fn admit_password(&self, node: &NodeContext, account: &BareJid) -> bool {
-        self.passwords.lock().admit_as(account.clone(), node.now())
-    }
-
+impl Limiters {
     fn admit(&self, node: &NodeContext, peer: IpAddr) -> bool {
-        self.is_unlimited(peer) || self.limit.lock().admit(peer, node.now())
-    }
-
-    fn is_unlimited(&self, peer: IpAddr) -> bool {
-        self.unlimited_on_loopback.load(Ordering::Relaxed) && peer.to_canonical().is_loopback()
+        let settings = &node.config().registration;
+        let rate = Rate::per_hour(settings.per_ip_per_hour, settings.per_ip_burst);
+        let is_unlimited = settings.unlimited_on_loopback && peer.to_canonical().is_loopback();
+        is_unlimited || self.registrations.admit(network(peer), rate)
     }
 }
 
@@ -253,7 +223,7 @@ async fn register(
         let registered = invited::register(node, preauth, &user, Secret::new(password), peer).await;
         return registered.map_err(|error| (invited::stanza_error(&error), invited::counted_as(&error)));
     }
-    if !node.state::<Limiter>().admit(node, peer) {
+    if !node.state::<Limiters>().admit(node, peer) {
         let text = "too many registrations from this address: wait";
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
         return Err((error, Registration::RateLimited));
@@ -314,7 +284,6 @@ mod tests {
             config.auth.scram_iterations = 4096;
             config.xmpp.admins = vec!["root@localhost".to_owned()];
         });
-        node.state::<Limiter>().set(&node.config().registration);
         let node = Arc::new(node);
         for name in ["root", "Root", "ROOT"] {
             assert_eq!(asked(&node, name).await, Some(StanzaCondition::Conflict), "{name}");

@@ -20,8 +20,8 @@ use althing_proto::xml::Element;
 use althing_proto::{jid, ns};
 use althing_storage::StorageError;
 
-use super::Limiter;
 use super::removal::{remove, sessions_end};
+use super::{Limiters, PASSWORD_RATE};
 use crate::roster::storage_failed;
 
 /// A request of type `set`.
@@ -140,7 +140,7 @@ fn change(
         let text = "log out to register another account";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAcceptable, text));
     }
-    if !node.state::<Limiter>().admit_password(node, account) {
+    if !node.state::<Limiters>().passwords.admit(account, PASSWORD_RATE) {
         let text = "too many changes of the password: wait";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }

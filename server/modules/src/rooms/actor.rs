@@ -22,6 +22,7 @@ use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::routing::components::to_component;
+use althing_engine::routing::rooms::ClientRates;
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::requests::{
     ATTEMPT_TIMEOUT, Batch, PostRefusal, RateLead, Refusals, Request,
@@ -256,6 +257,7 @@ impl Actor<'_> {
         );
         Facts {
             now: self.node.now(),
+            uptime: self.node.state::<ClientRates>().now(),
             random: self.node.random(),
             blocked: self.node.blocked(),
             is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,

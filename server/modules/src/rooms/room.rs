@@ -108,6 +108,8 @@ type Handled<T = ()> = Result<T, StanzaError>;
 /// The facts outside the room that a step depends on.
 pub(super) struct Facts {
     pub(super) now: Timestamp,
+    /// Monotonic time, for rate limits.
+    pub(super) uptime: Timestamp,
     pub(super) config: Arc<Config>,
     pub(super) blocked: Arc<Blocked>,
     /// The secret for a new room; `None` if the system provides no random numbers.
@@ -448,7 +450,7 @@ impl Room {
     /// Counts a stanza against `rooms.messages_per_minute`.
     fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
         let (limits, cost) = (&self.facts.config.rooms, Cost::of(incoming.stanza, incoming.bytes));
-        if self.rates.admit_paced(incoming.sender.user.clone(), cost, limits, self.facts.now) {
+        if self.rates.admit_paced(incoming.sender.user.clone(), cost, limits, self.facts.uptime) {
             return Ok(());
         }
         let limit = cost.traffic.per_minute(limits);
@@ -461,14 +463,14 @@ impl Room {
     /// How far the sender of a stanza is ahead of its rate, if its node has to slow it down further.
     pub(super) fn rate_lead(&self, incoming: &Incoming<'_>) -> Option<Duration> {
         let traffic = Cost::of(incoming.stanza, incoming.bytes).traffic;
-        self.rates.lead(incoming.sender.user.clone(), traffic, &self.facts.config.rooms, self.facts.now)
+        self.rates.lead(incoming.sender.user.clone(), traffic, &self.facts.config.rooms, self.facts.uptime)
     }
 
     /// Whether the store is to be searched for a stanza. All others wait meanwhile, so strangers cause no search, and occupants
     /// only within their rate.
     pub(super) fn deserves_search(&self, incoming: &Incoming<'_>) -> bool {
         let Incoming { stanza, sender, bytes, .. } = incoming;
-        let (limits, now) = (&self.facts.config.rooms, self.facts.now);
+        let (limits, now) = (&self.facts.config.rooms, self.facts.uptime);
         self.is_moderator(sender)
             || matches!(stanza.kind(), Kind::Message(_))
                 && self.nicks.contains_key(&sender.jid)

@@ -16,9 +16,9 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use althing_base::config::Rooms;
+use althing_base::runtime::clock::Stopwatch;
 use althing_cluster::node_id::NodeId;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
@@ -38,22 +38,17 @@ const STANDALONE_OVERHEAD_BYTES: usize = 64;
 pub(crate) const MAX_PAUSE: Duration = Duration::from_millis(200);
 
 /// The rates of the senders on this node, by a hash of user and room.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ClientRates {
     rates: Mutex<Rates<u64>>,
-    started: Instant,
-}
-
-impl Default for ClientRates {
-    fn default() -> Self {
-        ClientRates { rates: Mutex::default(), started: Instant::now() }
-    }
+    clock: Stopwatch,
 }
 
 impl ClientRates {
-    /// Monotonic, so that a step of the wall clock freezes no sender.
-    fn now(&self) -> Timestamp {
-        Timestamp::from_millis(0).after(self.started.elapsed())
+    /// The time for [`Rates`]. It is monotonic, so that a step of the wall clock freezes no sender.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        Timestamp::from_millis(0).after(self.clock.elapsed())
     }
 }
 
@@ -109,7 +104,7 @@ pub(crate) fn delay_for(
 
 /// Counts a stanza of a client, whose session has waited for its [delay](delay_for).
 pub(super) fn count(node: &NodeContext, user: &BareJid, room: &BareJid, stanza: &Stanza) {
-    with_rates(node, user, room, stanza, Rates::count);
+    with_rates(node, user, room, stanza, Rates::admit_paced);
 }
 
 /// Slows down `user`, whom `room` has found to be ahead of its rate with `stanza`. It may be sending through other nodes too.

@@ -3,11 +3,11 @@
 //! A room cannot delay a stanza, because those of other users would wait behind it. So the sender's node does the pacing. The room
 //! keeps its own count, which covers all nodes: it reports a sender that is ahead of its rate, and rejects one that is far ahead.
 
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
 use althing_base::config::Rooms;
+use althing_base::runtime::rate_limit::{Bucket, Buckets, Rate};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::time::Timestamp;
@@ -20,15 +20,11 @@ const UNIT_BYTES: usize = 4 << 10;
 /// Maximum size of a message that counts as a signal, in bytes.
 const MAX_SIGNAL_BYTES: usize = 1 << 10;
 /// The limits for signals and requests are this many times those for content.
-const AUTOMATIC_FACTOR: u64 = 10;
+const AUTOMATIC_FACTOR: u32 = 10;
 /// The room accepts stanzas this much too early, because they need different times to get there.
 const ARRIVAL_TOLERANCE: Duration = Duration::from_secs(1);
 /// The same for a sender that its node paces. Its stanzas arrive together after the room was unavailable, for this long at most.
 pub const PACED_TOLERANCE: Duration = REQUEST_TIMEOUT.saturating_add(ATTEMPT_TIMEOUT);
-/// Full buckets are removed when there are this many buckets, or twice as many as after the last removal.
-const MIN_CLEANUP_BUCKETS: usize = 1_024;
-/// Maximum number of buckets. Beyond it, a room rejects additional users, and a sender's node starts afresh.
-const MAX_BUCKETS: usize = 100_000;
 
 /// The stanzas that share a limit. Clients send signals and requests by themselves, and these must not silence their user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -45,10 +41,18 @@ impl Traffic {
     /// How many stanzas a user can send in a minute; 0 for no limit.
     #[must_use]
     pub fn per_minute(self, limits: &Rooms) -> u64 {
-        u64::from(limits.messages_per_minute) * self.factor()
+        u64::from(limits.messages_per_minute) * u64::from(self.factor())
     }
 
-    fn factor(self) -> u64 {
+    fn burst(self, limits: &Rooms) -> u32 {
+        limits.message_burst.saturating_mul(self.factor())
+    }
+
+    fn rate(self, limits: &Rooms) -> Rate {
+        Rate::per_hour(limits.messages_per_minute.saturating_mul(60 * self.factor()), self.burst(limits))
+    }
+
+    fn factor(self) -> u32 {
         if self == Traffic::Content { 1 } else { AUTOMATIC_FACTOR }
     }
 }
@@ -78,6 +82,11 @@ impl Cost {
         let invitations = parts.filter(|part| matches!(part.name(), "invite" | "decline")).count();
         Cost { traffic, units: bytes.div_ceil(UNIT_BYTES).max(invitations) as u64 }
     }
+
+    /// At most the burst, or a large stanza would never pass.
+    fn tokens(self, limits: &Rooms) -> u64 {
+        self.units.min(self.traffic.burst(limits).into())
+    }
 }
 
 fn is_part_of_signal(child: &Element) -> bool {
@@ -87,32 +96,13 @@ fn is_part_of_signal(child: &Element) -> bool {
         || child.is("x", ns::MUC_USER) && child.children().next().is_none()
 }
 
-/// A token bucket for each sender and kind of traffic.
+/// A token bucket for each sender and kind of traffic. Times are [monotonic](super::ClientRates::now).
 #[derive(Debug)]
-pub struct Rates<K> {
-    buckets: HashMap<(K, Traffic), Bucket>,
-    cleanup_at: usize,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Bucket {
-    /// When the bucket is full again, on the caller's clock.
-    full_at: Duration,
-    /// The time in which an empty bucket fills. If a reload changes it, the bucket starts full.
-    capacity: Duration,
-}
-
-/// The effect of a stanza on its bucket.
-struct Charge {
-    /// The bucket after the stanza.
-    bucket: Bucket,
-    /// How much too early the stanza is.
-    excess: Duration,
-}
+pub struct Rates<K>([Buckets<K>; 3]);
 
 impl<K> Default for Rates<K> {
     fn default() -> Self {
-        Rates { buckets: HashMap::new(), cleanup_at: MIN_CLEANUP_BUCKETS }
+        Rates(Default::default())
     }
 }
 
@@ -120,28 +110,23 @@ impl<K: Hash + Eq + Clone> Rates<K> {
     /// Whether [`admit_paced`](Self::admit_paced) would accept the stanza.
     #[must_use]
     pub fn has_credit(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
-        self.charge(&(sender, cost.traffic), cost, limits, now)
-            .is_none_or(|charge| charge.excess <= PACED_TOLERANCE)
+        self.excess(&sender, cost, limits, now) <= PACED_TOLERANCE
     }
 
     /// For the room: counts a stanza. Returns `false` if it exceeds the rate.
     pub fn admit(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
-        let key = (sender, cost.traffic);
-        let Some(charge) = self.charge(&key, cost, limits, now) else { return true };
-        charge.excess <= ARRIVAL_TOLERANCE && self.put(key, charge.bucket, now)
+        self.take(sender, cost, ARRIVAL_TOLERANCE, limits, now)
     }
 
     /// As [`admit`](Self::admit), for a sender that its node paces.
     pub fn admit_paced(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
-        let key = (sender, cost.traffic);
-        let Some(charge) = self.charge(&key, cost, limits, now) else { return true };
-        charge.excess <= PACED_TOLERANCE && self.put(key, charge.bucket, now)
+        self.take(sender, cost, PACED_TOLERANCE, limits, now)
     }
 
     /// For the room: how far the sender is ahead of its rate, if its node should know.
     #[must_use]
     pub fn lead(&self, sender: K, traffic: Traffic, limits: &Rooms, now: Timestamp) -> Option<Duration> {
-        let excess = self.charge(&(sender, traffic), Cost { traffic, units: 0 }, limits, now)?.excess;
+        let excess = self.excess(&sender, Cost { traffic, units: 0 }, limits, now);
         (excess > ARRIVAL_TOLERANCE).then_some(excess.min(PACED_TOLERANCE))
     }
 
@@ -154,63 +139,36 @@ impl<K: Hash + Eq + Clone> Rates<K> {
         limits: &Rooms,
         now: Timestamp,
     ) {
-        let key = (sender, traffic);
-        if let Some(Charge { bucket, .. }) = self.charge(&key, Cost { traffic, units: 0 }, limits, now) {
-            let full_at = Duration::from_millis(now.as_millis()) + bucket.capacity + lead;
-            self.put(key, Bucket { full_at, ..bucket }, now);
-        }
+        let (rate, now) = (traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        *self.0[traffic as usize].entry(sender, rate, now) = Bucket::empty_until(rate, now + lead);
     }
 
     /// For the sender's node: returns the time after which to ask again, or `None` if the stanza goes to the room now.
     pub fn pace(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> Option<Duration> {
         let delay = self.delay(sender.clone(), cost, limits, now);
         if delay.is_none() {
-            self.count(sender, cost, limits, now);
+            self.admit_paced(sender, cost, limits, now);
         }
         delay
     }
 
     /// As [`pace`](Self::pace), without counting the stanza.
     pub(super) fn delay(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> Option<Duration> {
-        let excess = self.charge(&(sender, cost.traffic), cost, limits, now)?.excess;
+        let excess = self.excess(&sender, cost, limits, now);
         // The clock has whole milliseconds.
         (!excess.is_zero()).then(|| excess.max(Duration::from_millis(1)))
     }
 
-    /// For the sender's node: counts a stanza that goes to the room now.
-    pub(super) fn count(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) {
-        if self.buckets.len() >= MAX_BUCKETS {
-            *self = Rates::default();
-        }
-        self.admit_paced(sender, cost, limits, now);
+    /// How much too early a stanza is.
+    fn excess(&self, sender: &K, cost: Cost, limits: &Rooms, now: Timestamp) -> Duration {
+        let (rate, now) = (cost.traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        self.0[cost.traffic as usize].get(sender, rate).delay(rate, cost.tokens(limits), now)
     }
 
-    /// `None` if there is no limit.
-    fn charge(&self, key: &(K, Traffic), cost: Cost, limits: &Rooms, now: Timestamp) -> Option<Charge> {
-        let unit_nanos = 60_000_000_000_u64.checked_div(cost.traffic.per_minute(limits))?;
-        let burst = u64::from(limits.message_burst) * cost.traffic.factor();
-        let time_of = |units: u64| Duration::from_nanos(unit_nanos.saturating_mul(units));
-        let (now, capacity) = (Duration::from_millis(now.as_millis()), time_of(burst));
-        let before = self.buckets.get(key).filter(|bucket| bucket.capacity == capacity);
-        let used = before.map_or(Duration::ZERO, |bucket| bucket.full_at.saturating_sub(now));
-        let used = used + time_of(cost.units.min(burst));
-        Some(Charge {
-            bucket: Bucket { full_at: now + used, capacity },
-            excess: used.saturating_sub(capacity),
-        })
-    }
-
-    /// Returns `false` if there are too many buckets.
-    fn put(&mut self, key: (K, Traffic), bucket: Bucket, now: Timestamp) -> bool {
-        if self.buckets.len() >= self.cleanup_at && !self.buckets.contains_key(&key) {
-            self.buckets.retain(|_, bucket| bucket.full_at > Duration::from_millis(now.as_millis()));
-            self.cleanup_at = (2 * self.buckets.len()).clamp(MIN_CLEANUP_BUCKETS, MAX_BUCKETS);
-            if self.buckets.len() >= MAX_BUCKETS {
-                return false;
-            }
-        }
-        self.buckets.insert(key, bucket);
-        true
+    fn take(&mut self, sender: K, cost: Cost, tolerance: Duration, limits: &Rooms, now: Timestamp) -> bool {
+        let (rate, now) = (cost.traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        let bucket = self.0[cost.traffic as usize].entry(sender, rate, now);
+        bucket.try_take(rate, cost.tokens(limits), tolerance, now).is_some()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The streams from other servers that end on this node: their list, their order, and the rate at which they are read.
 
 use std::collections::HashMap;
-use std::hash::BuildHasher;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use althing_base::runtime::connections::Connections;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::task::FlushServerStreams;
 use althing_proto::jid::BareJid;
 use althing_proto::stream::server::Authentication;
@@ -36,10 +36,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 const BURST_DURATION: Duration = Duration::from_secs(2);
 
 /// All domains of a [site](site_of) together get this many times the rate of one.
-const RATES_PER_SITE: u32 = 4;
-
-/// With this many entries, the domains that are below their rate are forgotten.
-const MAX_PACED_DOMAINS: usize = 4_096;
+const RATES_PER_SITE: u64 = 4;
 
 /// The streams from other servers on this node.
 #[derive(Debug)]
@@ -52,8 +49,9 @@ pub struct IncomingStreams {
     pub reloads: watch::Sender<()>,
     streams: Mutex<HashMap<u64, Arc<OpenStream>>>,
     last_number: AtomicU64,
-    /// For the hash of each domain and site, the time at which it has paid for the bytes that it has sent.
-    paid_until: Mutex<HashMap<u64, Instant>>,
+    /// The bytes that each domain and each site has sent.
+    domains: Limiter,
+    sites: Limiter,
 }
 
 impl Default for IncomingStreams {
@@ -64,7 +62,8 @@ impl Default for IncomingStreams {
             reloads: watch::Sender::new(()),
             streams: Mutex::default(),
             last_number: AtomicU64::new(0),
-            paid_until: Mutex::default(),
+            domains: Limiter::default(),
+            sites: Limiter::default(),
         }
     }
 }
@@ -183,21 +182,11 @@ pub async fn flush_here(node: &NodeContext, pair: &Pair) {
 /// is above `federation.bytes_per_second`, or its site above a multiple of it.
 #[must_use]
 pub fn pace(node: &NodeContext, sender: &str, bytes: usize) -> Option<Instant> {
-    let cost = Duration::from_secs(bytes as u64).checked_div(node.config().federation.bytes_per_second)?;
-    let own = charge(node, node.seen_keys.hash_one(sender), cost);
-    if sender.parse::<IpAddr>().is_ok() {
-        return own;
+    let per_second = u64::from(node.config().federation.bytes_per_second);
+    let (all, rate) = (node.state::<IncomingStreams>(), |tokens| Rate::per_second(tokens, BURST_DURATION));
+    let mut delay = all.domains.take(sender, rate(per_second), bytes as u64);
+    if sender.parse::<IpAddr>().is_err() {
+        delay = delay.max(all.sites.take(site_of(sender), rate(per_second * RATES_PER_SITE), bytes as u64));
     }
-    own.max(charge(node, node.seen_keys.hash_one(("site", site_of(sender))), cost / RATES_PER_SITE))
-}
-
-fn charge(node: &NodeContext, sender: u64, cost: Duration) -> Option<Instant> {
-    let now = Instant::now();
-    let mut paid_until = node.state::<IncomingStreams>().paid_until.lock();
-    if paid_until.len() >= MAX_PACED_DOMAINS && !paid_until.contains_key(&sender) {
-        paid_until.retain(|_, until| *until > now);
-    }
-    let until = paid_until.entry(sender).or_insert(now);
-    *until = now.max(*until) + cost;
-    until.checked_sub(BURST_DURATION).filter(|resume| *resume > now)
+    (!delay.is_zero()).then(|| Instant::now() + delay)
 }

@@ -14,11 +14,10 @@ use tracing::debug;
 use althing_base::metrics::IncomingEvent;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::rules::published_presence::PublishedPresence;
-use althing_base::runtime::rate_limit::RateLimit;
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
-use althing_proto::time::Timestamp;
 use althing_storage::{GetRosterItem, LoadRoster};
 
 use crate::core::context::NodeContext;
@@ -42,23 +41,16 @@ const REGISTRY_LABELS: [&str; 8] = ["ac", "co", "com", "edu", "gov", "net", "or"
 const MAX_CONVERSATIONS: usize = 100_000;
 
 /// The first contacts that this node has admitted.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Strangers(Mutex<Admitted>);
 
-/// PURE: the rates and the conversations, by hashes.
-#[derive(Debug)]
+/// The rates and the conversations, by hashes.
+#[derive(Debug, Default)]
 struct Admitted {
-    domains: RateLimit<u64>,
-    sites: RateLimit<u64>,
+    domains: Limiter,
+    sites: Limiter,
     recent: HashSet<u64>,
     older: HashSet<u64>,
-}
-
-impl Default for Strangers {
-    fn default() -> Self {
-        let (domains, sites) = (RateLimit::new(1, 1), RateLimit::new(1, 1));
-        Strangers(Mutex::new(Admitted { domains, sites, recent: HashSet::new(), older: HashSet::new() }))
-    }
 }
 
 impl Admitted {
@@ -78,11 +70,10 @@ impl Admitted {
     }
 
     /// Counts a first contact, unless its domain or its site is above the rate.
-    fn admit(&mut self, domain: u64, site: u64, per_minute: u32, now: Timestamp) -> bool {
-        let (burst, per_hour) = (per_minute.saturating_mul(BURST_MINUTES), per_minute.saturating_mul(60));
-        self.domains.set(burst, per_hour);
-        self.sites.set(burst.saturating_mul(DOMAINS_PER_SITE), per_hour.saturating_mul(DOMAINS_PER_SITE));
-        self.domains.admit_as(domain, now) && self.sites.admit_as(site, now)
+    fn admit(&self, domain: u64, site: u64, per_minute: u32) -> bool {
+        let rate = |count: u32| Rate::per_hour(count.saturating_mul(60), count.saturating_mul(BURST_MINUTES));
+        self.domains.admit(domain, rate(per_minute))
+            && self.sites.admit(site, rate(per_minute.saturating_mul(DOMAINS_PER_SITE)))
     }
 }
 
@@ -192,7 +183,7 @@ async fn is_in_roster(node: &NodeContext, account: &BareJid, contact: &BareJid) 
 fn admit(node: &NodeContext, domain: &str) -> bool {
     let per_minute = node.config().federation.strangers_per_minute;
     let [domain, site] = [domain, site_of(domain)].map(|name| node.seen_keys.hash_one(name));
-    per_minute == 0 || node.state::<Strangers>().0.lock().admit(domain, site, per_minute, node.now())
+    per_minute == 0 || node.state::<Strangers>().0.lock().admit(domain, site, per_minute)
 }
 
 /// Whether the domain of `sender` has not used up its share of the requests that wait for an answer of `account`.
@@ -251,9 +242,9 @@ mod tests {
             ["a.example.co.uk", "example.com.br", "co.uk", "a.example.uk", "a.co.example"].map(site_of),
             ["example.co.uk", "example.com.br", "co.uk", "example.uk", "co.example"]
         );
-        let (strangers, now) = (Strangers::default(), Timestamp::from_millis(0));
+        let strangers = Strangers::default();
         let admitted = &mut *strangers.0.lock();
-        let mut passed = |domain, site| (0..20).filter(|_| admitted.admit(domain, site, 1, now)).count();
+        let passed = |domain, site| (0..20).filter(|_| admitted.admit(domain, site, 1)).count();
         assert_eq!([passed(1, 1), passed(2, 1), passed(3, 1), passed(4, 4)], [5, 5, 0, 5]);
     }
 

@@ -223,7 +223,7 @@ impl Room {
         };
         self.check_admission(sender, stanza.element().get_child("x", ns::MUC)?, nick).ok()?;
         let cost = Cost::of(stanza, incoming.bytes);
-        if !self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.now) {
+        if !self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.uptime) {
             return None;
         }
         if let Some(occupant) = self.occupants.get(nick) {

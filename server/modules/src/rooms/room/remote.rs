@@ -195,7 +195,7 @@ impl Room {
         let payer =
             if is_occupant { sender.user.clone() } else { BareJid::from_parts(None, sender.jid.domain()) };
         let admit = if is_occupant { Rates::admit_paced } else { Rates::admit };
-        if !is_limited || admit(&mut self.rates, payer, cost, &self.facts.config.rooms, self.facts.now) {
+        if !is_limited || admit(&mut self.rates, payer, cost, &self.facts.config.rooms, self.facts.uptime) {
             return Ok(());
         }
         let text = "this room gets too many stanzas from your server: try again later";

@@ -39,6 +39,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
     let config = Arc::clone(&node.config());
     Facts {
         now,
+        uptime: now,
         config,
         random: Some([1; 32]),
         blocked: node.blocked(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use althing_cluster::backoff::Backoff;
 use althing_proto::jid::Jid;
 use althing_storage::{InboxQuota, InboxSummary};
 
@@ -42,7 +43,7 @@ pub enum Pace {
 
 #[derive(Debug, Clone, Copy)]
 struct Slow {
-    pause: Duration,
+    messages: u32,
     last_message: Instant,
     /// When the pending messages were counted last. `is_full` tells whether there were too many.
     last_count: Option<Instant>,
@@ -81,7 +82,9 @@ impl SlowReceivers {
                 return Some(Pace::Refuse);
             }
             if now - slow.last_message < FORGET_AFTER {
-                return Some(Pace::Pause(slow.pause));
+                return Some(Pace::Pause(
+                    Backoff::new(FIRST_PAUSE, MAX_SENDER_DELAY).delay_after(slow.messages),
+                ));
             }
             receivers.remove(receiver);
             None
@@ -102,9 +105,9 @@ impl SlowReceivers {
             if receivers.len() >= MAX_RECEIVERS {
                 receivers.clear();
             }
-            let new = Slow { pause: FIRST_PAUSE, last_message: now, last_count: None, is_full: false };
-            let slow = receivers.entry(receiver.clone()).and_modify(|slow| slow.pause *= 2).or_insert(new);
-            slow.pause = slow.pause.min(MAX_SENDER_DELAY);
+            let new = Slow { messages: 0, last_message: now, last_count: None, is_full: false };
+            let slow = receivers.entry(receiver.clone()).or_insert(new);
+            slow.messages = slow.messages.saturating_add(1);
             slow.last_message = now;
             slow.last_count.is_none_or(|counted| now - counted >= COUNT_INTERVAL)
         })

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use althing_base::config::BlockListAddress;
+use althing_cluster::backoff::Backoff;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::own_requests::{NoAnswer, TooMany};
@@ -59,8 +60,8 @@ enum ListError {
 /// When a list is read next.
 struct Schedule {
     at: Instant,
-    /// The delay if that fails.
-    retry_delay: Duration,
+    /// Consecutive failures so far.
+    failures: u32,
 }
 
 /// Refreshes the lists of this node when they are due. Never returns.
@@ -89,14 +90,14 @@ pub(super) async fn maintain(node: &Arc<NodeContext>) {
             let due: Vec<_> = config.lists().filter(is_due).collect();
             let results = join_all(due.iter().map(|list| refresh(node, list))).await;
             for (list, result) in due.into_iter().zip(results) {
-                let (mut delay, mut retry_delay) = (Duration::from_secs(config.refresh_s), CHECK_INTERVAL);
+                let (mut delay, mut failures) = (Duration::from_secs(config.refresh_s), 0);
                 if let Err(error) = result {
                     node.metrics.block_lists.failures.inc();
                     warn!(list = list.uri, %error, "a block list is not current: its copy stays in use");
-                    delay = delay.min(schedules.get(&list.uri).map_or(retry_delay, |last| last.retry_delay));
-                    retry_delay = MAX_RETRY_DELAY.min(2 * delay);
+                    failures = schedules.get(&list.uri).map_or(1, |last| last.failures.saturating_add(1));
+                    delay = delay.min(Backoff::new(CHECK_INTERVAL, MAX_RETRY_DELAY).delay_after(failures));
                 }
-                schedules.insert(list.uri, Schedule { at: Instant::now() + delay, retry_delay });
+                schedules.insert(list.uri, Schedule { at: Instant::now() + delay, failures });
             }
         }
         sleep(CHECK_INTERVAL).await;

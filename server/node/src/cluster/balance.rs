@@ -11,6 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tracing::{info, warn};
 
 use althing_base::metrics::ClusterMetrics;
+use althing_cluster::backoff::Backoff;
 use althing_cluster::cluster::Cluster;
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_engine::core::context::NodeContext;
@@ -66,8 +67,8 @@ struct Balance {
     /// The sessions of earlier ticks that did not add up to a whole connection.
     remainder: usize,
     outcomes: Outcomes,
-    /// The length of the last pause; zero after a success.
-    pause: Duration,
+    /// The number of pauses since the last success.
+    failures: u32,
     paused_until: Option<Instant>,
 }
 
@@ -108,8 +109,9 @@ impl Balance {
         self.outcomes = Outcomes::default();
         // Of two nodes, a fair load balancer chooses the same one for half of the clients.
         let has_failed = stayed > 3 * moved;
-        self.pause = if has_failed { (self.pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE) } else { Duration::ZERO };
-        self.paused_until = has_failed.then(|| now + self.pause);
+        self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
+        self.paused_until =
+            has_failed.then(|| now + Backoff::new(FIRST_PAUSE, MAX_PAUSE).delay_after(self.failures));
         has_failed
     }
 

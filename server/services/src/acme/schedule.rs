@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Acme;
+use althing_cluster::backoff::Backoff;
 use althing_cluster::node_id::NodeId;
 use althing_proto::time::Timestamp;
 
@@ -31,11 +32,6 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 /// Whether `now` is in the period from `since` to `until`. A period from a wrong clock must not stop renewals for years.
 fn is_within(now: Timestamp, since: Timestamp, until: Timestamp) -> bool {
     now < until && since <= now.after(MAX_CLOCK_SKEW)
-}
-
-/// `first`, doubled for each failure after the first one, up to `most`.
-fn doubled(first: Duration, failures: u32, most: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(most)
 }
 
 /// A certificate from the authority.
@@ -197,10 +193,11 @@ impl NameRow {
             // A certificate for a few days needs several attempts before it expires too.
             let valid = self.certificate.as_ref().filter(|issued| now < issued.not_after);
             let most = valid.map_or(MAX_REFUSAL_DELAY, |issued| issued.lifetime() / 20);
-            doubled(FIRST_REFUSAL_DELAY, self.refusals, most.clamp(MAX_RETRY_DELAY, MAX_REFUSAL_DELAY))
+            Backoff::new(FIRST_REFUSAL_DELAY, most.clamp(MAX_RETRY_DELAY, MAX_REFUSAL_DELAY))
+                .delay_after(self.refusals)
         } else {
             self.failures = self.failures.saturating_add(1);
-            doubled(FIRST_RETRY_DELAY, self.failures, MAX_RETRY_DELAY)
+            Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY).delay_after(self.failures)
         };
         self.pause = Some(Pause::new(failure, delay, now));
     }
@@ -247,8 +244,11 @@ impl AuthorityRow {
     /// Records that the authority or the account cannot be used.
     pub(crate) fn fail(&mut self, failure: &Failure, now: Timestamp) {
         self.failures = self.failures.saturating_add(1);
-        self.pause =
-            Some(Pause::new(failure, doubled(FIRST_RETRY_DELAY, self.failures, MAX_RETRY_DELAY), now));
+        self.pause = Some(Pause::new(
+            failure,
+            Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY).delay_after(self.failures),
+            now,
+        ));
     }
 
     /// Records that the authority has answered for this account.

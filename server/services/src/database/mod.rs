@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use althing_base::config::Config;
+use althing_cluster::backoff::Backoff;
 use althing_cluster::cluster::ExternalStore;
 use althing_cluster::link::hello::ClusterId;
 use althing_cluster::node_id::{Incarnation, NodeId};
@@ -44,7 +45,7 @@ pub use claim::ensure_unused;
 pub use fences::Fences;
 
 /// First and maximum delay between two attempts to use the database.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// How long a node of a cluster waits without a warning for the founder to claim the database.
 const QUIET_TIME: Duration = Duration::from_secs(20);
 
@@ -215,7 +216,7 @@ impl Database {
 #[async_trait]
 impl ExternalStore for Database {
     async fn prepare(&self, cluster: ClusterId, incarnation: Incarnation) {
-        let (began, mut delay, mut logged) = (Instant::now(), RETRY_DELAYS.0, None);
+        let (began, mut backoff, mut logged) = (Instant::now(), RETRY_DELAYS, None);
         while let Err(error) = Box::pin(self.attempt(cluster, incarnation)).await {
             let reason = Some(format!("{error:#}"));
             // The engine logs its other errors.
@@ -228,8 +229,7 @@ impl ExternalStore for Database {
             }
             self.obstacle.send_replace(reason);
             // Both the timeout and the notification start an attempt.
-            let _ = timeout(delay, self.retry.notified()).await;
-            delay = (delay * 2).min(RETRY_DELAYS.1);
+            let _ = timeout(backoff.next_delay(), self.retry.notified()).await;
         }
         self.obstacle.send_replace(None);
         info!(database = self.name(), "this node uses its database");

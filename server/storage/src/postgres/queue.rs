@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use althing_cluster::backoff::Backoff;
+
 use crate::StorageError;
 
 /// The pause after the second failure in a row. It doubles up to [`MAX_PAUSE`].
@@ -71,8 +73,8 @@ impl<T> Queue<T> {
 
     /// Waits after this many failures in a row, unless the queue is closed or woken. The first failure is repeated at once.
     pub(super) fn pause(&self, failures: u32) {
-        let Some(doublings) = failures.checked_sub(2) else { return };
-        let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_PAUSE);
+        let Some(retries @ 1..) = failures.checked_sub(1) else { return };
+        let pause = Backoff::new(FIRST_PAUSE, MAX_PAUSE).delay_after(retries);
         let is_quiet = |state: &mut State<T>| !state.is_closed && !state.is_woken;
         self.changed.wait_while_for(&mut self.state.lock(), is_quiet, pause);
     }

@@ -84,11 +84,11 @@ pub(crate) mod fake;
 #[cfg(test)]
 mod tests;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use althing_cluster::backoff::Backoff;
 use althing_cluster::disk::{Disk, Gate, SpaceLevel};
 use althing_cluster::store_log::{StoreLog, StoreLogError};
 use async_trait::async_trait;
@@ -131,10 +131,8 @@ impl Default for Deadlines {
 /// not written.
 const ANSWERING: Duration = Duration::from_millis(500);
 
-/// The pause before the first repetition. It doubles up to [`MAX_PAUSE`]. Each pause is extended by a random part of
-/// its length, so that nodes that have lost the same leader do not return at the same time.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-const MAX_PAUSE: Duration = Duration::from_millis(400);
+/// The delays between attempts. They have jitter, so that nodes that have lost the same leader do not return at the same time.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
 /// Interval in which a read that waits for the replica of this node checks whether the node still has one.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -362,24 +360,21 @@ fn unsendable(error: &althing_cluster::wire::WireError) -> StorageError {
 /// The attempts of one request.
 struct Attempts {
     deadline: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Attempts {
     fn until(deadline: Instant) -> Self {
-        Attempts { deadline, pause: FIRST_PAUSE }
+        Attempts { deadline, backoff: BACKOFF }
     }
 
     /// Waits before the next attempt. Returns `false` if there is no time for one.
     async fn pause(&mut self) -> bool {
-        // std seeds each `RandomState` randomly, so the jitter needs no further crate.
-        let random = RandomState::new().hash_one(0_u8) % 1_000;
-        let pause = self.pause + self.pause.mul_f64(f64::from(u32::try_from(random).unwrap_or(0)) / 1_000.0);
+        let pause = self.backoff.next_jittered();
         if Instant::now() + pause >= self.deadline {
             return false;
         }
         sleep(pause).await;
-        self.pause = (self.pause * 2).min(MAX_PAUSE);
         true
     }
 }

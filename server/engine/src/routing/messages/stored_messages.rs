@@ -22,6 +22,7 @@ use althing_base::metrics::{Dropped, StoreResult};
 use althing_base::rules::delivery_rules;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::runtime::workers;
+use althing_cluster::backoff::Backoff;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -56,8 +57,7 @@ use crate::session::stream_management::acknowledgements::{AckGuard, as_first_sen
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The first and the longest pause between two attempts. Each pause is twice as long as the one before.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 
 /// A stanza grows by less than this many bytes when it is serialized as a standalone document.
 const STANDALONE_OVERHEAD_BYTES: usize = 64;
@@ -391,7 +391,7 @@ impl PreparedMessage {
         mut storing: storage::StoreMessageFuture,
         (mut ack_guard, guard): (Option<&mut AckGuard>, &InFlightGuard),
     ) -> Result<Vec<OwnerOutcome>, StorageError> {
-        let (since, losses, mut pause) = (Instant::now(), node.lease.losses(), FIRST_PAUSE);
+        let (since, losses, mut backoff) = (Instant::now(), node.lease.losses(), BACKOFF);
         let mut may_be_stored = false;
         loop {
             let error = match storing.await {
@@ -423,8 +423,7 @@ impl PreparedMessage {
             // Other senders need not wait for the retries, but later messages of this one do.
             guard.mark_retrying();
             self.turn = None;
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            sleep(backoff.next_delay()).await;
             let keeps_order = guard.wait_for_retry().await;
             if ack_guard.as_ref().is_some_and(|ack_guard| ack_guard.is_stream_abandoned()) {
                 // The message comes again, behind an earlier one that was not stored either.

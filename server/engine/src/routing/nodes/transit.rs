@@ -18,6 +18,7 @@ use tracing::{debug, error};
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::runtime::wait;
+use althing_cluster::backoff::Backoff;
 use althing_cluster::executor::TaskRefusal;
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, NodeState, Route};
@@ -57,8 +58,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first and the longest interval between two checks whether all stanzas of a sender are delivered. With these checks, the
 /// answers need no list of waiting callers.
-const FIRST_FLUSH_INTERVAL: Duration = Duration::from_millis(2);
-const MAX_FLUSH_INTERVAL: Duration = Duration::from_millis(32);
+const FLUSH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(32));
 
 /// A stanza on its way to one address.
 #[derive(Debug, Clone)]
@@ -142,10 +142,9 @@ impl Transit {
     pub async fn flush_sender(&self, sender: &FullJid) {
         let is_own =
             |item: &InFlightStanza| item.stanza.from().is_some_and(|from| from.as_str() == sender.as_str());
-        let mut interval = FIRST_FLUSH_INTERVAL;
+        let mut backoff = FLUSH_BACKOFF;
         while self.queues.lock().stanzas().any(is_own) {
-            sleep(interval).await;
-            interval = (interval * 2).min(MAX_FLUSH_INTERVAL);
+            sleep(backoff.next_delay()).await;
         }
     }
 

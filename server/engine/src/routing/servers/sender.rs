@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info};
 
+use althing_cluster::backoff::Backoff;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
@@ -90,7 +91,7 @@ struct Sender {
     /// Since when no stream is open although one is wanted.
     failing_since: Option<Instant>,
     failed_at: Instant,
-    backoff: Duration,
+    backoff: Backoff,
     retry_at: Instant,
     is_lost: bool,
     /// Whether an attempt has failed since the last stream. The other server may have restarted, and presence may have expired.
@@ -214,7 +215,7 @@ impl Sender {
             is_failure_permanent: false,
             failing_since: None,
             failed_at: now,
-            backoff: FIRST_BACKOFF,
+            backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
             retry_at: now,
             is_lost: false,
             was_unreachable: false,
@@ -498,8 +499,7 @@ impl Sender {
         self.is_failure_permanent = self.is_permanent(failure.kind);
         self.failure = Some(failure);
         self.failed_at = Instant::now();
-        self.retry_at = self.failed_at + self.backoff;
-        self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
+        self.retry_at = self.failed_at + self.backoff.next_delay();
         if self.has_permanent_failure() {
             let entries = self.queue.take_expired(None);
             self.fail(entries, &failures::unreachable(&self.pair, self.failure.as_ref()));
@@ -513,7 +513,8 @@ impl Sender {
         if count > 0 {
             self.queue.confirm(count);
             self.node.metrics.servers.record_sent(count);
-            (self.confirmed, self.backoff, self.active_at) = (confirmed, FIRST_BACKOFF, Instant::now());
+            (self.confirmed, self.active_at) = (confirmed, Instant::now());
+            self.backoff.reset();
         }
     }
 

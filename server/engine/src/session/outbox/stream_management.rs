@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
 use althing_base::runtime::wait;
+use althing_cluster::backoff::Backoff;
 use althing_proto::stream::management;
 use althing_proto::stream::management::{Count, Request, TooHigh};
 use althing_proto::xml::Element;
@@ -523,7 +524,8 @@ pub(super) struct SentStanzas<T> {
     since_request: Option<(Instant, usize)>,
     /// When to ask again, because the last response has left stanzas unacknowledged.
     repeat_at: Option<Instant>,
-    repeat_delay: Duration,
+    /// The number of the next attempt, for the backoff.
+    attempt: u32,
 }
 
 impl<T> SentStanzas<T> {
@@ -543,7 +545,7 @@ impl<T> SentStanzas<T> {
             requested: None,
             since_request: None,
             repeat_at: None,
-            repeat_delay: REQUEST_DELAY,
+            attempt: 1,
         }
     }
 
@@ -646,7 +648,8 @@ impl<T> SentStanzas<T> {
         self.judge_count(request, many > 0, now);
         // Acknowledgements that say nothing new must not put off the next request.
         let planned = self.repeat_at.filter(|_| many == 0);
-        self.repeat_at = (!self.is_settled()).then(|| planned.unwrap_or(now + self.repeat_delay));
+        let delay = Backoff::new(REQUEST_DELAY, MAX_REPEAT_DELAY).delay_after(self.attempt);
+        self.repeat_at = (!self.is_settled()).then(|| planned.unwrap_or(now + delay));
         Ok(())
     }
 
@@ -655,7 +658,7 @@ impl<T> SentStanzas<T> {
         let has_caught_up = self.acknowledged_to >= request.map_or(self.position, |it| it.position);
         if has_caught_up || (has_advanced && !self.is_miscounting()) {
             self.client_count = ClientCount::Advancing;
-            self.repeat_delay = REQUEST_DELAY;
+            self.attempt = 1;
             return;
         }
         let Some(request) = request else { return };
@@ -680,7 +683,7 @@ impl<T> SentStanzas<T> {
         }
         (self.since_request, self.repeat_at) = (None, None);
         if !has_new && self.is_miscounting() {
-            self.repeat_delay = (self.repeat_delay * 2).min(MAX_REPEAT_DELAY);
+            self.attempt = self.attempt.saturating_add(1);
         }
         // A client that has acknowledged everything by itself need not be asked.
         if !self.is_settled() {

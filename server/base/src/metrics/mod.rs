@@ -14,6 +14,7 @@ mod incoming;
 mod labels;
 mod module;
 mod operations;
+mod process;
 mod proxy65;
 mod rooms;
 mod servers;
@@ -23,7 +24,6 @@ mod stored_messages;
 mod streams;
 mod table;
 mod turns;
-mod unreadable;
 mod upkeep;
 mod webhooks;
 
@@ -55,6 +55,7 @@ use labels::{CounterMatrix, Counters, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use operations::OperationMetrics;
+pub use process::count_unreadable_xml;
 pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
 pub use servers::ServerMetrics;
@@ -63,7 +64,6 @@ pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, DATABASE_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
-pub use unreadable::count_unreadable_xml;
 pub use upkeep::UpkeepMetrics;
 pub use webhooks::WebhookMetrics;
 
@@ -181,7 +181,7 @@ impl NodeMetrics {
         make.gauges("althing_node_info")?.with_label_values(&[node]).set(1);
         #[cfg(target_os = "linux")]
         registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
-        unreadable::register(&make)?;
+        process::register(&make)?;
         Ok(NodeMetrics {
             sessions: make.gauge("althing_sessions")?,
             connections: Gauges::new(&make.gauges("althing_connections")?),

@@ -113,7 +113,6 @@ pub struct Cluster {
     events: Mutex<Option<RouteEvents>>,
     events_waiting: Arc<AtomicUsize>,
     waiting: watch::Receiver<String>,
-    failure: watch::Receiver<Option<String>>,
 }
 
 #[derive(Clone)]
@@ -176,11 +175,10 @@ impl Cluster {
 
     /// Takes over the parts that run on `runtime`.
     pub(crate) fn new(runtime: Runtime, assembled: assemble::Assembled) -> Self {
-        let assemble::Assembled { parts, controller, routes, events, waiting, failure } = assembled;
+        let assemble::Assembled { parts, controller, routes, events, waiting } = assembled;
         let events_waiting = events.waiting();
         let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
-        let cluster =
-            Cluster { runtime, parts, controller, routes, events, events_waiting, waiting, failure };
+        let cluster = Cluster { runtime, parts, controller, routes, events, events_waiting, waiting };
         cluster.follow_store_leader();
         cluster
     }
@@ -273,7 +271,7 @@ impl Cluster {
     /// Reports why the node can never serve any more. The process should log the reason and exit.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
-        self.failure.clone()
+        self.parts.links.supervisor().failure()
     }
 
     /// Returns when this node is connected to no majority. Then it can neither inform the other nodes nor write to

@@ -18,6 +18,7 @@
 //! | [`raft`]        | the Raft groups `routes` and `store`                                        |
 //! | [`routes`]      | the route table and its commands                                            |
 //! | [`store_log`]   | the interface between the group `store` and the store of a node             |
+//! | [`supervisor`]  | what happens when a long-running task panics                                |
 //! | [`task`]        | the table of all tasks that a node can send to another one                  |
 //! | [`wire`]        | encodes and decodes values                                                  |
 
@@ -51,6 +52,7 @@ pub mod origin;
 pub mod raft;
 pub mod routes;
 pub mod store_log;
+pub mod supervisor;
 pub mod task;
 mod upkeep;
 pub mod wire;

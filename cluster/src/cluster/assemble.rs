@@ -33,6 +33,7 @@ use crate::raft::{
     StoreGroup, StoreMachine, StoreSpool, fatal, sole_voter,
 };
 use crate::store_log::Replica;
+use crate::supervisor::restarting;
 use crate::upkeep::granting::Granting;
 use crate::upkeep::holder::Holder;
 use crate::upkeep::low_space::DiskReports;
@@ -46,8 +47,6 @@ pub(crate) struct Assembled {
     pub(super) events: RouteEvents,
     /// What the node is waiting for.
     pub(super) waiting: watch::Receiver<String>,
-    /// The error after which the node can no longer take part.
-    pub(super) failure: watch::Receiver<Option<String>>,
 }
 
 /// Opens files. This blocks, so it does not run on the workers of the runtime.
@@ -141,7 +140,8 @@ pub(crate) async fn assemble(
     let set = (LinkTimes::default(), LinkLimits::default());
     let links = Links::start(hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
-    tokio::spawn(versions::remember(config.dir.clone(), links.clone()));
+    let (dir, peers) = (config.dir.clone(), links.clone());
+    tokio::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));
     let lease = Lease::new(config.lease);
 
     let on_batch = |name: &'static str| {
@@ -156,7 +156,8 @@ pub(crate) async fn assemble(
     let Storage { route_log, mut route_machine, store_log, store_machine } =
         open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
     let (table, events) = (route_machine.routes(), route_machine.events());
-    tokio::spawn(store_log.converter().convert_after_upgrade(table.clone()));
+    let conversion = store_log.converter().convert_after_upgrade(table.clone());
+    tokio::spawn(links.supervisor().critical("raft_log_format", conversion));
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
@@ -216,7 +217,7 @@ pub(crate) async fn assemble(
     };
     let controller = Arc::new(Controller::new(node, config.limits, config.groups.heartbeat));
     member_requests.set(controller.clone());
-    let (waiting, failure) = background(
+    let waiting = background(
         &config,
         (&parts, controller.clone()),
         (disks, identity, founder),
@@ -228,7 +229,7 @@ pub(crate) async fn assemble(
     );
     let (proposer, barrier) = (parts.route_group.proposer.clone(), parts.route_group.barrier.clone());
     let routes = Arc::new(RaftRoutes::new(links, table, proposer, barrier));
-    Ok(Assembled { parts, controller, routes, events, waiting, failure })
+    Ok(Assembled { parts, controller, routes, events, waiting })
 }
 
 /// Starts the background tasks: finding a cluster, leases, and changes of the members.
@@ -239,10 +240,11 @@ fn background(
     incarnation: Incarnation,
     grants: Arc<Granting>,
     serve_discovery: impl FnOnce(Arc<dyn LaneService>),
-) -> (watch::Receiver<String>, watch::Receiver<Option<String>>) {
+) -> watch::Receiver<String> {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
-    tokio::spawn(yield_when_low(route_group.clone(), config.node, disk.clone()));
-    tokio::spawn(yield_when_low(store_group.clone(), config.node, disk.clone()));
+    let (node, supervisor) = (config.node, links.supervisor().clone());
+    tokio::spawn(supervisor.critical("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
+    tokio::spawn(supervisor.critical("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
         Arc::new(RaftGroup::new(route_group.raft.clone(), GroupName::Routes)),
         Arc::new(RaftGroup::new(store_group.raft.clone(), GroupName::Store)),
@@ -260,12 +262,11 @@ fn background(
         most: config.limits.most,
     })));
     let status = watch::Sender::new("the cluster".to_owned());
-    let (waiting, failed) = (status.subscribe(), watch::Sender::new(None));
-    let failure = failed.subscribe();
+    let waiting = status.subscribe();
     let stopped = (fatal::stopped(route_group.raft.clone()), fatal::stopped(store_group.raft.clone()));
     let losses = (route_group.loss.clone(), store_group.loss.clone());
-    let failing = failed.clone();
-    tokio::spawn(async move {
+    let failing = supervisor.clone();
+    tokio::spawn(supervisor.critical("raft_failure", async move {
         let (routes, store) = stopped;
         let error = tokio::select! {
             why = routes => why,
@@ -274,8 +275,8 @@ fn background(
             why = losses.1.wait() => why,
         };
         tracing::error!(%error, "this node can take part no longer");
-        failing.send_replace(Some(error));
-    });
+        failing.fail(error);
+    }));
     let bootstrap = Bootstrap {
         own: NodeAddress { node: config.node, name: config.name.clone(), address: config.address.clone() },
         incarnation,
@@ -287,18 +288,15 @@ fn background(
         fresh: config.fresh,
         status,
     };
-    let mut applied = table.watch();
-    tokio::spawn({
-        let links = links.clone();
-        async move {
-            loop {
-                links.set_applied(*applied.borrow_and_update());
-                if applied.changed().await.is_err() {
-                    return;
-                }
+    let (mut applied, peers) = (table.watch(), links.clone());
+    tokio::spawn(supervisor.critical("applied_index", async move {
+        loop {
+            peers.set_applied(*applied.borrow_and_update());
+            if applied.changed().await.is_err() {
+                return;
             }
         }
-    });
+    }));
     let holder = Holder {
         routes: route_group,
         table,
@@ -309,7 +307,7 @@ fn background(
         disk,
         external,
     };
-    tokio::spawn(async move {
+    tokio::spawn(supervisor.clone().critical("membership", async move {
         let bootstrapped = match founder.bootstrap(&bootstrap).await {
             Ok(bootstrapped) => bootstrapped,
             Err(BootstrapError::Removed) => return controller.advance_to(MembershipState::Returning),
@@ -317,28 +315,28 @@ fn background(
             Err(BootstrapError::Group(_)) if *leaving.borrow() => return,
             Err(error) => {
                 tracing::error!(%error, "this node cannot take part");
-                failed.send_replace(Some(error.to_string()));
-                return;
+                return supervisor.fail(error.to_string());
             }
         };
-        tokio::spawn(controller.clone().run());
+        tokio::spawn(supervisor.critical("controller", controller.clone().run()));
         if bootstrap.initial.iter().all(|seed| seed.name == bootstrap.own.name) {
-            tokio::spawn(membership::warn_of_founding_again(controller.clone()));
+            let own = controller.clone();
+            tokio::spawn(restarting("seed_warning", move || membership::warn_of_founding_again(own.clone())));
         }
-        tokio::spawn(grants.run());
+        tokio::spawn(supervisor.critical("lease_grants", grants.run()));
         let mut leaving = leaving.subscribe();
-        tokio::spawn(async move {
+        tokio::spawn(supervisor.critical("lease", async move {
             tokio::select! {
                 () = holder.run(incarnation) => {}
                 _ = leaving.wait_for(|leaving| *leaving) => {}
             }
-        });
+        }));
         if let Err(error) =
             membership::watch_membership(&bootstrap, bootstrapped, (&controller, &lease)).await
         {
             tracing::error!(%error, "the cluster no longer wants this node");
-            failed.send_replace(Some(error.to_string()));
+            supervisor.fail(error.to_string());
         }
-    });
-    (waiting, failure)
+    }));
+    waiting
 }

@@ -154,7 +154,8 @@ impl Cluster {
         let (store, search) = (self.store_log(), self.parts.store_group.search.clone());
         let voters = move || (!store.is_replica()).then(|| store.replicas());
         if let Some(runtime) = self.runtime() {
-            runtime.spawn(search.run::<StoreGroup>(self.parts.links.clone(), voters));
+            let search = search.run::<StoreGroup>(self.parts.links.clone(), voters);
+            runtime.spawn(self.parts.links.supervisor().critical("store_leader", search));
         }
     }
 }

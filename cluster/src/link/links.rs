@@ -28,6 +28,7 @@ use crate::link::worker::{Done, Job, Runner};
 use crate::link::{Context, LaneStatus, LinkLimits, LinkTimes, Peer};
 use crate::machine::BoundListener;
 use crate::node_id::{Incarnation, NodeId};
+use crate::supervisor::Supervisor;
 use crate::task::{ClusterTask, Run, TaskKind, TaskReply};
 use crate::wire::WireError;
 
@@ -89,8 +90,7 @@ impl Links {
     /// runtime that is to execute the tasks.
     #[must_use]
     pub fn alone(node: NodeId, incarnation: Incarnation, executor: Arc<dyn TaskExecutor>) -> Self {
-        let runner = Runner { executor, limit: LinkTimes::default().run, counts: Arc::default() };
-        Links::new(node, incarnation, LinkLimits::default(), runner)
+        Links::new(node, incarnation, LinkLimits::default(), Runner::new(executor, LinkTimes::default().run))
     }
 
     fn new(node: NodeId, incarnation: Incarnation, limits: LinkLimits, runner: Runner) -> Self {
@@ -123,14 +123,22 @@ impl Links {
         executor: Arc<dyn TaskExecutor>,
         service: Option<Arc<dyn LaneService>>,
     ) -> Self {
-        let runner = Runner { executor, limit: times.run, counts: Arc::default() };
+        let runner = Runner::new(executor, times.run);
         let mut links = Links::new(hello.node, hello.incarnation, limits, runner.clone());
         let context = Arc::new(Context::new(hello, tls, times));
         let server =
             Arc::new(Server { context: context.clone(), runner, service, senders: Mutex::default() });
-        links.accepting = Some(tokio::spawn(server.run(listener)).abort_handle());
+        links.accepting = Some(
+            tokio::spawn(links.supervisor().critical("link_listener", server.run(listener))).abort_handle(),
+        );
         links.context = Some(context);
         links
+    }
+
+    /// The supervisor of this node. The links create it, because they are the first part to start, also on a single server.
+    #[must_use]
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.runner.supervisor
     }
 
     /// Listens for other nodes, for [`Links::start`].
@@ -193,8 +201,8 @@ impl Links {
         let lines = Lane::KEPT.map(|lane| {
             let limits = if lane == Lane::Tasks { self.limits.tasks } else { self.limits.requests };
             let line = Arc::new(Line::new(lane, peer.clone(), first, limits));
-            let task = tokio::spawn(line.clone().stay_connected(context.clone())).abort_handle();
-            (line, task)
+            let task = self.supervisor().critical("link", line.clone().stay_connected(context.clone()));
+            (line, tokio::spawn(task).abort_handle())
         });
         self.peers.write().insert(peer.node, PeerLines { lines });
         left

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use crate::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::counts::Counts;
 use crate::link::server::Sender;
+use crate::supervisor::Supervisor;
 use crate::task::{ClusterTask, TaskKind, TaskReply};
 
 /// Maximum number of tasks of one node that wait to be executed in order. Beyond it, reading from its connection
@@ -48,18 +49,23 @@ pub(crate) struct Runner {
     /// Time limit for one task.
     pub(crate) limit: Duration,
     pub(crate) counts: Arc<Counts>,
+    pub(crate) supervisor: Supervisor,
 }
 
 impl Runner {
+    pub(crate) fn new(executor: Arc<dyn TaskExecutor>, limit: Duration) -> Self {
+        Runner { executor, limit, counts: Arc::default(), supervisor: Supervisor::default() }
+    }
+
     /// Starts a worker that executes jobs in order. It ends when all senders are dropped.
     pub(crate) fn start(&self) -> mpsc::Sender<Job> {
         let (jobs, mut queue) = mpsc::channel::<Job>(QUEUE);
         let runner = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(self.supervisor.critical("link_worker", async move {
             while let Some(job) = queue.recv().await {
                 runner.begin(job).await;
             }
-        });
+        }));
         jobs
     }
 

@@ -33,8 +33,8 @@ impl Barrier {
     ) -> Self {
         let (waiters, mut queue) = mpsc::channel::<oneshot::Sender<()>>(QUEUE);
         let barrier = Barrier { waiters, named: Arc::default(), applied: applied.clone() };
-        let named = Arc::clone(&barrier.named);
-        tokio::spawn(async move {
+        let (named, supervisor) = (Arc::clone(&barrier.named), leader.links.supervisor().clone());
+        tokio::spawn(supervisor.critical("raft_reads", async move {
             let mut together = Vec::new();
             while queue.recv_many(&mut together, QUEUE).await > 0 {
                 together.retain(|waiter| !waiter.is_closed());
@@ -54,7 +54,7 @@ impl Barrier {
                     }
                 });
             }
-        });
+        }));
         barrier
     }
 

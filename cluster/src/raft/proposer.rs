@@ -140,9 +140,9 @@ impl<C: Group> Proposer<C> {
         on_batch: OnBatch,
     ) -> Self {
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let own = Proposer { jobs };
+        let (own, supervisor) = (Proposer { jobs }, leader.links.supervisor().clone());
         let worker = Worker { leader, answers, number: 0, applied, on_batch };
-        tokio::spawn(worker.run(queue, own.jobs.downgrade()));
+        tokio::spawn(supervisor.critical("raft_writes", worker.run(queue, own.jobs.downgrade())));
         own
     }
 

@@ -41,6 +41,7 @@ pub(super) fn run(args: &RunArgs) -> anyhow::Result<()> {
             .with_context(|| format!("the data belongs to {user}, but root cannot act as this user"))?;
     }
     let log = telemetry::init(&config.log)?;
+    althing_base::metrics::count_panics();
     if service.is_some() {
         info!("the node runs as the user althing, who owns the data directory");
     }

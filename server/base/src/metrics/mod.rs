@@ -55,7 +55,7 @@ use labels::{CounterMatrix, Counters, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use operations::OperationMetrics;
-pub use process::count_unreadable_xml;
+pub use process::{count_panics, count_unreadable_xml};
 pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
 pub use servers::ServerMetrics;
@@ -538,6 +538,7 @@ mod tests {
         let registry = Registry::new();
         let metrics = NodeMetrics::register(&registry, "node-0").unwrap();
         let _of_a_module = metrics.module("ping");
+        metrics.upkeep.add_job("bans");
         let shown: BTreeSet<String> =
             registry.gather().iter().map(|family| family.name().to_owned()).collect();
         let process = PROCESS_METRICS.iter().map(|(name, _)| *name).filter(|_| cfg!(target_os = "linux"));

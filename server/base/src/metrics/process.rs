@@ -1,5 +1,5 @@
-//! Counts damaged XML. Pure code without access to a node reads XML too, so this counter belongs to the process, as the
-//! log does.
+//! Counts damaged XML and panics. Both also occur in code without access to a node, so these counters belong to the process, as
+//! the log does.
 
 use std::sync::OnceLock;
 
@@ -8,12 +8,16 @@ use prometheus::{IntCounter, Result};
 use super::MetricFactory;
 
 static UNREADABLE: OnceLock<IntCounter> = OnceLock::new();
+static PANICS: OnceLock<IntCounter> = OnceLock::new();
 
-/// Adds the counter to the registry of a node. The first node of a process creates it.
+/// Adds the counters to the registry of a node. The first node of a process creates them.
 pub(super) fn register(make: &MetricFactory<'_>) -> Result<()> {
-    let row = MetricFactory::row("althing_unreadable_xml_total")?;
-    let created = IntCounter::new(row.name, row.help)?;
-    make.0.register(Box::new(UNREADABLE.get_or_init(|| created).clone()))
+    for (name, counter) in [("althing_unreadable_xml_total", &UNREADABLE), ("althing_panics_total", &PANICS)]
+    {
+        let created = IntCounter::new(name, MetricFactory::row(name)?.help)?;
+        make.0.register(Box::new(counter.get_or_init(|| created).clone()))?;
+    }
+    Ok(())
 }
 
 /// Counts XML from the store or from another node that could not be parsed.
@@ -21,4 +25,13 @@ pub fn count_unreadable_xml() {
     if let Some(counter) = UNREADABLE.get() {
         counter.inc();
     }
+}
+
+/// Counts all panics of this process from now on, including those of short-lived tasks and of threads. Call it once.
+pub fn count_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.get().into_iter().for_each(IntCounter::inc);
+        print(panic);
+    }));
 }

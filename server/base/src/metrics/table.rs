@@ -78,6 +78,17 @@ pub const METRICS: &[Metric] = &[
         &[],
         "0 if the last reload failed and the node is still using the previous configuration.",
     ),
+    counter(
+        "althing_panics_total",
+        &[],
+        "Panics in this process. Each one is a bug; the log has the details.",
+    ),
+    counter("althing_job_failures_total", &["task"], "Rounds of a periodic job that failed or panicked."),
+    gauge(
+        "althing_job_last_success_timestamp_seconds",
+        &["task"],
+        "Time at which a periodic job last succeeded on this node, in seconds since 1970; 0 if it has not yet.",
+    ),
     gauge("althing_sessions", &[], "Sessions on this node."),
     gauge("althing_connections", &["listener"], "Open connections of clients and components."),
     counter(

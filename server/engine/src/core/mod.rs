@@ -9,6 +9,7 @@ pub mod context;
 pub mod directory_admins;
 pub mod effect;
 pub mod faults;
+pub mod jobs;
 pub mod message_entry;
 pub mod module;
 pub mod offer;

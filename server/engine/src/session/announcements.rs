@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use althing_base::metrics::Dropped;
@@ -27,14 +27,12 @@ use althing_storage::{
 };
 
 use crate::core::context::NodeContext;
+use crate::core::jobs::{Job, Next, Scope};
 use crate::routing::servers::{self, sending};
 use crate::session::handle::ServerEvent;
 
 /// The time between two sweeps, unless a node is lost.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-
-/// How often a node checks whether a sweep is due. A failed sweep is repeated after this time.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A session that ends removes its route before its row. The sweep leaves it this time.
 const ENDING_GRACE: Duration = Duration::from_secs(1);
@@ -120,24 +118,13 @@ async fn withdraw(node: &Arc<NodeContext>, session: Announcement) -> Result<(), 
 
 /// Sweeps while this node is the first that is up: at once, after each loss of a node, and at intervals. Never returns.
 pub async fn run(node: Arc<NodeContext>) {
-    let (mut swept_losses, mut due) = (None, Instant::now());
-    loop {
-        let losses = node.routes.losses();
-        let is_responsible =
-            servers::is_active(&node) && node.lease.holds() && node.routes.first_up() == Some(node.node_id);
-        if !is_responsible {
-            swept_losses = None;
-        } else if swept_losses != Some(losses) || Instant::now() >= due {
-            match sweep(&node).await {
-                Ok(()) => (swept_losses, due) = (Some(losses), Instant::now() + SWEEP_INTERVAL),
-                Err(error) => warn!(%error, "other servers are not yet notified of lost sessions"),
-            }
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
+    Job::new("lost_presence", SWEEP_INTERVAL, Scope::OneNode).run(&node, async || sweep(&node).await).await;
 }
 
-async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<()> {
+async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
+    if !servers::is_active(node) {
+        return Ok(Next::NotReady);
+    }
     let (mut after, mut suspects) = (None, Vec::new());
     loop {
         let page = node.storage.ask(ListAnnouncements { of: None, after }).await?;
@@ -150,13 +137,14 @@ async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<()> {
         }
     }
     if suspects.is_empty() {
-        return Ok(());
+        return Ok(Next::Interval);
     }
     sleep(ENDING_GRACE).await;
     // A bind is committed before its row, so after the barrier a missing route means that the session has ended.
     node.routes.barrier().await?;
     let rows = stream::iter(suspects).map(Ok);
-    Ok(rows.try_for_each_concurrent(CONCURRENT_WITHDRAWALS, |row| settle(node, row)).await?)
+    rows.try_for_each_concurrent(CONCURRENT_WITHDRAWALS, |row| settle(node, row)).await?;
+    Ok(Next::Interval)
 }
 
 /// Withdraws a row without a route. If another bind has the address, only its session knows whether it has moved or is new.

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::Mutex;
-use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use althing_base::config::Network;
@@ -16,12 +15,11 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{Ban, ListBans, Query, StorageError};
 
 use crate::core::context::NodeContext;
+use crate::core::jobs::{Job, Next, Scope};
 use crate::session::handle::EndReason;
 
 /// Time between two reads of the bans.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay before a read that has failed is repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The bans of this node.
 #[derive(Default)]
@@ -88,8 +86,9 @@ pub async fn try_reload(node: &NodeContext) -> bool {
 
 /// Reads the bans at intervals, until the task is dropped.
 pub async fn follow(node: Arc<NodeContext>) {
-    loop {
-        let delay = if try_reload(&node).await { RELOAD_INTERVAL } else { RETRY_DELAY };
-        sleep(delay).await;
-    }
+    let round = async || match is_supported(&node) {
+        true => Ok(reload(&node).await.map(|_| Next::Interval)?),
+        false => Ok(Next::NotReady),
+    };
+    Job::new("bans", RELOAD_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }

@@ -20,11 +20,12 @@ use super::pressure::Pressure;
 use super::state::sleep::Schedule;
 use super::stream_management::stream_records;
 use crate::core::context::NodeContext;
+use crate::core::jobs::{Job, Next, Scope};
 
 /// A node wakes one device in this time. Each then needs a TLS handshake and a login.
 const WAKE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Interval between two checks of the memory, and of the nodes.
+/// Interval between two checks of the memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between two searches for ended sessions, while no node is lost.
@@ -150,39 +151,34 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
 /// Wakes the devices whose session has ended without them, for example in a crash, and deletes old records of streams. The first
 /// node that is up does this: at once, after each loss of a node, and at intervals. Never returns.
 pub async fn wake_ended(node: Arc<NodeContext>) {
-    let is_responsible = || node.lease.holds() && node.routes.first_up() == Some(node.node_id);
-    let (mut swept_losses, mut due, mut woken) = (None, Instant::now(), HashSet::new());
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let losses = is_responsible().then(|| node.routes.losses());
-        if std::mem::replace(&mut swept_losses, losses) != losses {
-            due = Instant::now() + SWEEP_DELAY;
-        }
-        if losses.is_none() || Instant::now() < due {
-            continue;
-        }
-        // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
-        let mut found = HashSet::new();
-        let wake_once = async |record: &StreamRecord| {
-            let (jid, hash) = (&record.key.jid, record.key.hash);
-            if !Schedule::is_record_of_sleeper(&node.config(), record.seconds)
-                || node.routes.locate(jid).is_some()
-            {
-                return Ok(());
-            }
-            if !woken.contains(&hash) && can_wake(&node, jid).await? {
-                wake(Arc::clone(&node), jid.clone()).await;
-            }
-            found.insert(hash);
-            Ok(())
-        };
-        match stream_records::sweep_and_visit(&node, node.now(), is_responsible, wake_once).await {
-            Ok(()) => (woken, due) = (found, Instant::now() + SWEEP_INTERVAL),
-            Err(error) => {
-                warn!(%error, "the search for ended sessions was cut off: it will be tried again");
-                woken.extend(found);
-                due = Instant::now() + SWEEP_DELAY;
-            }
-        }
+    let (job, mut woken) = (Job::new("ended_sessions", SWEEP_INTERVAL, Scope::OneNode), HashSet::new());
+    job.run(&node, async || sweep(&node, &mut woken).await).await;
+}
+
+async fn sweep(node: &Arc<NodeContext>, woken: &mut HashSet<[u8; 32]>) -> anyhow::Result<Next> {
+    let mut losses = None;
+    while losses.replace(node.routes.losses()) != losses {
+        sleep(SWEEP_DELAY).await;
     }
+    // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
+    let mut found = HashSet::new();
+    let wake_once = async |record: &StreamRecord| {
+        let (jid, hash) = (&record.key.jid, record.key.hash);
+        if !Schedule::is_record_of_sleeper(&node.config(), record.seconds)
+            || node.routes.locate(jid).is_some()
+        {
+            return Ok(());
+        }
+        if !woken.contains(&hash) && can_wake(node, jid).await? {
+            wake(Arc::clone(node), jid.clone()).await;
+        }
+        found.insert(hash);
+        Ok(())
+    };
+    let swept = stream_records::sweep_and_visit(node, node.now(), || node.lease.holds(), wake_once).await;
+    if swept.is_ok() {
+        woken.clear();
+    }
+    woken.extend(found);
+    Ok(swept.map(|()| Next::Interval)?)
 }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View};
 use althing_engine::routing::block_lists::{self, BlockLists, Blocked, hash_of};
 use althing_proto::stanza::{Kind, MessageType};
@@ -166,16 +166,14 @@ pub async fn run(node: Arc<NodeContext>) {
 
 async fn follow_copies(node: &NodeContext) {
     let mut revisions = BTreeMap::new();
-    loop {
+    let round = async || {
         let is_off = node.config().moderation.block_lists.is_empty() && revisions.is_empty();
-        if !is_off
-            && is_supported(node)
-            && let Err(error) = load_if_changed(node, &mut revisions).await
-        {
-            debug!(%error, "the copies of the block lists cannot be read now");
+        if !is_off && is_supported(node) {
+            load_if_changed(node, &mut revisions).await?;
         }
-        sleep(CHECK_INTERVAL).await;
-    }
+        Ok(Next::Interval)
+    };
+    Job::new("block_lists", CHECK_INTERVAL, Scope::EveryNode).run(node, round).await;
 }
 
 /// Replaces the entries of this node, unless they are of the current revisions.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tracing::warn;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{FindExpiredItems, ItemChoice, PubsubNode, ReadItems, StorageError};
 
@@ -40,16 +40,11 @@ pub(super) async fn before_reading(
 
 /// Runs until it is dropped. The first node that is up does the work for the cluster.
 pub async fn run(node: Arc<NodeContext>) {
-    loop {
-        sleep(ROUND_INTERVAL).await;
-        if is_upgraded(&node)
-            && node.lease.holds()
-            && node.routes.first_up() == Some(node.node_id)
-            && let Err(error) = delete_expired(&node, node.now()).await
-        {
-            warn!(%error, "deleting expired pubsub items was cut off: it will be tried again");
-        }
-    }
+    let round = async || match is_upgraded(&node) {
+        true => Ok(delete_expired(&node, node.now()).await.map(|()| Next::Interval)?),
+        false => Ok(Next::NotReady),
+    };
+    Job::cleanup("pubsub_expiry", ROUND_INTERVAL, Scope::OneNode).run(&node, round).await;
 }
 
 /// One round through all nodes whose items expire.

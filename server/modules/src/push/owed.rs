@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::drive;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
@@ -21,9 +21,7 @@ use althing_storage::{ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageE
 use super::notify::{MessageSummary, Pushes, SERVICE_ANSWER_TIMEOUT, send};
 use super::registrations::{Registrations, settle};
 
-/// Interval between two checks whether a node has gone.
-const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// Without such a change, the marks are read at this interval.
+/// Without a membership change, the marks are read at this interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// While no node fails, a message is left to the node that has learned of it for this long.
 const GRACE_PERIOD: Duration = SERVICE_ANSWER_TIMEOUT.saturating_add(Duration::from_secs(10));
@@ -48,24 +46,21 @@ impl Clock {
 /// Sends the owed notifications of this node's accounts. Never returns.
 pub async fn supervise(node: Arc<NodeContext>) {
     let count_losses = || (node.routes.losses(), node.lease.losses());
-    let (mut losses, mut nodes) = (count_losses(), node.nodes_up());
-    let (mut last_loss, mut next_scan) = (node.now(), Instant::now());
-    loop {
-        let (old_losses, old_nodes) = (losses, nodes);
-        (losses, nodes) = (count_losses(), node.nodes_up());
+    let (mut losses, mut nodes, mut last_loss) = (count_losses(), node.nodes_up(), node.now());
+    let round = async || {
+        let old_losses = std::mem::replace(&mut losses, count_losses());
+        let old_nodes = std::mem::replace(&mut nodes, node.nodes_up());
         if losses != old_losses || old_nodes.iter().any(|old| !nodes.contains(old)) {
-            (last_loss, next_scan) = (node.now(), Instant::now());
+            last_loss = node.now();
             node.state::<Pushes>().node_losses.send_replace(());
         }
-        let is_active = super::is_possible(&node.config()) && node.storage.has_push_ledgers();
-        if is_active && node.lease.holds() && Instant::now() >= next_scan {
-            if let Err(error) = scan(&node, Clock { now: node.now(), last_loss }).await {
-                debug!(%error, "the owed push notifications cannot be read: it will be tried again");
-            }
-            next_scan = Instant::now() + SCAN_INTERVAL;
+        if !super::is_possible(&node.config()) || !node.storage.has_push_ledgers() {
+            return Ok(Next::NotReady);
         }
-        sleep(WATCH_INTERVAL).await;
-    }
+        scan(&node, Clock { now: node.now(), last_loss }).await?;
+        Ok(Next::Interval)
+    };
+    Job::new("push", SCAN_INTERVAL, Scope::Share).run(&node, round).await;
 }
 
 pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), StorageError> {

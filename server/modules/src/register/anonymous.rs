@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::jid::{BareJid, NodePart};
 use althing_proto::sasl::anonymous::PREFIX;
 use althing_proto::time::Timestamp;
@@ -34,12 +33,8 @@ pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
 
 /// Removes the anonymous accounts that failed nodes have left behind. Runs until it is dropped. `now` returns the current time.
 pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
-    loop {
-        sleep(CLEANUP_INTERVAL).await;
-        if let Err(error) = round(&node, now()).await {
-            tracing::warn!(%error, "removing users without an account was cut off: it will be tried again");
-        }
-    }
+    let job = Job::cleanup("anonymous_accounts", CLEANUP_INTERVAL, Scope::OneNode);
+    job.run(&node, async || Ok(round(&node, now()).await.map(|()| Next::Interval)?)).await;
 }
 
 /// Removes the anonymous accounts without a session. New accounts stay, because their users may not have bound a resource yet.
@@ -51,7 +46,7 @@ async fn round(node: &Arc<NodeContext>, now: Timestamp) -> Result<(), StorageErr
     for domain in &config.xmpp.domains {
         let Ok(domain) = BareJid::new(domain) else { continue };
         let mut after = BareJid::from_parts(Some(&first), domain.domain());
-        while node.lease.holds() && node.routes.first_up() == Some(node.node_id) {
+        while node.lease.holds() {
             let users =
                 node.storage.list(ListAccounts::of(domain.as_str(), Some(&after), ACCOUNTS_PER_PAGE)).await?;
             for user in users.iter().filter(|user| is_anonymous(user)) {

@@ -7,15 +7,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
-use tracing::debug;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::listeners::RoomListeners;
 use althing_engine::routing::rooms::requests::{Batch, Refusals};
 use althing_proto::jid::BareJid;
-use althing_storage::{ListRooms, RoomHead, StorageError};
+use althing_storage::{ListRooms, RoomHead};
 
 use super::actor::{self, Envelope};
 use super::refresh;
@@ -25,9 +24,7 @@ use super::room::EXPIRY_SLACK;
 const MAILBOX_BATCHES: usize = 256;
 /// A node runs at most this many rooms more than twice `rooms.per_node`, including empty ones and those of failed nodes.
 const SPARE_ROOMS: usize = 10_000;
-/// Interval between two checks whether nodes have come or gone.
-const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// Without such a change, the stored rooms are examined at this interval.
+/// Without a membership change, the stored rooms are examined at this interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// The mailboxes of the rooms.
@@ -85,22 +82,12 @@ fn find_or_start(node: &Arc<NodeContext>, batch: &Batch) -> Option<mpsc::Sender<
 
 /// Takes over rooms whenever a node comes or goes, and lets rooms delete their old messages. Never returns.
 pub async fn supervise(node: Arc<NodeContext>) {
-    let (mut known, mut next_scan) = (None, Instant::now());
-    loop {
-        let nodes = Some((node.routes.losses(), node.nodes_up()));
-        if node.lease.holds() && (nodes != known || Instant::now() >= next_scan) {
-            node.state::<RoomListeners>().remove_ended(&node);
-            match refresh_own_rooms(&node).await {
-                Ok(()) => (known, next_scan) = (nodes, Instant::now() + SCAN_INTERVAL),
-                Err(error) => debug!(%error, "the list of rooms cannot be read: it will be tried again"),
-            }
-        }
-        sleep(WATCH_INTERVAL).await;
-    }
+    Job::new("rooms", SCAN_INTERVAL, Scope::Share).run(&node, async || refresh_own_rooms(&node).await).await;
 }
 
 /// Refreshes the rooms of this node that have occupants or expired messages.
-async fn refresh_own_rooms(node: &Arc<NodeContext>) -> Result<(), StorageError> {
+async fn refresh_own_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
+    node.state::<RoomListeners>().remove_ended(node);
     let has_work = |room: &BareJid, head: &RoomHead| {
         let expiry = node.config().sweep_rules(room.domain().as_str(), node.now()).archive_before;
         head.is_active || head.oldest_message.is_some_and(|at| Some(at.after(EXPIRY_SLACK)) < expiry)
@@ -115,7 +102,7 @@ async fn refresh_own_rooms(node: &Arc<NodeContext>) -> Result<(), StorageError> 
             .filter(|(room, head)| has_work(room, head) && host_of(node, room) == node.node_id);
         refresh(node, &due.map(|(room, _)| room).collect::<Vec<_>>()).await;
         if !page.more {
-            return Ok(());
+            return Ok(Next::Interval);
         }
     }
 }

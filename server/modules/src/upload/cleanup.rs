@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{
     DropUploads, FindDueSlots, FindDueUploads, GetUploads, IN_BUCKET, MAX_UPLOADS, SettleUploadSlots,
@@ -46,14 +47,14 @@ pub(super) enum CleanupError {
 
 /// Runs until it is dropped.
 pub(super) async fn run(node: &Arc<NodeContext>) {
-    loop {
-        sleep(ROUND_INTERVAL).await;
-        match round(node, node.now(), GRACE_PERIOD).await {
-            Ok(0) => {}
-            Ok(files) => info!(files, "old uploaded files were deleted"),
-            Err(error) => warn!(%error, "not all old uploaded files were deleted: it will be tried again"),
+    let delete = async || {
+        let files = round(node, node.now(), GRACE_PERIOD).await?;
+        if files > 0 {
+            info!(files, "old uploaded files were deleted");
         }
-    }
+        Ok(Next::Interval)
+    };
+    Job::cleanup("upload_expiry", ROUND_INTERVAL, Scope::EveryNode).run(node, delete).await;
 }
 
 /// One round, for what is due at `now`. Returns the number of files that were deleted on this node. Files without a record stay
@@ -74,10 +75,6 @@ pub(super) async fn round(
         Some(first) => Err(CleanupError::Bucket { failed: requests.failed, first }),
         None => Ok(deleted),
     }
-}
-
-fn is_responsible(node: &NodeContext) -> bool {
-    node.lease.holds() && node.routes.first_up() == Some(node.node_id)
 }
 
 /// The requests of one round to the bucket. One that fails is repeated by the next round, and does not hold up the others.
@@ -124,7 +121,7 @@ async fn drop_due(
     now: Timestamp,
 ) -> Result<(), StorageError> {
     let mut after = None;
-    while is_responsible(node) {
+    while Scope::OneNode.includes(node) {
         let due = node.storage.ask(FindDueUploads { after, now }).await?;
         for ids in due.ids.chunks(FILES_PER_CHANGE) {
             drop_records(node, delete_in_bucket(node, bucket, requests, ids).await?).await?;
@@ -174,7 +171,7 @@ async fn settle_slots(
     now: Timestamp,
 ) -> Result<(), StorageError> {
     let mut after = None;
-    while is_responsible(node) && node.links.spoken() >= RECORD_SINCE {
+    while Scope::OneNode.includes(node) && node.links.spoken() >= RECORD_SINCE {
         let due = node.storage.ask(FindDueSlots { after, now }).await?;
         for ids in [&due.open[..], &due.closed[..]].concat().chunks(FILES_PER_CHANGE) {
             let (mut uploaded, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use althing_base::runtime::wait;
 use althing_cluster::node_id::NodeId;
+use althing_cluster::supervisor::catch_panic;
 use althing_cluster::task::{SendToServer, TaskReply};
 use althing_cluster::wire;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
@@ -27,6 +28,7 @@ use super::strangers::site_of;
 use super::threads::{self, Threads};
 use super::{FEDERATION_VERSION, Pair, failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
+use crate::core::jobs::{Job, Next, Scope};
 use crate::routing::components::balance::{mix, stable_hash};
 
 /// Maximum number of batches that wait for one sender. Each node has one at a time.
@@ -37,8 +39,6 @@ const SITE_PARTS: usize = 8;
 const MIN_SITE_PAIRS: usize = 4;
 /// How long one attempt waits for the node of a pair.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Interval between two checks whether nodes have come or gone.
-const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two looks for rows that were committed but not announced.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while federation is off.
@@ -263,7 +263,9 @@ fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &P
     node.metrics.servers.pairs.inc();
     let (own, pair) = (Arc::clone(node), pair.clone());
     threads::spawn(node, async move {
-        Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle)).await;
+        let sending = Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle));
+        // After a panic, the next stanza or sweep starts a new sender.
+        let _ = catch_panic("s2s_sender", sending).await;
         let senders = own.state::<Senders>();
         let mut running = senders.running.lock();
         running.remove(&pair);
@@ -297,22 +299,14 @@ pub async fn list_outboxes(node: &NodeContext) -> Result<Vec<OutboxHead>, Storag
 /// If federation is off, rows are left from before or come from a backup. Their senders get errors, because no stream is permitted.
 pub async fn supervise(node: Arc<NodeContext>) {
     let interval = if node.config().federation.enabled { SWEEP_INTERVAL } else { DISABLED_SWEEP_INTERVAL };
-    let (mut known, mut next_sweep) = (None, Instant::now());
-    loop {
-        let present = Some((hosts(&node), node.lease.losses()));
-        let has_outboxes = node.lease.holds() && node.links.spoken() >= FEDERATION_VERSION;
-        if has_outboxes && (present != known || Instant::now() >= next_sweep) {
-            node.state::<Senders>().wake_all();
-            match sweep(&node).await {
-                Ok(()) => (known, next_sweep) = (present, Instant::now() + interval),
-                Err(error) => debug!(%error, "the outboxes cannot be listed now"),
-            }
-        }
-        sleep(HOSTS_INTERVAL).await;
-    }
+    Job::new("outboxes", interval, Scope::Share).run(&node, async || sweep(&node).await).await;
 }
 
-async fn sweep(node: &Arc<NodeContext>) -> Result<(), StorageError> {
+async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
+    if node.links.spoken() < FEDERATION_VERSION {
+        return Ok(Next::NotReady);
+    }
+    node.state::<Senders>().wake_all();
     let limits = sending::outbox_limits(node);
     let (mut rows, mut fullest) = (0, 0.0_f64);
     for head in list_outboxes(node).await?.iter().filter(|head| host_of(node, &head.pair) == node.node_id) {
@@ -329,7 +323,7 @@ async fn sweep(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     }
     node.metrics.servers.outbox_rows.set(rows);
     node.metrics.servers.outbox_usage.set(fullest);
-    Ok(())
+    Ok(Next::Interval)
 }
 
 /// Sends what can still be sent, closes the streams in order, and releases the outboxes, so that the next senders repeat nothing.

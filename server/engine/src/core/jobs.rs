@@ -1,0 +1,238 @@
+//! Periodic work. A [`Job`] declares its name, interval and scope; this module schedules its rounds and reports their results.
+//!
+//! Nodes learn of a membership change at different times, so two may briefly do the same work, and a round can be cancelled at any
+//! `await`. Rounds must be idempotent.
+
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, warn};
+
+use althing_cluster::backoff::Backoff;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::supervisor::{RESTART_BACKOFF, catch_panic};
+
+use super::context::NodeContext;
+
+/// How long a job may fail before this is logged. A few rounds fail whenever a cluster starts or elects a leader.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
+/// Interval between two warnings about a job that keeps failing.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The nodes that run a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Every node, even without a lease.
+    EveryNode,
+    /// The live node with the lowest ID. It also runs a round when it takes over, and after the loss of any node.
+    OneNode,
+    /// Every node with a lease, for the accounts, rooms or outboxes that `host_of` assigns to it. It also runs a round whenever the
+    /// shares may have changed.
+    Share,
+}
+
+impl Scope {
+    /// Whether `node` runs the jobs of this scope now.
+    #[must_use]
+    pub fn includes(self, node: &NodeContext) -> bool {
+        match self {
+            Scope::EveryNode => true,
+            Scope::OneNode => node.lease.holds() && node.routes.first_up() == Some(node.node_id),
+            Scope::Share => node.lease.holds(),
+        }
+    }
+
+    /// The delay between checks of the membership, and before a retry. Users are waiting while a share is taken over.
+    fn check_interval(self) -> Duration {
+        Duration::from_millis(if self == Scope::Share { 200 } else { 1_000 })
+    }
+}
+
+/// When the next round is due, according to a round that has not failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    /// After the job's interval.
+    Interval,
+    /// After this delay.
+    After(Duration),
+    /// The round could not begin, for example because a member runs an older release. It is retried, and not counted.
+    NotReady,
+}
+
+/// Periodic work.
+#[derive(Debug, Clone, Copy)]
+pub struct Job {
+    name: &'static str,
+    interval: Duration,
+    scope: Scope,
+    is_cleanup: bool,
+}
+
+impl Job {
+    /// A job that starts immediately, and is retried within a second. `interval` is the delay after a successful round.
+    #[must_use]
+    pub const fn new(name: &'static str, interval: Duration, scope: Scope) -> Self {
+        Job { name, interval, scope, is_cleanup: false }
+    }
+
+    /// A job that nobody waits for. Its first round and its retries also wait for `interval`, and membership changes add no rounds.
+    #[must_use]
+    pub const fn cleanup(name: &'static str, interval: Duration, scope: Scope) -> Self {
+        Job { name, interval, scope, is_cleanup: true }
+    }
+
+    /// Calls `round` whenever it is due on this node. A panic is a failure that is retried with backoff. Never returns.
+    pub async fn run(self, node: &NodeContext, mut round: impl AsyncFnMut() -> anyhow::Result<Next>) {
+        node.metrics.upkeep.add_job(self.name);
+        let due = Instant::now() + if self.is_cleanup { self.interval } else { Duration::ZERO };
+        let mut runner = Runner { job: self, node, due, seen: None, warn_at: None, panics: RESTART_BACKOFF };
+        loop {
+            runner.wait().await;
+            let delay = runner.attempt(Box::pin(round())).await;
+            runner.due = Instant::now() + delay;
+        }
+    }
+}
+
+/// The facts whose change makes a round due.
+#[derive(PartialEq)]
+struct Membership {
+    losses: u64,
+    /// For [`Scope::Share`]: the nodes that are up, and which of them are stopping.
+    nodes: Vec<(NodeId, bool)>,
+}
+
+/// The state of a job on one node. It is not generic, so that it is compiled only once.
+struct Runner<'a> {
+    job: Job,
+    node: &'a NodeContext,
+    due: Instant,
+    seen: Option<Membership>,
+    /// While the job is failing: the time from which the next failure is a warning.
+    warn_at: Option<Instant>,
+    panics: Backoff,
+}
+
+impl Runner<'_> {
+    /// Returns when a round is due.
+    async fn wait(&mut self) {
+        let (node, scope) = (self.node, self.job.scope);
+        if self.job.is_cleanup || scope == Scope::EveryNode {
+            sleep_until(self.due).await;
+            while !scope.includes(node) {
+                sleep(self.job.interval).await;
+            }
+            return;
+        }
+        loop {
+            sleep_until(self.due.min(Instant::now() + scope.check_interval())).await;
+            while !scope.includes(node) {
+                // A short suspension of the lease moves no share.
+                self.seen.take_if(|_| scope == Scope::OneNode);
+                sleep(scope.check_interval()).await;
+            }
+            let mut now =
+                Membership { losses: node.routes.losses() + node.lease.losses(), nodes: Vec::new() };
+            if scope == Scope::Share {
+                let stopping = node.routes.stopping_nodes();
+                now.nodes.extend(node.nodes_up().into_iter().map(|up| (up, stopping.contains(&up))));
+            }
+            if self.seen.replace(now) != self.seen || Instant::now() >= self.due {
+                return;
+            }
+        }
+    }
+
+    /// Runs one round, and returns the delay until the next one.
+    async fn attempt(&mut self, round: LocalBoxFuture<'_, anyhow::Result<Next>>) -> Duration {
+        let (Job { name, interval, scope, is_cleanup }, node) = (self.job, self.node);
+        let (began, retry) = (Instant::now(), if is_cleanup { interval } else { scope.check_interval() });
+        let had_lease = node.lease.holds();
+        let replaced = async {
+            while scope.includes(node) {
+                sleep(scope.check_interval()).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = catch_panic(name, round) => result,
+            () = replaced, if scope == Scope::OneNode => return retry,
+        };
+        match result {
+            Ok(Ok(Next::NotReady)) => retry,
+            Ok(Ok(next)) => {
+                node.metrics.upkeep.job_succeeded(name, node.now());
+                (self.warn_at, self.panics) = (None, RESTART_BACKOFF);
+                if let Next::After(delay) = next { delay } else { interval }
+            }
+            Ok(Err(error)) => {
+                node.metrics.upkeep.job_failed(name);
+                let (error, warn_at) =
+                    (format!("{error:#}"), self.warn_at.get_or_insert(began + QUIET_PERIOD));
+                // A node without a lease has already logged the cause.
+                if !had_lease {
+                    *warn_at = Instant::now() + QUIET_PERIOD;
+                }
+                if node.lease.holds() && (is_cleanup || Instant::now() >= *warn_at) {
+                    *warn_at = Instant::now() + WARNING_INTERVAL;
+                    warn!(task = name, error, "periodic job failed; it will be retried");
+                } else {
+                    debug!(task = name, error, "periodic job failed; it will be retried");
+                }
+                retry
+            }
+            Err(_panic) => {
+                node.metrics.upkeep.job_failed(name);
+                retry.max(self.panics.next_delay())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_cluster::lease::Lease;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// The seconds at which rounds begin within 150 s. `result` gets the number of the round.
+    async fn rounds(node: &NodeContext, job: Job, result: fn(usize) -> anyhow::Result<Next>) -> Vec<u64> {
+        let (began, mut starts) = (Instant::now(), Vec::new());
+        let running = job.run(node, async || {
+            starts.push(began.elapsed().as_secs());
+            result(starts.len())
+        });
+        timeout(Duration::from_secs(150), running).await.unwrap_err();
+        starts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn errors_are_retried_soon_and_panics_with_backoff() {
+        let result = |round: usize| match round {
+            1 => Err(anyhow::anyhow!("no quorum")),
+            2 => Ok(Next::NotReady),
+            3..=5 => panic!("on purpose"),
+            6 => Ok(Next::After(Duration::from_secs(11))),
+            _ => Ok(Next::Interval),
+        };
+        let node = crate::testing::context();
+        let starts = rounds(&node, Job::new("test", MINUTE, Scope::OneNode), result).await;
+        assert_eq!(starts, [0, 1, 2, 3, 5, 9, 20, 80, 140]);
+        assert_eq!(rounds(&node, Job::cleanup("test", MINUTE, Scope::OneNode), result).await, [60, 120]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_without_a_lease_runs_only_the_jobs_of_every_node() {
+        let mut node = crate::testing::context();
+        node.lease = Lease::none();
+        for (scope, runs) in [(Scope::EveryNode, true), (Scope::OneNode, false), (Scope::Share, false)] {
+            for job in [Job::new("test", MINUTE, scope), Job::cleanup("test", MINUTE, scope)] {
+                assert_eq!(!rounds(&node, job, |_| Ok(Next::Interval)).await.is_empty(), runs, "{job:?}");
+            }
+        }
+    }
+}

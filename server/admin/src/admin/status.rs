@@ -16,7 +16,7 @@ pub type StatusSource = Arc<dyn Fn() -> ClusterStatus + Send + Sync>;
 /// The status of the cluster, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
-    /// The node that answers.
+    /// The responding node.
     pub node: NodeStatus,
     /// The Raft groups. Empty if the node is not part of a cluster.
     pub groups: Vec<GroupStatus>,
@@ -24,12 +24,12 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
     /// Number of sessions in the route table, on all nodes.
     pub sessions: usize,
-    /// What the node waits for before it accepts clients, as text for the operator.
+    /// What the node is waiting for before it accepts clients, as text for the operator.
     pub waiting_for: Option<String>,
-    /// The number of replicas that the cluster is to have. Null until all members run a release that fixes it.
+    /// The target number of replicas. Null until all members run a release that records it.
     #[serde(default)]
     pub replicas: Option<u8>,
-    /// How many replicas may still fail; negative without a majority. Null if the node is not part of a cluster.
+    /// How many replicas may still fail; negative without quorum. Null if the node is not part of a cluster.
     #[serde(default)]
     pub may_fail: Option<isize>,
     /// Absent unless the store is PostgreSQL.
@@ -64,7 +64,7 @@ impl ClusterStatus {
     }
 }
 
-/// The node that answers.
+/// The responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     /// The id: 16 hexadecimal digits.
@@ -75,7 +75,7 @@ pub struct NodeStatus {
     pub incarnation: u64,
     /// Whether the node may act.
     pub standing: Standing,
-    /// How long the lease still holds, in milliseconds. Null if the node needs no lease.
+    /// Remaining lease time, in milliseconds. Null if the node needs no lease.
     pub lease_remaining_ms: Option<u64>,
 }
 
@@ -146,22 +146,22 @@ pub struct MemberStatus {
     pub connected: bool,
     /// Number of its sessions in the route table.
     pub sessions: usize,
-    /// Its part in the cluster. Null for a single server.
+    /// Its role in the cluster. Null for a single server.
     #[serde(default)]
     pub role: Option<Role>,
-    /// Whether `althing drain` runs there.
+    /// Whether `althing drain` is running on it.
     #[serde(default)]
     pub stopping: bool,
 }
 
-/// The part of a member in the cluster.
+/// A member's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "NodeRole")]
 pub enum Role {
     /// It has a copy of the store, and votes.
     Replica,
-    /// It fetches a copy of the store, to become a replica.
+    /// It is fetching a copy of the store, to become a replica.
     Copying,
     /// It serves clients, and becomes a replica if one is needed.
     Spare,
@@ -178,7 +178,7 @@ pub enum MemberState {
     Up,
     /// The node is down. Its sessions have ended.
     Down,
-    /// The node was never up, or the answering node reaches neither it nor a majority.
+    /// The node was never up, or the responding node can reach neither it nor a quorum.
     Unknown,
 }
 

@@ -43,7 +43,7 @@ pub fn document() -> Value {
         "info": {
             "title": "Althing",
             "version": "1",
-            "description": "The HTTP API of Althing, a clustered XMPP server. Answers can get more fields.",
+            "description": "The HTTP API of Althing, a clustered XMPP server. Responses may gain new fields.",
         },
         "servers": [{ "url": "/" }],
         "security": [{ "key": [] }],
@@ -53,7 +53,7 @@ pub fn document() -> Value {
             "schemas": schemas,
             "responses": responses,
             "securitySchemes": {
-                "key": { "type": "http", "scheme": "bearer", "description": "A key of `althing api-key create`." },
+                "key": { "type": "http", "scheme": "bearer", "description": "A key created with `althing api-key create`." },
             },
         },
     });
@@ -146,7 +146,7 @@ fn responses(entry: &Entry, generator: &mut SchemaGenerator) -> Value {
     let content = json!({ "application/json": { "schema": (entry.output)(generator) } });
     let mut responses = json!({ "200": { "description": "Done", "content": content } });
     if entry.spec.is_long {
-        responses["202"] = json!({ "description": "In progress; repeat the request", "content": content });
+        responses["202"] = json!({ "description": "In progress; retry the request", "content": content });
     }
     for status in titles(&[ErrorKind::COMMON, entry.spec.errors].concat()).into_keys() {
         responses[status.to_string()] = json!({ "$ref": format!("#/components/responses/{status}") });
@@ -175,10 +175,10 @@ fn problem() -> Value {
         "type": "object",
         "required": ["type", "title", "status", "detail"],
         "properties": {
-            "type": { "type": "string", "description": "The kind of the error. It never changes.", "examples": types },
-            "title": { "type": "string", "description": "What this kind means." },
+            "type": { "type": "string", "description": "A stable identifier for the error type.", "examples": types },
+            "title": { "type": "string", "description": "A summary of the error type." },
             "status": { "type": "integer", "description": "The HTTP status." },
-            "detail": { "type": "string", "description": "What is wrong and what to do, for a person." },
+            "detail": { "type": "string", "description": "A human-readable explanation of the problem and how to fix it." },
         },
     })
 }

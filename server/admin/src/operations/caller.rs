@@ -9,7 +9,7 @@ use super::{Error, ErrorKind};
 
 macro_rules! scopes {
     ($($scope:ident = $name:literal, $about:literal;)*) => {
-        /// A right of a key.
+        /// A permission granted to an API key.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[allow(missing_docs, reason = "`about` describes them, and the schema stays a plain list of words")]
         pub enum Scope { $(#[serde(rename = $name)] $scope,)* }

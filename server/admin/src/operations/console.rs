@@ -47,19 +47,19 @@ fn origin(config: &Config) -> Option<String> {
     })
 }
 
-/// Create a link into the web console
+/// Create a console login link
 ///
-/// It logs in one browser, within 15 minutes. The audit log shows the changes of that browser under the name of the caller.
-/// Its session ends with the key.
+/// The link works once and is valid for 15 minutes. The audit log shows the session's changes under the caller's name. The
+/// session ends with the key.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateConsoleLink {
-    /// Whether the browser can only read.
+    /// Whether the session is read-only.
     #[serde(default)]
     pub read_only: bool,
 }
 
-/// A link into the web console.
+/// A console login link.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct ConsoleLink {
     /// The link. Behind a proxy or a tunnel, replace its host and port. Each node accepts it.
@@ -107,9 +107,9 @@ impl Operation for CreateConsoleLink {
     }
 }
 
-/// End all sessions of the web console
+/// End all console sessions
 ///
-/// Links that are not used yet end too.
+/// Unused login links are revoked too.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndConsoleSessions {}

@@ -31,11 +31,11 @@ pub(crate) fn check_text(text: &str) -> Result<(), Error> {
     }
 }
 
-/// A part of a list.
+/// A page of results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}Page")]
 pub struct Page<T> {
-    /// The items. A page can have fewer than were asked for, or none, although more follow.
+    /// The items. A page may be short or empty even if more follow.
     pub items: Vec<T>,
     /// The value of `after` for the next page. Null on the last page.
     pub next: Option<String>,
@@ -44,13 +44,13 @@ pub struct Page<T> {
 /// The result of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Changed {
-    /// False if everything was as requested already.
+    /// False if nothing needed to change.
     pub changed: bool,
 }
 
-/// The state of work that can take long. Repeat the request to watch it.
+/// The progress of a long-running operation. Repeat the request to poll it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Progress {
-    /// What is missing. Null if the work is done.
+    /// What the operation is waiting for. Null when it is complete.
     pub waiting_for: Option<String>,
 }

@@ -20,14 +20,14 @@ use crate::values::{Time, payload_of};
 pub struct Event {
     /// Always `1.0`.
     pub specversion: String,
-    /// It is the same each time that the event is read, and no other event has it.
+    /// A unique id that stays the same each time the event is read.
     pub id: String,
     /// Always `althing`.
     pub source: String,
-    /// The kind, such as `message.stored`.
+    /// The event type, such as `message.stored`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The account or the room. For a message outside of rooms, it is the receiver. Absent in the audit log.
+    /// The account or the room. For a message outside of rooms, it is the recipient. Absent in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// When it happened.
@@ -39,7 +39,7 @@ pub struct Event {
     /// The name of the API key that has caused it. Absent if none has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apikey: Option<String>,
-    /// The fields of its kind.
+    /// The fields specific to its type.
     pub data: Map<String, Value>,
 }
 

@@ -10,11 +10,11 @@ use super::ArchivedMessage;
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the conversations of a user
+/// List a user's conversations
 ///
-/// These are the chats in the user's archive, and the rooms of this server of which the user is a member. The one with the newest
-/// message is the first. A message is read if the user's clients have marked it or a later one as displayed (XEP-0490, XEP-0333), or
-/// if the user has written in the conversation since. Receipts, markers, reactions, corrections and retracted messages do not count.
+/// Returns the chats in the user's archive, and the local rooms that the user is a member of, most recently active first. A message
+/// is read if the user's clients have marked it or a later one as displayed (XEP-0490, XEP-0333), or if the user has written in the
+/// conversation since. Receipts, markers, reactions, corrections and retracted messages do not count.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListConversations {
@@ -37,7 +37,7 @@ pub struct Conversation {
     pub with: String,
     /// Whether it is a room.
     pub is_room: bool,
-    /// The last message, of either side.
+    /// The last message, from either side.
     pub last_message: ArchivedMessage,
     /// The number of unread messages.
     pub unread: u64,
@@ -45,10 +45,10 @@ pub struct Conversation {
     pub unread_is_exact: bool,
 }
 
-/// A part of the conversations of a user.
+/// A page of a user's conversations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ConversationPage {
-    /// The items. A page can have fewer than were asked for, although more follow.
+    /// The items. A page may be shorter than requested even if more follow.
     pub items: Vec<Conversation>,
     /// The value of `after` for the next page. Null on the last page.
     pub next: Option<String>,

@@ -22,8 +22,8 @@ macro_rules! archive_input {
             pub $owner: String,
             $(#[$about_with])*
             pub with: Option<String>,
-            /// Only messages whose text contains each of these words, also within a longer word. Case and accents do not matter. Up
-            /// to 16 words. A request examines a part of the archive, so a page can be empty: go on until `next` is null.
+            /// Only messages whose text contains each of these words, even as a substring. Case and accents do not matter. Up to 16
+            /// words. A request scans only part of the archive, so a page can be empty: continue until `next` is null.
             pub text: Option<String>,
             /// Only messages from this time on.
             pub start: Option<Time>,
@@ -62,21 +62,23 @@ macro_rules! archive_input {
 }
 
 archive_input! {
-    /// Read or search the archive of a user
+    /// Read or search a user's archive
     ///
-    /// It has the messages that the user has sent and received, with receipts and markers. Messages in rooms are in the archives of the rooms.
+    /// The archive contains the messages that the user has sent and received, with receipts and markers. Room messages are in each room's
+    /// archive.
     ListUserMessages {
         /// The address of the user.
         user,
-        /// Only messages from and to this address. Without a resource, it stands for all its resources.
+        /// Only messages from and to this address. Without a resource, it matches all resources.
         with,
     }
 }
 
 archive_input! {
-    /// Read or search the archive of a room
+    /// Read or search a room's archive
     ///
-    /// It has the messages to all occupants, with reactions and markers. Of a room without an archive, it has only the recent history.
+    /// The archive contains group chat messages, including reactions and markers. If archiving is off, only recent history is
+    /// available.
     ListRoomMessages {
         /// The address of the room.
         room,

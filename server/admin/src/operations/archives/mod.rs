@@ -28,10 +28,10 @@ pub(super) const TABLE: &[Entry] =
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MessageOrder {
-    /// The oldest message is the first.
+    /// Oldest message first.
     #[default]
     OldestFirst,
-    /// The newest message is the first.
+    /// Newest message first.
     NewestFirst,
 }
 
@@ -44,14 +44,14 @@ pub struct ArchivedMessage {
     pub time: Time,
     /// The sender. In a room it is the address of the room, followed by a slash and the nickname if an occupant has sent it.
     pub from: Option<String>,
-    /// The receiver. Null in a room, and if a client has written to its own account without naming it.
+    /// The recipient. Null in a room, and if a client has written to its own account without naming it.
     pub to: Option<String>,
     /// The account of the sender in a room. Null if the room itself has sent the message, and outside of rooms.
     pub author: Option<String>,
     /// The XMPP type: `chat`, `groupchat`, `normal` or `headline`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The text. Null if it has none, as a receipt or a retracted message.
+    /// The text. Null if it has none, as in a receipt or a retracted message.
     pub body: Option<String>,
     /// The JSON payload (XEP-0335). Null if it has none, or none that is valid.
     pub json: Option<Value>,

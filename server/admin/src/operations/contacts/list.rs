@@ -21,9 +21,9 @@ pub struct Contact {
     pub groups: Vec<String>,
     /// Who sees whose presence.
     pub subscription: ContactSubscription,
-    /// Whether the user has asked to see its presence, and waits for the answer.
+    /// Whether the user's subscription request to the contact is pending.
     pub pending_out: bool,
-    /// Whether it has asked to see the user's presence, and waits for the answer.
+    /// Whether the contact's subscription request to the user is pending.
     pub pending_in: bool,
 }
 
@@ -40,9 +40,9 @@ impl From<RosterItem> for Contact {
     }
 }
 
-/// List the contacts of a user
+/// List a user's contacts
 ///
-/// They are sorted by domain and name, and include those from shared groups.
+/// Results are sorted by domain and name, and include contacts from shared groups.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListContacts {

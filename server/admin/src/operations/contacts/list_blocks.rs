@@ -15,9 +15,9 @@ pub struct BlockedAddress {
     pub address: String,
 }
 
-/// List the addresses that a user blocks
+/// List a user's blocked addresses
 ///
-/// They are sorted as texts.
+/// Results are sorted lexicographically.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBlocks {

@@ -15,7 +15,7 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 ///
 /// If the contact is a user of this server, it gets the user as a contact too, in the same commit. Neither has to approve.
 ///
-/// A contact on another server decides for itself: the call can end subscriptions and approve a request that waits, and is
+/// A contact on another server decides for itself: the call can end subscriptions and approve a pending request, and is
 /// refused with `conflict` if it asks for more.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -24,13 +24,13 @@ pub struct PutContact {
     pub user: String,
     /// The address of the contact.
     pub contact: String,
-    /// The user's name for the contact. An empty one removes it. Without this field, it stays.
+    /// The user's name for the contact. An empty string removes it. Unchanged if omitted.
     pub name: Option<String>,
-    /// All groups in which the user's clients show the contact. Without this field, they stay.
+    /// All groups in which the user's clients show the contact. Unchanged if omitted.
     pub groups: Option<Vec<String>>,
-    /// Who sees whose presence. Without this field, it becomes `both` for a user of this server, and stays for others.
+    /// Who sees whose presence. If omitted, it becomes `both` for a local contact and is unchanged for others.
     pub subscription: Option<ContactSubscription>,
-    /// Changes only the list of the user, and writes the subscription as it is given. The caller keeps the other side in agreement.
+    /// Changes only the user's roster, storing the subscription as given. The caller must keep the other side consistent.
     #[serde(default)]
     pub one_sided: bool,
 }

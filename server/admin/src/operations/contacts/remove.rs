@@ -20,7 +20,7 @@ pub struct RemoveContact {
     pub user: String,
     /// The address of the contact.
     pub contact: String,
-    /// Changes only the list of the user. The caller keeps the other side in agreement.
+    /// Changes only the user's roster. The caller must keep the other side consistent.
     #[serde(default)]
     pub one_sided: bool,
 }

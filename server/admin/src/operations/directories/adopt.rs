@@ -10,10 +10,10 @@ use super::need_current_nodes;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// Give an account to its new entry in the directory
+/// Reassign an account to its new directory entry
 ///
-/// A new entry with an old name cannot log in, because it may be that of another person. After this request it has the account with
-/// all data. To give it an empty account, delete the user instead.
+/// A new entry that reuses a name cannot log in, because it may belong to another person. This request gives it the account and all
+/// its data. To give it an empty account, delete the user instead.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AdoptAccount {

@@ -9,7 +9,7 @@ use super::need_current_nodes;
 use crate::operations::values::Time;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the directories that are synchronized
+/// List synchronized directories
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDirectories {}
@@ -30,7 +30,7 @@ pub struct Directory {
     pub admins: Vec<String>,
     /// The last round. Null before the first one has ended.
     pub last_round: Option<DirectoryRound>,
-    /// When the last round without a failure has ended.
+    /// When the last successful round ended.
     pub last_success: Option<Time>,
 }
 
@@ -39,9 +39,9 @@ pub struct Directory {
 pub struct DirectoryRound {
     /// The number of the last request before it began.
     pub request: u32,
-    /// When it has ended.
+    /// When it ended.
     pub ended: Time,
-    /// Why it has ended early, and what to do. Null if it is complete.
+    /// Why it ended early, and what to do. Null if it is complete.
     pub failure: Option<String>,
     /// The number of active users in the directory.
     pub users: u32,
@@ -55,7 +55,7 @@ pub struct DirectoryRound {
     pub memberships: u32,
     /// The number of entries, photos and members that were skipped.
     pub skipped: u32,
-    /// The reasons for the first of them.
+    /// The reasons for the first skipped items.
     pub problems: Vec<String>,
 }
 

@@ -12,14 +12,14 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 /// Synchronize a domain with its directory now
 ///
 /// The round begins within seconds, or after the one that is in progress. It has ended when `last_round.request` in the list of
-/// directories has reached the number in the answer.
+/// directories has reached the number in the response.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SyncDirectory {
     /// The domain.
     pub domain: String,
-    /// Whether the round goes on even if many users or all members of groups are gone. It also reads all profiles again. This needs
-    /// the scope `all`.
+    /// Whether to proceed even if many users or all group members are gone. It also reads all profiles again. This needs the scope
+    /// `all`.
     #[serde(default)]
     pub force: bool,
 }

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the domains
 ///
-/// They are sorted by name. The list has those of the configuration, the added ones, and removed ones whose data is kept.
+/// Returns configured domains, added domains, and removed domains whose data is kept, sorted by name.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDomains {

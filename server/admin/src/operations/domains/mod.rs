@@ -56,7 +56,7 @@ pub enum DomainState {
     Added,
     /// It is not served, and its data is kept.
     Removed,
-    /// It is not served, because the configuration has one of its addresses for something else.
+    /// It is not served, because the configuration uses one of its addresses for something else.
     Refused,
 }
 

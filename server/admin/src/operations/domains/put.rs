@@ -11,31 +11,31 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, 
 
 /// Add or change a domain
 ///
-/// All nodes serve it without a restart, and order its certificates if ACME is on. Omitted fields keep their values. A
-/// removed domain is served again, with its data and settings. The domains of the configuration are changed there.
+/// All nodes serve it without a restart, and order its certificates if ACME is on. Omitted fields keep their values. A removed
+/// domain is served again, with its data and settings. Domains in the configuration file must be changed in that file.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutDomain {
     /// Its name.
     pub domain: String,
-    /// The address of its rooms; at first `conference.DOMAIN`. It cannot change while there are rooms.
+    /// The address of its rooms; initially `conference.DOMAIN`. It cannot change while there are rooms.
     pub rooms: Option<String>,
-    /// The address of its publish-subscribe service; at first `pubsub.DOMAIN`. It cannot change while there are nodes.
+    /// The address of its publish-subscribe service; initially `pubsub.DOMAIN`. It cannot change while there are nodes.
     pub pubsub: Option<String>,
-    /// The XMPP address of its upload service; at first `upload.DOMAIN`.
+    /// The XMPP address of its upload service; initially `upload.DOMAIN`.
     pub upload: Option<String>,
     /// All accounts of this domain that administer it, and no other domain. They need not exist yet.
     pub admins: Option<Vec<String>>,
     /// Days after which archived messages of its users and rooms are deleted; 0 for never.
     pub retention_days: Option<u32>,
-    /// Whether the retention of the server applies again.
+    /// Whether to revert to the server's retention period.
     #[serde(default)]
     pub reset_retention: bool,
     /// With `create`, a domain that is served stays unchanged, and `created` is false. With `change`, any other is an error.
     pub only: Option<DomainAction>,
 }
 
-/// One of the two things that a request for a domain can do.
+/// Restricts a request to creating or to changing a domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DomainAction {
@@ -50,11 +50,11 @@ pub enum DomainAction {
 pub struct DomainChange {
     /// Whether this request has added the domain.
     pub created: bool,
-    /// False if everything was as requested already.
+    /// False if nothing needed to change.
     pub changed: bool,
     /// The domain as it is now.
     pub domain: Domain,
-    /// The number of nodes that have not answered, and learn of it later.
+    /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
 }
 

@@ -18,18 +18,18 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 pub struct RemoveDomain {
     /// Its name.
     pub domain: String,
-    /// Whether to remove it although it has data. The data stays in the store and in backups, and the domain stays in the list. When
-    /// it is added again, everything is back.
+    /// Whether to remove it even if it has data. The data stays in the store and in backups, and the domain stays in the list.
+    /// Adding it again restores everything.
     #[serde(default)]
     pub keep_data: bool,
 }
 
-/// The result of the removal of a domain.
+/// The result of removing a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DomainRemoval {
     /// The kinds of data that are kept: `accounts`, `rooms`, `pubsub nodes`, `API keys` and `invitations`. Empty if the domain is gone.
     pub kept: Vec<String>,
-    /// The number of nodes that have not answered, and learn of it later.
+    /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
 }
 

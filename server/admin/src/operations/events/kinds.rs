@@ -7,7 +7,7 @@ use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// A kind of events.
+/// An event type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventKindState {
     /// Its name, which is the `type` of its events.
@@ -18,7 +18,7 @@ pub struct EventKindState {
     pub description: String,
 }
 
-/// The kinds of events.
+/// The event types.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventKindList {
     /// All kinds.
@@ -41,9 +41,9 @@ async fn enabled_kinds(call: &Call<'_>) -> Result<EventKinds, Error> {
     Ok(if storage.has_events() { storage.ask(GetEventSwitch).await? } else { EventKinds::default() })
 }
 
-/// List the kinds of events
+/// List event types
 ///
-/// All are off until they are turned on.
+/// All types are disabled by default.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListEventKinds {}
@@ -66,17 +66,17 @@ impl Operation for ListEventKinds {
     }
 }
 
-/// Turn kinds of events on and off
+/// Enable or disable event types
 ///
-/// Each change after the answer writes the events that are on, whichever node makes it. A list has names of kinds, their
-/// first words such as `room`, or `all`.
+/// Takes effect on all nodes by the time of the response. Each list accepts type names, prefixes such as `room`, or
+/// `all`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchEventKinds {
-    /// The kinds to turn on.
+    /// The types to enable.
     #[serde(default)]
     pub enable: Vec<String>,
-    /// The kinds to turn off, unless `enable` has them. Their events stay until they expire.
+    /// The types to disable, unless also listed in `enable`. Existing events are kept until they expire.
     #[serde(default)]
     pub disable: Vec<String>,
 }

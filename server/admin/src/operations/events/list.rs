@@ -16,30 +16,30 @@ const MAX_WAIT_S: u64 = 25;
 
 /// Read events
 ///
-/// They come in the order of the log, which is the same on all nodes. A key gets the events of its domains. Texts need the scope
-/// `messages:read`, and the audit log needs `server:read`. The status 410 means that events after the cursor are lost.
+/// Events are returned in log order, which is the same on all nodes. A key gets the events of its domains. Message bodies need
+/// the scope `messages:read`, and the audit log needs `server:read`. The status 410 means that events after the cursor are lost.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListEvents {
-    /// The `next` of the previous answer, the `cursor` of an event, or `now`. The default is the oldest event.
+    /// The `next` of the previous response, the `cursor` of an event, or `now`. The default is the oldest event.
     pub after: Option<String>,
-    /// Only these kinds: names or their first words, separated by commas.
+    /// Only these event types: comma-separated names or prefixes.
     pub kinds: Option<String>,
     /// Only the events of this domain and its rooms.
     pub domain: Option<String>,
     /// The maximum number of items.
     #[serde(default)]
     pub limit: Limit,
-    /// The seconds for which the answer waits if there is no event yet.
+    /// Long polling: how many seconds to wait if there are no events yet.
     #[serde(default)]
     #[schemars(range(max = 25))]
     pub wait: u64,
 }
 
-/// A part of the event log.
+/// A page of the event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventBatch {
-    /// The events. There can be fewer than were asked for, or none, although more follow.
+    /// The events. A page may be short or empty even if more follow.
     pub items: Vec<Event>,
     /// The value of `after` for the next request. It also changes if there are no items.
     pub next: String,

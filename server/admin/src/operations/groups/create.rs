@@ -16,7 +16,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateGroup {
-    /// The name that users see in their contact lists: up to 128 bytes, without control characters or a space at its ends.
+    /// The name that users see in their contact lists: up to 128 bytes, without control characters or leading or trailing spaces.
     pub group: String,
 }
 

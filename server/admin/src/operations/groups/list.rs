@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the shared groups
 ///
-/// They are sorted by name.
+/// Results are sorted by name.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_accou
 
 /// Remove a member from a shared group
 ///
-/// The contacts that the users have added themselves stay.
+/// Contacts that users added themselves are kept.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGroupMember {

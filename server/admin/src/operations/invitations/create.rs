@@ -20,21 +20,21 @@ const MAX_VALID_S: u64 = 365 * 24 * 60 * 60;
 
 /// Create an invitation
 ///
-/// With its link, one person creates an account and chooses its password. Only this answer has the link. The server needs
+/// The link lets one person create an account and choose a password. It is returned only in this response. Requires
 /// `invitations.enabled`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateInvitation {
     /// The address of the new account, or only its name. The invitation reserves it. Without one, the invitee chooses it.
     pub user: Option<String>,
-    /// The domain of the new account, if `user` has none. The default is that of `contact`, or the first one of the key.
+    /// The domain of the new account, if `user` has none. The default is the domain of `contact`, or the key's first domain.
     pub domain: Option<String>,
     /// The account whose contact the invitee becomes.
     pub contact: Option<String>,
     /// The shared groups that the new account joins.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// The seconds for which it is valid, up to 365 days. The default is `invitations.valid_days`.
+    /// Lifetime in seconds, up to 365 days. The default is `invitations.valid_days`.
     pub valid_s: Option<u64>,
 }
 

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the invitations
 ///
-/// They are sorted by id, and include those that users have created. An invitation stays for 30 days after it expires.
+/// Results are sorted by id, and include invitations created by users. An invitation stays for 30 days after it expires.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListInvitations {

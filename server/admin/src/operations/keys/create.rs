@@ -11,18 +11,18 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Create a key
 ///
-/// Only this answer has its secret.
+/// The secret is returned only in this response.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.
     pub name: String,
-    /// What it may do.
+    /// The key's permissions.
     pub scopes: Vec<Scope>,
-    /// The domains for which it may do that. Without any, it is for all.
+    /// The domains that the key is restricted to. If empty, it applies to all.
     #[serde(default)]
     pub domains: Vec<String>,
-    /// When it expires. Without a time, it does not.
+    /// When it expires. If omitted, it never expires.
     pub expires: Option<Time>,
 }
 

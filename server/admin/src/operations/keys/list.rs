@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the keys
 ///
-/// They are sorted by name. Expired keys stay until they are revoked.
+/// Results are sorted by name. Expired keys stay until they are revoked.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListKeys {

@@ -25,15 +25,15 @@ pub(super) const TABLE: &[Entry] =
 pub struct Key {
     /// Its name, which the log shows for its changes.
     pub name: String,
-    /// What it may do.
+    /// The key's permissions.
     pub scopes: Vec<Scope>,
-    /// The domains for which it may do that. Empty for all.
+    /// The domains that the key is restricted to. Empty if it applies to all.
     pub domains: Vec<String>,
     /// When it was created.
     pub created: Time,
     /// When it expires. Null if it does not.
     pub expires: Option<Time>,
-    /// When it was used last, exact to a minute. Null if it was never used.
+    /// When it was last used, to the minute. Null if it was never used.
     pub last_used: Option<Time>,
 }
 

@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// Revoke a key
 ///
-/// After the answer, no node accepts a new request with it.
+/// Once this call returns, no node accepts new requests with the key.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeKey {

@@ -28,14 +28,14 @@ const FALLBACK_TEXT: &str = "An earlier message was retracted.";
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetractMessage {
-    /// The account that has sent the message, by this API or by a client. A room can retract any message in itself.
+    /// The account that sent the message, through this API or a client. A room can retract any message posted in it.
     pub from: String,
-    /// The user or the room that has got the message.
+    /// The user or the room that received the message.
     pub to: String,
     /// The id of the message, or of one of its corrections, in the archive of the sender or of the room.
     pub id: String,
-    /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
-    /// sends nothing and gets the first result, on any node.
+    /// A unique string of up to 255 characters, such as a UUID. For 24 hours, a request with the same value and the same API
+    /// key sends nothing and returns the original result, on any node.
     pub idempotency_key: Option<String>,
 }
 

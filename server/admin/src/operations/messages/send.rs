@@ -29,13 +29,13 @@ const ROOM_IDS_VERSION: u16 = 6;
 ///
 /// The message is treated as if a client of the sender had sent it: it is archived, copied to the other devices of both
 /// users, and causes push notifications. Success means that it is committed. It needs at least one of `subject`, `body`,
-/// `json` and `xml`, and has up to 64 KiB as XML.
+/// `json` and `xml`, and can be up to 64 KiB as XML.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SendMessage {
     /// The sender: an account, a domain of this server for a notice, or the room that `to` names.
     pub from: String,
-    /// The receiver: a user of any server with or without a resource, a room of this server, or an address of a component.
+    /// The recipient: a user of any server with or without a resource, a room of this server, or an address of a component.
     pub to: String,
     /// The type. The default is `groupchat` for a room, which takes no other, and otherwise `chat`.
     #[serde(rename = "type")]
@@ -44,15 +44,15 @@ pub struct SendMessage {
     pub subject: Option<String>,
     /// The text.
     pub body: Option<String>,
-    /// Any JSON value, sent in a container of XEP-0335. It is archived like a text.
+    /// Any JSON value, sent in a XEP-0335 container. It is archived like a text message.
     pub json: Option<Value>,
     /// Further child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
     pub xml: Option<String>,
     /// The `id` attribute, to which receipts, corrections and retractions refer. Up to 255 bytes, and unique in the
     /// conversation. The default is the `id` of the response.
     pub id: Option<String>,
-    /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
-    /// sends nothing and gets the first result, on any node.
+    /// A unique string of up to 255 characters, such as a UUID. For 24 hours, a request with the same value and the same API
+    /// key sends nothing and returns the original result, on any node.
     pub idempotency_key: Option<String>,
     /// Whether the receiver is a component that has the message already. Only components can set it.
     #[serde(skip)]

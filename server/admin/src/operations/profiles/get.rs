@@ -20,7 +20,7 @@ pub struct Profile {
     pub family_name: Option<String>,
     /// The nickname, which clients show if their user has given the contact no name.
     pub nickname: Option<String>,
-    /// The first mail address.
+    /// The first email address.
     pub email: Option<String>,
     /// The first telephone number.
     pub phone: Option<String>,
@@ -34,9 +34,9 @@ pub struct Profile {
     pub description: Option<String>,
 }
 
-/// Read the profile of a user
+/// Get a user's profile
 ///
-/// The fields are those of the vCard. A nickname that is published by XEP-0172 comes before that of the vCard.
+/// The fields come from the vCard. A nickname published with XEP-0172 takes precedence over the vCard's.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetProfile {

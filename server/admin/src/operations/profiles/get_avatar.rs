@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 /// The avatar of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Avatar {
-    /// The media type that its publisher has named. The server does not compare it with the picture.
+    /// The media type declared by the publisher. The server does not verify it.
     pub media_type: String,
     /// The picture in Base64.
     pub data: String,
@@ -18,9 +18,9 @@ pub struct Avatar {
     pub hash: String,
 }
 
-/// Read the avatar of a user
+/// Get a user's avatar
 ///
-/// It is the published picture (XEP-0084), or else the photo of the vCard.
+/// Returns the published avatar (XEP-0084), falling back to the vCard photo.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetAvatar {

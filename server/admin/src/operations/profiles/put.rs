@@ -12,10 +12,10 @@ use crate::operations::values::{Changed, check_text};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 use crate::vcard_fields as fields;
 
-/// Change the profile of a user
+/// Update a user's profile
 ///
-/// A field that is missing or null stays as it is, and an empty one is removed. All else in the vCard stays. Everybody can read the
-/// profile, also users of other servers. Contacts are notified of a new nickname (XEP-0172).
+/// A field that is missing or null stays as it is, and an empty one is removed. The rest of the vCard is preserved. Anyone can read
+/// the profile, including remote users. Contacts are notified of a new nickname (XEP-0172).
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutProfile {
@@ -29,7 +29,7 @@ pub struct PutProfile {
     pub family_name: Option<String>,
     /// The nickname, which clients show if their user has given the contact no name.
     pub nickname: Option<String>,
-    /// The first mail address.
+    /// The first email address.
     pub email: Option<String>,
     /// The first telephone number.
     pub phone: Option<String>,

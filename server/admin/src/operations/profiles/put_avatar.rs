@@ -12,10 +12,10 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 /// RFC 6838 §4.2.
 const MAX_SUBTYPE_BYTES: usize = 127;
 
-/// Set the avatar of a user
+/// Set a user's avatar
 ///
-/// It is published (XEP-0084) and becomes the photo of the vCard, which everybody can read. Contacts are notified. The picture is
-/// stored as it is; in Base64, it must fit into `limits.vcard_bytes` together with the profile.
+/// It is published (XEP-0084) and becomes the vCard photo, which anyone can read. Contacts are notified. The picture is stored as
+/// it is; in Base64, it must fit into `limits.vcard_bytes` together with the profile.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutAvatar {

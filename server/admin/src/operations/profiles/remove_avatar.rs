@@ -8,7 +8,7 @@ use althing_modules::pubsub::profile::PublishedProfile;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// Remove the avatar of a user
+/// Remove a user's avatar
 ///
 /// The published picture and the photo of the vCard are removed. Contacts are notified.
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -9,7 +9,7 @@ use super::covered_domains;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Close a report of abuse
+/// Close an abuse report
 ///
 /// The report is deleted. Nothing happens to the reported address, and the reporter is not told.
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 /// Maximum number of pages of the store that one call examines.
 const MAX_STORE_PAGES: usize = 10;
 
-/// List the open reports of abuse
+/// List open abuse reports
 ///
 /// Users file them when they block somebody, and filter rules when they match a message. The oldest comes first.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -27,14 +27,14 @@ pub struct ListReports {
     pub limit: Limit,
 }
 
-/// A report of abuse.
+/// An abuse report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Report {
     /// Its id, which is never used again.
     pub id: String,
     /// When it was filed.
     pub time: Time,
-    /// The domain of the reporting user. For a rule, that of the receiver if it is on this server, and else that of the sender.
+    /// The reporting user's domain. For a rule, the recipient's domain if it is local, otherwise the sender's.
     pub domain: String,
     /// The user who has filed it. Null for a rule.
     pub reporter: Option<String>,
@@ -42,11 +42,11 @@ pub struct Report {
     pub rule: Option<String>,
     /// The reported address.
     pub about: String,
-    /// The receiver of the message that the rule has matched. Null for a user.
+    /// The recipient of the message that the rule has matched. Null for a user.
     pub to: Option<String>,
     /// `spam`, `abuse`, `rule`, or any other reason that a client has given.
     pub reason: String,
-    /// The words of the user, or the text that the rule has matched. Up to 2,000 bytes; can be empty.
+    /// The user's comment, or the text that the rule has matched. Up to 2,000 bytes; can be empty.
     pub text: String,
     /// The messages that the user has named.
     pub stanzas: Vec<ReportedStanza>,

@@ -10,8 +10,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Destroy a room
 ///
-/// Its occupants are told, and its members and archive are deleted. For `rooms.tombstone_days`, users cannot create a room with
-/// this address, but the API can.
+/// Its occupants are notified, and its members and archive are deleted. For `rooms.tombstone_days`, users cannot create a room
+/// with this address, but the API can.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DestroyRoom {

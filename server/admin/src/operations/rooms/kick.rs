@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Kick an occupant
 ///
-/// All clients with this nickname leave the room. They can enter again, unless the user is banned, or is no member of a
+/// All clients with this nickname leave the room. They can rejoin, unless the user is banned, or is not a member of a
 /// members-only room.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

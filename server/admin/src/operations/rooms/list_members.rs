@@ -10,9 +10,9 @@ use super::{RoomAffiliation, RoomMember, page_of, parse_cursor};
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the members and bans of a room
+/// List a room's members and bans
 ///
-/// They are sorted by domain and name.
+/// Results are sorted by domain and name.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListRoomMembers {

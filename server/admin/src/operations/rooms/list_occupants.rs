@@ -10,7 +10,7 @@ use super::{page_of, parse_cursor};
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List who is in a room now
+/// List a room's occupants
 ///
 /// The occupants are sorted by nickname.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -30,7 +30,7 @@ pub struct ListOccupants {
 pub struct Occupant {
     /// The nickname.
     pub nick: String,
-    /// The rights during this visit.
+    /// The occupant's current role.
     pub role: OccupantRole,
     /// The full addresses of the clients that are in the room.
     pub clients: Vec<String>,

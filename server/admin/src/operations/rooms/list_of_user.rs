@@ -9,9 +9,9 @@ use super::{ListedRoom, list_rooms};
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the rooms of a user
+/// List a user's rooms
 ///
-/// These are the rooms of this server in which the user is a member, admin or owner. A key for some domains gets only their rooms.
+/// Returns the local rooms in which the user is a member, admin or owner. A key restricted to some domains gets only their rooms.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUserRooms {

@@ -83,8 +83,8 @@ impl From<RoomSummary> for ListedRoom {
     }
 }
 
-/// The lasting rights of a user in a room. An `owner` configures it, an `admin` changes its members, a `member` can enter,
-/// and an `outcast` is banned.
+/// A user's long-lived affiliation with a room. An `owner` configures it, an `admin` changes its members, a `member` can
+/// join, and an `outcast` is banned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the schema stays a plain list of words")]

@@ -32,9 +32,9 @@ pub struct RoomOptions {
     pub persistent: bool,
     /// Whether the room is in the list of public rooms.
     pub public: bool,
-    /// Whether only members can enter.
+    /// Whether only members can join.
     pub members_only: bool,
-    /// Whether occupants who are no members need permission to write.
+    /// Whether non-members need permission to post.
     pub moderated: bool,
     /// Whether the room archives its messages.
     pub archived: bool,
@@ -46,11 +46,11 @@ pub struct RoomOptions {
     pub shows_addresses: bool,
     /// Who can send private messages.
     pub private_messages: PrivateMessageSenders,
-    /// Whether a password is needed to enter.
+    /// Whether a password is needed to join.
     pub has_password: bool,
     /// The maximum number of occupants; 0 if only the limit of the server applies.
     pub max_occupants: usize,
-    /// The maximum number of earlier messages that a client gets when it enters. Null if only the limit of the server applies.
+    /// The maximum number of history messages sent on join. Null if only the server's limit applies.
     pub max_history: Option<usize>,
 }
 
@@ -81,7 +81,7 @@ impl From<Options> for RoomOptions {
     }
 }
 
-/// Options to set. Those that are left out keep their values.
+/// Options to set. Omitted options keep their values.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RoomOptionChanges {
@@ -95,9 +95,9 @@ pub struct RoomOptionChanges {
     pub persistent: Option<bool>,
     /// Whether the room is in the list of public rooms. For a new room, the default is false.
     pub public: Option<bool>,
-    /// Whether only members can enter. For a new room, the default is true.
+    /// Whether only members can join. For a new room, the default is true.
     pub members_only: Option<bool>,
-    /// Whether occupants who are no members need permission to write. For a new room, the default is false.
+    /// Whether non-members need permission to post. For a new room, the default is false.
     pub moderated: Option<bool>,
     /// Whether the room archives its messages. For a new room, the default is true.
     pub archived: Option<bool>,
@@ -109,12 +109,12 @@ pub struct RoomOptionChanges {
     pub shows_addresses: Option<bool>,
     /// Who can send private messages. For a new room, the default is `anyone`.
     pub private_messages: Option<PrivateMessageSenders>,
-    /// The password that is needed to enter. An empty one removes it.
+    /// The room password. An empty string removes it.
     pub password: Option<Password>,
     /// The maximum number of occupants; 0 if only the limit of the server applies.
     #[schemars(range(max = 65_535))]
     pub max_occupants: Option<u16>,
-    /// The maximum number of earlier messages that a client gets when it enters. The limit of the server applies too.
+    /// The maximum number of history messages sent on join. The server's limit also applies.
     #[schemars(range(max = 65_535))]
     pub max_history: Option<u16>,
 }

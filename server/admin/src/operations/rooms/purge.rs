@@ -10,11 +10,11 @@ use althing_proto::stanza_id::StanzaId;
 use super::{invalid_cursor, parse_member};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// Remove all messages of a user from a room
+/// Remove all of a user's messages from a room
 ///
 /// Each message becomes a tombstone in the archive, and the room asks the clients to remove it (XEP-0425). The newest come
-/// first. One call works for a few seconds: repeat it with `after` until `next` is null. Ban the user first, or it can go on
-/// writing.
+/// first. Each call runs for a few seconds: repeat it with `after` until `next` is null. Ban the user first to prevent
+/// further posts.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeRoomMessages {
@@ -33,7 +33,7 @@ pub struct PurgeRoomMessages {
 pub struct PurgedRoomMessages {
     /// The number of messages.
     pub removed: u64,
-    /// The value of `after` for the next call. Null if the whole archive is searched.
+    /// The value of `after` for the next call. Null once the whole archive has been searched.
     pub next: Option<String>,
 }
 

@@ -13,8 +13,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Create or change a room
 ///
-/// Options and members are set together or not at all. By default, a new room is private: only members find and enter it.
-/// It needs no owner, and stays until it is destroyed, even without members.
+/// Options and members are set atomically. By default, a new room is private: only members can find and join it. It needs
+/// no owner, and stays until it is destroyed, even without members.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutRoom {
@@ -26,7 +26,8 @@ pub struct PutRoom {
     /// Up to 100 members to add or change. Other members stay.
     #[serde(default)]
     pub members: Vec<NewRoomMember>,
-    /// Whether the room sends an invitation to each new member, so that the clients learn of the room. It waits for users who are offline.
+    /// Whether the room sends an invitation to each new member, so that the clients learn of the room. Invitations to offline users are
+    /// stored.
     #[serde(default)]
     pub invite: bool,
     /// Whether it is an error if the room exists. Otherwise this also changes a room that a user has created and owns.
@@ -48,9 +49,9 @@ pub struct NewRoomMember {
 /// A room that was created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredRoom {
-    /// Its address, in the form in which the server writes it.
+    /// Its normalized address.
     pub room: String,
-    /// False if it has existed before.
+    /// False if it already existed.
     pub created: bool,
 }
 

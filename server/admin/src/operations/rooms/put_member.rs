@@ -8,7 +8,7 @@ use althing_modules::rooms::operator::{self, Change, Update};
 use super::{RoomAffiliation, parse_member};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// Add a member, change its rights, or ban a user
+/// Add a member, change an affiliation, or ban a user
 ///
 /// A banned user leaves the room at once.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -23,15 +23,16 @@ pub struct PutRoomMember {
     pub affiliation: RoomAffiliation,
     /// The reason, which the occupants and the invited user see. Up to 1,024 bytes.
     pub reason: Option<String>,
-    /// Whether the room sends an invitation to a new member, so that the clients learn of the room. It waits for users who are offline.
+    /// Whether the room sends an invitation to a new member, so that the clients learn of the room. Invitations to offline users are
+    /// stored.
     #[serde(default)]
     pub invite: bool,
 }
 
-/// The rights that a user has got.
+/// A user's resulting affiliation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredRoomMember {
-    /// The user or domain, in the form in which the server writes it.
+    /// The normalized address of the user or domain.
     pub user: String,
     /// The rights.
     pub affiliation: RoomAffiliation,

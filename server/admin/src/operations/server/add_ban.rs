@@ -31,7 +31,7 @@ pub struct AddedBan {
     pub ban: ListedBan,
     /// The number of sessions that it has ended.
     pub sessions: u64,
-    /// The number of nodes that have not answered, and learn of it later.
+    /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
 }
 

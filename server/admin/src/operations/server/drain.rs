@@ -19,11 +19,11 @@ use crate::operations::{Call, Caller, Error, ErrorKind, Method, Operation, Opera
 /// How long another node may take to answer a request to drain itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Drain the node that gets this request
+/// Drain the node that receives this request
 ///
-/// As soon as the cluster can spare the node, its sessions, rooms and leadership move to the others. It serves no clients until
-/// it is started again. Send the request to the node itself, not to a load balancer, and repeat it while it waits. When the
-/// drain begins, the node closes the port of the API too, so its end cannot be watched here.
+/// As soon as the node can stop without breaking quorum, its sessions, rooms and leadership move to the others. It serves no
+/// clients until it is started again. Send the request to the node itself, not to a load balancer, and repeat it while it
+/// waits. When the drain begins, the node also closes its API port, so you cannot poll for completion here.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainNode {}

@@ -6,9 +6,9 @@ use serde::Deserialize;
 use crate::admin::status::ClusterStatus;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Get the status of the cluster
+/// Get the cluster status
 ///
-/// It is the view of the node that answers. A single server is the only member.
+/// Returns the responding node's view. A single server is listed as the only member.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetCluster {}

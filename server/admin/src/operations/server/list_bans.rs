@@ -7,9 +7,9 @@ use super::ListedBan;
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the bans of IP addresses
+/// List IP bans
 ///
-/// Those that have ended are left out.
+/// Expired bans are omitted.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBans {

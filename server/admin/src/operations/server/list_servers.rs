@@ -19,32 +19,32 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// List the streams and queues for other servers
+/// List federation streams and queues
 ///
-/// The server needs `federation.enabled`.
+/// Requires `federation.enabled`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListServers {
-    /// Only this domain of another server, and its subdomains.
+    /// Only this remote domain and its subdomains.
     pub domain: Option<String>,
 }
 
 /// The links to other servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServersReport {
-    /// The pairs of domains, sorted by the other server's.
+    /// The domain pairs, sorted by remote domain.
     pub links: Vec<Link>,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent_nodes: Vec<String>,
 }
 
-/// What is known of a pair of domains.
+/// The state of a domain pair.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ServerLink")]
 pub struct Link {
-    /// The domain of the other server.
+    /// The remote domain.
     pub remote: String,
-    /// The domain of this server.
+    /// The local domain.
     pub local: String,
     /// The node that sends for the pair, if any does now.
     pub node: Option<String>,
@@ -56,7 +56,7 @@ pub struct Link {
     pub stored: u32,
     /// The number of stanzas that wait in memory only.
     pub unstored: u64,
-    /// Why the last attempt has failed.
+    /// Why the last attempt failed.
     pub failure: Option<String>,
     /// Whether the users of the other server are shown as unavailable.
     pub lost: bool,

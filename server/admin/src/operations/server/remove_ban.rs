@@ -21,7 +21,7 @@ pub struct RemoveBan {
 pub struct RemovedBan {
     /// Its address or network.
     pub network: String,
-    /// The number of nodes that have not answered, and learn of it later.
+    /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
 }
 

@@ -33,7 +33,7 @@ pub struct NodeStatistics {
     pub node: String,
     /// Number of users with sessions on this node.
     pub users: usize,
-    /// Values by name, as in XEP-0039. Null if the node does not answer.
+    /// Values by name, as in XEP-0039. Null if the node does not respond.
     pub figures: Option<BTreeMap<String, u64>>,
 }
 

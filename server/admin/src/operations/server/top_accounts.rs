@@ -13,14 +13,14 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 /// Maximum number of accounts in the report.
 const MAX_ACCOUNTS: usize = 20;
 
-/// List the busiest accounts of the node that answers
+/// List the busiest accounts on the responding node
 ///
-/// These are up to 20 accounts whose traffic has cost most in the last seconds.
+/// Returns up to 20 accounts that caused the most load in the last few seconds.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListTopAccounts {}
 
-/// The accounts that cost most on one node.
+/// The accounts that cause the most load on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopAccountsReport {
     /// Name of the node.
@@ -40,7 +40,7 @@ pub struct TopAccount {
     pub bytes_per_second: u64,
     /// Estimated milliseconds of work per second, for all but its chat messages.
     pub work_ms_per_second: u64,
-    /// Whether it was slowed down, by the rate limit or for its work.
+    /// Whether it was throttled, by the rate limit or because of its load.
     pub slowed: bool,
 }
 

@@ -8,7 +8,7 @@ use althing_engine::routing::nodes::account_events;
 use super::ReachedSessions;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Announce something to the users who are connected
+/// Send an announcement to online users
 ///
 /// Each session gets a headline from its domain. It is not stored, so nobody gets it later. A repeated request sends it again.
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_addre
 
 const MAX_REASON_BYTES: usize = 4_096;
 
-/// End one session of a user, or all
+/// End one or all of a user's sessions
 ///
 /// The clients get the stream error `policy-violation`, and can log in again. To prevent that, disable the user.
 #[derive(Debug, Deserialize, JsonSchema)]

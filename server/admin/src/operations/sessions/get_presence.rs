@@ -8,10 +8,10 @@ use althing_engine::session::overview;
 use super::Availability;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Get the presence of a user
+/// Get a user's presence
 ///
-/// It is that of the visible session with the highest priority, or of the newest among several. A user who does not exist is
-/// unavailable.
+/// Returns the presence of the visible session with the highest priority, or the newest in case of a tie. A user who does
+/// not exist is unavailable.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetPresence {
@@ -28,7 +28,7 @@ pub struct UserPresence {
     pub status: Option<String>,
     /// The resource of the session that has this presence.
     pub resource: Option<String>,
-    /// The number of all sessions, also of those that are unavailable.
+    /// The total number of sessions, including unavailable ones.
     pub sessions: usize,
 }
 

@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the sessions on all nodes
 ///
-/// They are sorted by address.
+/// Results are sorted by address.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListSessions {
@@ -32,7 +32,7 @@ pub struct ListSessions {
 pub struct Session {
     /// The address of the user.
     pub user: String,
-    /// What tells it from the user's other sessions. Its full address is `user/resource`.
+    /// Distinguishes it from the user's other sessions. Its full address is `user/resource`.
     pub resource: String,
     /// The name of its node.
     pub node: String,
@@ -42,9 +42,9 @@ pub struct Session {
     pub status: Option<String>,
     /// The priority in its presence. Null if it has sent none.
     pub priority: Option<i8>,
-    /// When it began. Null if its node has not answered, and so are the following fields.
+    /// When it began. This and the following fields are null if its node did not respond.
     pub since: Option<Time>,
-    /// Whether it has lost its connection, and waits to be resumed.
+    /// Whether it has lost its connection and is awaiting resumption.
     pub detached: Option<bool>,
     /// The IP address of the client. Null without a connection.
     pub ip: Option<String>,
@@ -60,9 +60,9 @@ pub struct Session {
 pub enum SessionTransport {
     /// By TCP.
     Tcp,
-    /// By a WebSocket.
+    /// Over a WebSocket.
     Websocket,
-    /// By HTTP requests.
+    /// Over BOSH.
     Bosh,
 }
 

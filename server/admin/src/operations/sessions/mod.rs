@@ -27,7 +27,7 @@ pub(super) const TABLE: &[Entry] = &[
 pub struct ReachedSessions {
     /// The number of sessions.
     pub sessions: u64,
-    /// How many answers of other nodes are missing. Unless it is 0, some sessions may not have been reached.
+    /// How many responses from other nodes are missing. Unless it is 0, some sessions may not have been reached.
     pub unanswered: usize,
 }
 

@@ -12,8 +12,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Check a password
 ///
-/// Wrong passwords count towards the user's limit for logins. Beyond it, the error is `too-many-requests`, also for the right
-/// password. A login token is not a password.
+/// Wrong passwords count towards the user's login rate limit. Beyond it, the error is `too-many-requests`, even for the
+/// correct password. A login token is not a password.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckPassword {

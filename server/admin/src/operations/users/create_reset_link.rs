@@ -20,16 +20,16 @@ const DEFAULT_VALID_S: u64 = 24 * 60 * 60;
 /// The longest time for which a link can be valid, in seconds.
 const MAX_VALID_S: u64 = 7 * DEFAULT_VALID_S;
 
-/// Create a link that resets a password
+/// Create a password reset link
 ///
-/// With the link, one person sets a new password for the user. That makes the user's tokens void, and ends all sessions. Until
-/// then, the old password works. Only this answer has the link. A newer link, or another change of the password, makes it void.
+/// The single-use link sets a new password, which invalidates the user's tokens and ends all sessions. Until then, the old
+/// password works. The link is returned only in this response. A newer link or another password change invalidates it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateResetLink {
     /// The address: `name@domain`.
     pub user: String,
-    /// The seconds for which it is valid, up to 7 days. The default is one day.
+    /// Lifetime in seconds, up to 7 days. The default is one day.
     pub valid_s: Option<u64>,
 }
 

@@ -17,14 +17,14 @@ const MAX_LIFETIME_S: u64 = 86_400;
 
 /// Create a login token
 ///
-/// The user's app sends it as the password of SASL PLAIN, to any node, as often as it needs to. SCRAM cannot use it. It is void
-/// when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast it.
+/// The user's app sends it as the password of SASL PLAIN, to any node, as often as it needs to. SCRAM cannot use it. It becomes
+/// invalid when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateLoginToken {
     /// The address: `name@domain`.
     pub user: String,
-    /// For how many seconds it is valid; 300 if this is left out.
+    /// Lifetime in seconds. The default is 300.
     #[schemars(range(min = 1, max = MAX_LIFETIME_S))]
     pub lifetime_s: Option<u64>,
 }
@@ -34,7 +34,7 @@ pub struct CreateLoginToken {
 pub struct LoginToken {
     /// What the app sends in place of a password.
     pub token: String,
-    /// From when it is refused.
+    /// When it expires.
     pub expires: Time,
 }
 

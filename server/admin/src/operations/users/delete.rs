@@ -17,9 +17,9 @@ const API_WAIT: Duration = Duration::from_secs(10);
 
 /// Delete a user
 ///
-/// The user's sessions end, the contacts are told, and the data of the account is deleted. The user's messages stay in rooms
-/// and in the archives of others: `erase_user` removes them too. With much data the deletion goes on after the answer: repeat the
-/// request until `waiting_for` is null. It is no error if the user does not exist.
+/// The user's sessions end, the contacts are notified, and the data of the account is deleted. The user's messages stay in rooms
+/// and in the archives of others: `erase_user` removes them too. For a large account, deletion continues after the response:
+/// repeat the request until `waiting_for` is null. It is not an error if the user does not exist.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
@@ -27,12 +27,12 @@ pub struct DeleteUser {
     pub user: String,
 }
 
-/// The state of the deletion of a user.
+/// The progress of a user's deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserDeletion {
     /// False if there was no such user.
     pub changed: bool,
-    /// What is missing. Null if the user is gone, and the name can be used again.
+    /// What the deletion is waiting for. Null if the user is gone, and the name can be used again.
     pub waiting_for: Option<String>,
 }
 

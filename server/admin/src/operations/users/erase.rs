@@ -11,8 +11,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 /// Erase a user
 ///
 /// This deletes the user, and removes what the user has written in rooms, in the archives of other users, in pubsub nodes and
-/// in reports, of all domains. It cannot be undone. It also works for a user who is already deleted. One call works for a few
-/// seconds: repeat it with `after` until `next` is null. After an error, repeat the last call, or begin again.
+/// in reports, across all domains. It cannot be undone. It also works for a user who is already deleted. Each call runs for a
+/// few seconds: repeat it with `after` until `next` is null. After an error, retry the last call or start over.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EraseUser {
@@ -31,9 +31,9 @@ pub struct UserErasure {
     pub room_messages: u64,
     /// Items in the pubsub nodes of others.
     pub items: u64,
-    /// Reports of abuse.
+    /// Abuse reports.
     pub reports: u64,
-    /// The data that the next call works on, in words for a person. Null if the erasure is complete.
+    /// A human-readable description of the next stage. Null if the erasure is complete.
     pub stage: Option<String>,
     /// The value of `after` for the next call. Null if the erasure is complete.
     pub next: Option<String>,

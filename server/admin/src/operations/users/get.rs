@@ -24,15 +24,15 @@ pub struct GetUser {
 pub struct User {
     /// The address.
     pub user: String,
-    /// Whether the user is kept from logging in.
+    /// Whether the account is disabled, which blocks logins.
     pub disabled: bool,
     /// When the user was created.
     pub created: Time,
     /// The last login. It shows here after a second or two.
     pub last_login: Option<Time>,
-    /// When the user has last gone offline. While `sessions` is not 0, the user is connected again.
+    /// When the user last went offline. While `sessions` is not 0, the user is connected again.
     pub last_seen: Option<Time>,
-    /// The status text with which the user has gone offline.
+    /// The user's status text on going offline.
     pub last_status: Option<String>,
     /// The number of sessions on all nodes.
     pub sessions: usize,

@@ -12,9 +12,9 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 /// Maximum number of messages that are described.
 const MAX_MESSAGES: u32 = 100;
 
-/// Show which messages wait for a user, and whether push works
+/// Get a user's pending messages and push status
 ///
-/// The answer has no texts. A message waits until a client acknowledges it, or until it expires.
+/// Message bodies are not included. A message is pending until a client acknowledges it or it expires.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetDelivery {
@@ -22,10 +22,10 @@ pub struct GetDelivery {
     pub user: String,
 }
 
-/// The state of the delivery to a user.
+/// A user's delivery status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserDelivery {
-    /// The number of messages that wait.
+    /// The number of pending messages.
     pub waiting: u32,
     /// Their size, without delivery receipts and chat markers.
     pub waiting_bytes: u64,
@@ -37,12 +37,12 @@ pub struct UserDelivery {
     pub push: Vec<PushRegistration>,
 }
 
-/// A message that waits, without its text.
+/// A pending message, without its body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitingMessage {
     /// The sender.
     pub from: String,
-    /// When the server has received it.
+    /// When the server received it.
     pub time: Time,
     /// When it is deleted unless a client has acknowledged it.
     pub expires: Time,
@@ -61,13 +61,13 @@ pub struct PushRegistration {
     pub service: String,
     /// The resource of the session that has registered.
     pub resource: Option<String>,
-    /// Since when a notification is due. Null if none is.
+    /// When the pending notification became due. Null if there is none.
     pub owed_since: Option<Time>,
-    /// Since when notifications fail. Null if the last one has succeeded, or none was sent.
+    /// When notifications started failing. Null if the last one succeeded or none was sent.
     pub failing_since: Option<Time>,
     /// The number of failures since then.
     pub failures: u32,
-    /// When the failed notification is repeated.
+    /// When the failed notification will be retried.
     pub retry_at: Option<Time>,
 }
 

@@ -8,9 +8,9 @@ use althing_storage::{MeasureAccount, Usage};
 use super::no_account;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Measure the data of a user
+/// Get a user's storage usage
 ///
-/// This reads all of it, so it is not meant to be called often.
+/// This reads all of the user's data, so avoid calling it often.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetUsage {

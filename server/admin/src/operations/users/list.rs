@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the users
 ///
-/// They come domain by domain, sorted by name.
+/// Results are grouped by domain and sorted by name.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {
@@ -36,7 +36,7 @@ pub struct ListUsers {
 pub struct ListedUser {
     /// The address.
     pub user: String,
-    /// Whether the user is kept from logging in.
+    /// Whether the account is disabled, which blocks logins.
     pub disabled: bool,
     /// The number of sessions on all nodes.
     pub sessions: usize,

@@ -10,7 +10,7 @@ use super::no_account;
 use crate::operations::values::Time;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// List the devices of a user
+/// List a user's devices
 ///
 /// A device is a client that has exchanged the password for a token of its own (XEP-0484). Other clients only have sessions.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -23,9 +23,9 @@ pub struct ListDevices {
 /// All devices of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserDevices {
-    /// The devices, the one with the latest login first.
+    /// The devices, most recent login first.
     pub items: Vec<Device>,
-    /// The number of sessions whose node has not answered. Their devices may be shown as offline.
+    /// The number of sessions whose node did not respond. Their devices may be shown as offline.
     pub unanswered: usize,
 }
 
@@ -34,9 +34,9 @@ pub struct UserDevices {
 pub struct Device {
     /// The id by which it is revoked.
     pub id: String,
-    /// Its name, as it has sent it.
+    /// The device name reported by the client.
     pub name: Option<String>,
-    /// The name of its program, as it has sent it.
+    /// The software name reported by the client.
     pub software: Option<String>,
     /// Whether it is connected.
     pub state: DeviceConnection,
@@ -44,7 +44,7 @@ pub struct Device {
     pub sessions: Vec<String>,
     /// When it got its first token.
     pub first_login: Option<Time>,
-    /// Its last login, or one up to an hour before.
+    /// Its last login, accurate to an hour.
     pub last_login: Option<Time>,
     /// When its token expires. Null if it has no valid one.
     pub expires: Option<Time>,

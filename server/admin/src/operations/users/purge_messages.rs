@@ -7,10 +7,10 @@ use althing_storage::PurgedSender;
 
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_address};
 
-/// Remove the messages of a sender that wait for any user of a domain
+/// Remove a sender's pending messages to all users of a domain
 ///
-/// This is meant for spam. Archives keep the messages. One request looks at some of the users: repeat it with `after` until
-/// `next` is null.
+/// This is meant for spam. Archives keep the messages. Each request processes a batch of users: repeat it with `after`
+/// until `next` is null.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgePendingMessages {
@@ -18,7 +18,7 @@ pub struct PurgePendingMessages {
     pub domain: String,
     /// The sender, of any server: `name@domain`, or a domain for all its addresses.
     pub sender: String,
-    /// The value of `next` in the previous answer.
+    /// The value of `next` in the previous response.
     pub after: Option<String>,
 }
 

@@ -18,17 +18,17 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, 
 
 /// Create or change a user
 ///
-/// Omitted fields keep their values. Repeating a request changes nothing. A user from a source of accounts has no
+/// Omitted fields keep their values. Repeating a request changes nothing. A user from an external account source has no
 /// password here, and must be known to the directory or web service.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutUser {
     /// The address: `name@domain`.
     pub user: String,
-    /// The password. A user who is created without one can log in only with a login token. A different password makes the user's
-    /// tokens void, and ends the sessions of the user's devices.
+    /// The password. A user who is created without one can log in only with a login token. A different password invalidates the
+    /// user's tokens and ends the sessions of the user's devices.
     pub password: Option<Password>,
-    /// Whether the user is kept from logging in. Disabling ends all sessions, and keeps all data.
+    /// Whether the account is disabled, which blocks logins. Disabling ends all sessions, and keeps all data.
     pub disabled: Option<bool>,
     /// With `create`, a user who exists stays unchanged, and `created` is false. With `change`, a missing user is an error.
     pub only: Option<UserAction>,
@@ -37,7 +37,7 @@ pub struct PutUser {
     pub own_session: Option<FullJid>,
 }
 
-/// One of the two things that a request for a user can do.
+/// Restricts a request to creating or to changing a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UserAction {
@@ -47,12 +47,12 @@ pub enum UserAction {
     Change,
 }
 
-/// What has happened to a user.
+/// The result of creating or changing a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserChange {
     /// Whether this request has created the user.
     pub created: bool,
-    /// False if everything was as requested already.
+    /// False if nothing needed to change.
     pub changed: bool,
 }
 

@@ -11,11 +11,11 @@ use althing_storage::{ArchiveQuery, ReadArchive, RetractMessage};
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Remove a message from the archive of a user
+/// Remove a message from a user's archive
 ///
-/// A tombstone takes its place, and the message is no longer delivered if it still waits. If the other party is a user of this
-/// server, this also applies to that user's copy, so the key needs both domains. Clients are not told, and keep their copies. A
-/// correction is a message of its own.
+/// A tombstone takes its place, and the message is no longer delivered if it is still pending. If the other party is a user of
+/// this server, this also applies to that user's copy, so the key needs both domains. Clients are not notified and keep their
+/// copies. A correction is a message of its own.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveUserMessage {

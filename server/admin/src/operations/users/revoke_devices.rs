@@ -8,9 +8,9 @@ use althing_proto::sasl::DeviceId;
 
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Revoke one device of a user, or all
+/// Revoke one or all of a user's devices
 ///
-/// Their tokens become void, and their sessions end. A device that has stored the password can log in again.
+/// Their tokens become invalid, and their sessions end. A device that has stored the password can log in again.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeDevices {
@@ -27,7 +27,7 @@ pub struct RevokedDevices {
     pub devices: u32,
     /// The number of sessions that have ended.
     pub sessions: usize,
-    /// The number of sessions whose node has not answered. Repeat the request unless it is 0.
+    /// The number of sessions whose node did not respond. Retry the request unless it is 0.
     pub unanswered: usize,
 }
 

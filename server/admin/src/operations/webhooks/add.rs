@@ -17,17 +17,16 @@ const MAX_URL_BYTES: usize = 2_000;
 
 /// Add a webhook
 ///
-/// It gets the events from now on, of all domains and with their texts. Its kinds are turned on. Only this answer has its
-/// secret.
+/// The webhook receives new events from all domains, including message bodies. Its event types are enabled automatically.
+/// The secret is returned only in this response.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddWebhook {
-    /// Where the events are posted: a URL with `https` or `http`, without a user and a password.
+    /// The endpoint: an `https` or `http` URL without credentials.
     pub url: String,
-    /// The kinds of events: names, prefixes such as `room`, or `all`.
+    /// The event types: names, prefixes such as `room`, or `all`.
     pub events: Vec<String>,
-    /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit. Without one, it is the host of
-    /// the URL.
+    /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit. Defaults to the URL's host.
     pub name: Option<String>,
 }
 

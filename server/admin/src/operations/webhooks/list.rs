@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// List the webhooks
 ///
-/// They are sorted by name. Each has its lag and its last error.
+/// Results are sorted by name and include each webhook's lag and last error.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListWebhooks {
@@ -29,9 +29,9 @@ pub struct WebhookStatus {
     pub name: String,
     /// Where the events are posted.
     pub url: String,
-    /// The kinds of events that it gets.
+    /// The event types that it subscribes to.
     pub events: Vec<String>,
-    /// Those of them that are turned off, and so never occur.
+    /// The subscribed types that are disabled, and so never occur.
     pub events_off: Vec<String>,
     /// When it was added.
     pub created: Time,
@@ -39,17 +39,17 @@ pub struct WebhookStatus {
     pub node: Option<String>,
     /// The events up to this cursor are delivered or skipped.
     pub cursor: String,
-    /// The number of events in the log from the oldest one that waits, including those of other kinds.
+    /// The number of events in the log from the oldest pending one, including other types.
     pub lag: u64,
-    /// The time of the oldest event that waits. Null if none does.
+    /// The time of the oldest pending event. Null if there is none.
     pub oldest: Option<Time>,
     /// When the endpoint last accepted events.
     pub last_delivery: Option<Time>,
-    /// Since when requests fail. Null if the last one has succeeded.
+    /// When requests started failing. Null if the last one succeeded.
     pub failing_since: Option<Time>,
-    /// Why the last failed request has failed, also if later ones have succeeded.
+    /// The most recent error, even if later requests succeeded.
     pub last_error: Option<String>,
-    /// When events were last found to be gone before their delivery.
+    /// When a gap was last detected: events were deleted before delivery.
     pub last_gap: Option<Time>,
 }
 

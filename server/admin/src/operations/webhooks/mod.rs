@@ -43,7 +43,7 @@ pub(super) const TABLE: &[Entry] = &[
 pub struct NewWebhookSecret {
     /// The name of the webhook.
     pub name: String,
-    /// The secret, in the form that the libraries of Standard Webhooks take.
+    /// The secret, in the format that Standard Webhooks libraries expect.
     pub secret: String,
 }
 
@@ -53,7 +53,7 @@ impl NewWebhookSecret {
     }
 }
 
-/// The place of a webhook in the log.
+/// A webhook's position in the log.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WebhookPosition {
     /// The delivery continues after this cursor.

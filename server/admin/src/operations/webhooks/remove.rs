@@ -10,7 +10,7 @@ use crate::webhooks::reload_everywhere;
 
 /// Remove a webhook
 ///
-/// Its kinds of events stay on. A request that is under way may still arrive.
+/// Its event types stay enabled. A request that is in flight may still arrive.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveWebhook {

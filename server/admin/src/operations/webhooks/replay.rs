@@ -9,15 +9,15 @@ use super::{WebhookPosition, change, find};
 use crate::events::ReadError;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
-/// Send events to a webhook again
+/// Replay events to a webhook
 ///
-/// They have the same ids as before. A replay never skips an event that waits.
+/// Events keep their original ids. A replay never skips a pending event.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplayWebhook {
     /// The name of the webhook.
     pub name: String,
-    /// The cursor of the last event that is not sent again. Without one, all events that the log has are sent.
+    /// Replay the events after this cursor. If omitted, all events in the log are sent.
     pub after: Option<String>,
 }
 

@@ -8,9 +8,9 @@ use althing_storage::{WebhookChange, WebhookSecret};
 use super::{NewWebhookSecret, change, find, random};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Give a webhook a new secret
+/// Rotate a webhook's secret
 ///
-/// For 24 hours, requests have a second signature with the previous secret. Only this answer has the new one.
+/// For 24 hours, requests have a second signature with the previous secret. The new secret is returned only in this response.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateWebhookSecret {

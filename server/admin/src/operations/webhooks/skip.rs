@@ -10,9 +10,9 @@ use crate::events;
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
-/// Skip events that wait for a webhook
+/// Skip a webhook's pending events
 ///
-/// The endpoint is not told. A replay after the previous cursor sends them after all.
+/// The endpoint is not notified. To send them later, replay from the previous cursor.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SkipWebhookEvents {

@@ -10,7 +10,7 @@ use crate::webhooks::endpoint::{Endpoint, own_event};
 
 /// Test a webhook
 ///
-/// The node that gets this call posts one event of the kind `webhook.test`, once, and waits up to 15 s for the answer.
+/// The responding node posts one `webhook.test` event, without retries, and waits up to 15 s for the endpoint.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestWebhook {
@@ -21,7 +21,7 @@ pub struct TestWebhook {
 /// The result of a test.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WebhookTestResult {
-    /// Why the endpoint has not accepted the event. Null if it has.
+    /// Why the endpoint did not accept the event. Null on success.
     pub error: Option<String>,
 }
 

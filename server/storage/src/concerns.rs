@@ -254,6 +254,7 @@ concerns! {
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     events since 5 {
         450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,
+        456 RecordFailedAction since 6,
     } { 450 GetEventSwitch, 451 GetEventLog, 452 FindNewEvents, 453 ReadEvents, 454 ReadEventTexts, 455 FindWaitingMessages }
     webhooks since 5 { 470 AddWebhook, 471 RemoveWebhook, 472 ChangeWebhook, 473 ClaimWebhook, 474 RecordWebhookProgress }
         { 470 ListWebhooks, 471 GetWebhookSecrets }

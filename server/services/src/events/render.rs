@@ -138,12 +138,14 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
             reported.to_bare(),
             json!({ "id": id, "reporter": optional(reporter), "reported": reported.as_str(), "reason": reason }),
         ),
-        Fact::Audit(AuditedAction { operation, role, caller, node, targets }) => {
-            let data = json!({ "operation": operation, "role": role, "caller": caller, "node": node, "targets": targets });
-            return (None, data);
-        }
+        Fact::Audit(action) => return (None, audited(action, "ok")),
+        Fact::AuditFailure(action, outcome) => return (None, audited(action, outcome)),
     };
     (Some(subject), data)
+}
+
+fn audited(AuditedAction { operation, role, caller, node, targets }: &AuditedAction, outcome: &str) -> Value {
+    json!({ "operation": operation, "role": role, "caller": caller, "node": node, "targets": targets, "outcome": outcome })
 }
 
 impl Filter {
@@ -182,7 +184,7 @@ impl Filter {
             | Fact::RoomJoined { room, .. }
             | Fact::RoomLeft { room, .. } => has_service(room.domain().as_str()),
             Fact::ReportFiled { domain, .. } => has(domain.as_str()) || has_service(domain.as_str()),
-            Fact::Audit(_) => false,
+            Fact::Audit(_) | Fact::AuditFailure(..) => false,
         };
         is_visible.then_some(event)
     }

@@ -156,5 +156,28 @@ impl Apply for RecordAction {
     }
 }
 
+/// As [`RecordAction`], for an action that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordFailedAction {
+    /// The attempt.
+    pub record: RecordAction,
+    /// The name of the error.
+    pub outcome: String,
+}
+
+impl Apply for RecordFailedAction {
+    type Outcome = ();
+
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        let RecordAction { action, time, cause } = self.record;
+        rows.cause = cause;
+        Ok(enqueue(rows, EventKind::Audit as u8, Some(time), &Fact::AuditFailure(action, self.outcome))?)
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -193,6 +193,8 @@ pub enum Fact {
         reason: String,
     },
     Audit(AuditedAction),
+    /// An action that failed, and the name of its error.
+    AuditFailure(AuditedAction, String),
 }
 
 /// A change in the audit log.
@@ -232,7 +234,7 @@ impl Fact {
             Fact::RoomJoined { .. } => EventKind::RoomJoined,
             Fact::RoomLeft { .. } => EventKind::RoomLeft,
             Fact::ReportFiled { .. } => EventKind::ReportFiled,
-            Fact::Audit(_) => EventKind::Audit,
+            Fact::Audit(_) | Fact::AuditFailure(..) => EventKind::Audit,
         }
     }
 }

@@ -177,7 +177,11 @@ proptest::proptest! {
 fn golden_bytes() {
     let switch = SwitchEvents { enable: EventKind::MessageStored.into(), disable: EventKinds::default() };
     let disable = Command::from(SetDisabled { user: jid("j@d"), since: None });
-    let commands: [(&str, Command); 4] = [
+    let [operation, role, caller, node] = ["a", "b", "c", "d"].map(str::to_owned);
+    let action = AuditedAction { operation, role, caller, node, targets: Vec::new() };
+    let record = RecordAction { action, time: at(5), cause: None };
+    let commands: [(&str, Command); 5] = [
+        ("01c801610162016301640005000165", RecordFailedAction { record, outcome: "e".to_owned() }.into()),
         ("01c24000", switch.into()),
         (
             "01c4010161050607",

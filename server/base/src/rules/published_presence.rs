@@ -108,6 +108,7 @@ pub struct PublishedPresence {
     /// Whether the client has declared itself inactive.
     unwatched: AtomicBool,
     detached: AtomicBool,
+    resuming: AtomicBool,
     interests: RwLock<Arc<Interests>>,
     /// The capabilities in the client's latest presence. The interests follow when their meaning is known.
     latest_capabilities: Mutex<String>,
@@ -202,6 +203,17 @@ impl PublishedPresence {
     #[must_use]
     pub fn is_detached(&self) -> bool {
         self.detached.load(Ordering::Relaxed)
+    }
+
+    /// The client is back, and the session is moving to its new connection.
+    pub fn set_resuming(&self) {
+        self.resuming.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the session is detached and its client has not returned. Only then does it give way to other sessions.
+    #[must_use]
+    pub fn is_client_away(&self) -> bool {
+        self.is_detached() && !self.resuming.load(Ordering::Relaxed)
     }
 
     /// Records the time when the session began, or when the client sent a message or presence.

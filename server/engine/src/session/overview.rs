@@ -150,15 +150,14 @@ fn select(table: &RouteTable, selection: &Selection, most: usize) -> Vec<(FullJi
 pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
     let describe = |index: &BindIndex| {
         let session = node.sessions.get(*index)?;
-        let is_detached = session.shown().is_detached();
-        let connection = session.connection.filter(|_| !is_detached);
+        let connection = session.connection.filter(|_| !session.shown().is_detached());
         Some(SessionDetails {
             owner: session.index,
             since: session.since,
             address: connection.map(|client| client.address.to_canonical().to_string()),
             is_websocket: connection.is_some_and(|client| client.framing == Framing::WebSocket),
             is_encrypted: connection.is_some_and(|client| client.is_encrypted),
-            is_detached,
+            is_detached: session.shown().is_client_away(),
         })
     };
     sessions.iter().filter_map(describe).collect()

@@ -528,6 +528,7 @@ impl Handler<Prepare> for Session {
             if let Err(too_high) = self.outbox.acknowledged(claim.handled) {
                 return refuse(TransferError::TooHigh(too_high));
             }
+            self.shown.set_resuming();
             if self.outbox.is_open() {
                 // §5: the old stream is closed if it still seems to be open.
                 let error = StreamError::new(StreamCondition::Conflict, "the stream is resumed elsewhere");

@@ -54,6 +54,7 @@
 
 use minidom::Element;
 
+use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
 
@@ -253,6 +254,12 @@ fn weight(child: &Element) -> ContentKind {
         | ("thread", ns::CLIENT) => ContentKind::None,
         _ => ContentKind::Passing,
     }
+}
+
+/// Whether `jid` is `account` or one of its resources. Does not allocate.
+#[must_use]
+pub fn is_of_account(jid: &Jid, account: &BareJid) -> bool {
+    jid.as_str().strip_prefix(account.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]

@@ -5,14 +5,14 @@
 
 use std::any::{Any, TypeId, type_name};
 use std::hash::RandomState;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::RwLock;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{Semaphore, watch};
 
-use althing_base::config::{Config, Limits};
+use althing_base::config::Config;
 use althing_base::metrics::NodeMetrics;
 use althing_base::runtime::connections::Connections;
 use althing_base::runtime::workers::Workers;
@@ -26,10 +26,11 @@ use althing_proto::privacy::SessionKey;
 use althing_proto::time::Timestamp;
 use althing_storage::{PrivacyLimits, RosterLimits, Storage};
 
+pub use super::bounds::{Bound, Bounds};
 use super::directory_admins::DirectoryAdmins;
+use super::module::Statistic;
 use super::own_requests::Requests;
 use super::pipeline::Registry;
-use super::statistics::Statistics;
 use crate::session::handle::SessionRegistry;
 use crate::session::stream_management::stream_records::Records;
 
@@ -234,58 +235,16 @@ impl State {
     }
 }
 
-/// A limit that many parts read and a reload of the configuration changes.
-#[derive(Debug, Clone)]
-pub struct Bound(Arc<AtomicUsize>);
+/// Returns the statistics of a part of the node.
+pub type Source = Box<dyn Fn(&NodeContext) -> Vec<Statistic> + Send + Sync>;
 
-impl Bound {
-    /// The current value.
-    #[must_use]
-    pub fn get(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
+/// The sources of statistics that are not modules.
+#[derive(Default)]
+pub struct Statistics(pub(super) RwLock<Vec<Source>>);
 
-    fn set(&self, number: usize) {
-        self.0.store(number, Ordering::Relaxed);
-    }
-}
-
-impl From<usize> for Bound {
-    fn from(number: usize) -> Self {
-        Bound(Arc::new(AtomicUsize::new(number)))
-    }
-}
-
-/// The limits for the queues of a session.
-#[derive(Debug)]
-pub struct Bounds {
-    /// `limits.outbox_bytes`.
-    pub outbox_bytes: Bound,
-    /// `limits.mailbox_bytes`.
-    pub mailbox_bytes: Bound,
-    /// `limits.unacked_stanzas`.
-    pub unacked_stanzas: Bound,
-    /// `limits.unacked_bytes`.
-    pub unacked_bytes: Bound,
-}
-
-impl Bounds {
-    /// The limits of a configuration.
-    #[must_use]
-    pub fn new(limits: &Limits) -> Self {
-        Bounds {
-            outbox_bytes: limits.outbox_bytes.into(),
-            mailbox_bytes: limits.mailbox_bytes.into(),
-            unacked_stanzas: limits.unacked_stanzas.into(),
-            unacked_bytes: limits.unacked_bytes.into(),
-        }
-    }
-
-    /// Changes the limits for all sessions.
-    pub fn set(&self, limits: &Limits) {
-        self.outbox_bytes.set(limits.outbox_bytes);
-        self.mailbox_bytes.set(limits.mailbox_bytes);
-        self.unacked_stanzas.set(limits.unacked_stanzas);
-        self.unacked_bytes.set(limits.unacked_bytes);
+impl Statistics {
+    /// Adds a source.
+    pub fn add(&self, source: Source) {
+        self.0.write().push(source);
     }
 }

@@ -3,6 +3,7 @@
 
 mod async_method;
 pub mod background;
+pub(crate) mod bounds;
 pub mod capabilities;
 pub mod command;
 pub mod context;

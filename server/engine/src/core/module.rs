@@ -1,6 +1,7 @@
 //! The trait for modules. A module implements one XEP, or a part of one. `CONTRIBUTING.md`, "Add a XEP", explains how to write
 //! one.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -19,7 +20,6 @@ use super::background::Capacity;
 use super::command::Command;
 use super::context::{NodeContext, State};
 use super::pipeline::{At, Interest, Outcome, Packet, Verdict, View};
-use super::statistics::Statistic;
 
 /// A function that applies a changed configuration.
 pub type Apply = Box<dyn FnOnce(&NodeContext)>;
@@ -273,4 +273,23 @@ impl Discovered {
 #[must_use]
 pub fn is_info(packet: &Packet) -> bool {
     packet.stanza.payload().is_some_and(|query| query.is_ns(ns::DISCO_INFO))
+}
+
+/// A statistic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Statistic {
+    /// The name.
+    pub name: Cow<'static, str>,
+    /// The unit: `seconds`, `sessions`, `packets`.
+    pub units: &'static str,
+    /// The current value.
+    pub value: u64,
+}
+
+impl Statistic {
+    /// Creates a statistic.
+    #[must_use]
+    pub fn new(name: impl Into<Cow<'static, str>>, units: &'static str, value: u64) -> Self {
+        Statistic { name: name.into(), units, value }
+    }
 }

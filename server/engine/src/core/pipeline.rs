@@ -12,7 +12,8 @@ use futures_util::future::BoxFuture;
 use tracing::debug;
 
 use althing_base::metrics::{ModuleMetrics, SAMPLED};
-use althing_proto::jid::{BareJid, Jid};
+pub use althing_base::rules::delivery_rules::is_of_account;
+use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
 use althing_proto::time::Timestamp;
@@ -219,10 +220,12 @@ impl Packet {
     }
 }
 
-/// Whether `jid` is `account` or one of its resources. Does not allocate.
-#[must_use]
-pub fn is_of_account(jid: &Jid, account: &BareJid) -> bool {
-    jid.as_str().strip_prefix(account.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+/// The service of this server that the stanza is for.
+pub(crate) fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
+    let to = stanza.to().filter(|to| to.node().is_none())?;
+    let (config, domain) = (node.config(), to.domain().as_str());
+    let pubsub = config.pubsub_host(domain).map(|_| Pass::Service(to.to_bare()));
+    pubsub.or_else(|| config.rooms_host(domain).map(|_| Pass::RoomService))
 }
 
 /// What a module can read while it decides.
@@ -608,7 +611,7 @@ mod packet_tests {
         for (jid, own) in
             [("a@b.c", true), ("a@b.c/d", true), ("a@b.com", false), ("b.c", false), ("a@b", false)]
         {
-            assert_eq!(is_of_account(&Jid::new(jid).unwrap(), &account), own, "{jid}");
+            assert_eq!(is_of_account(&althing_proto::jid::Jid::new(jid).unwrap(), &account), own, "{jid}");
         }
     }
 }

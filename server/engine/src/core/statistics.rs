@@ -11,47 +11,12 @@
 //!
 //! Names are paths in lower case, as in XEP-0039: `sessions`, `module/ping/handled`. A source must be cheap and read only memory.
 
-use std::borrow::Cow;
-
-use parking_lot::RwLock;
-
 use althing_base::metrics::Direction;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType};
 
 use super::context::NodeContext;
-
-/// A statistic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Statistic {
-    /// The name.
-    pub name: Cow<'static, str>,
-    /// The unit: `seconds`, `sessions`, `packets`.
-    pub units: &'static str,
-    /// The current value.
-    pub value: u64,
-}
-
-impl Statistic {
-    /// Creates a statistic.
-    #[must_use]
-    pub fn new(name: impl Into<Cow<'static, str>>, units: &'static str, value: u64) -> Self {
-        Statistic { name: name.into(), units, value }
-    }
-}
-
-/// Returns the statistics of a part of the node.
-pub type Source = Box<dyn Fn(&NodeContext) -> Vec<Statistic> + Send + Sync>;
-
-/// The sources of statistics that are not modules.
-#[derive(Default)]
-pub struct Statistics(RwLock<Vec<Source>>);
-
-impl Statistics {
-    /// Adds a source.
-    pub fn add(&self, source: Source) {
-        self.0.write().push(source);
-    }
-}
+pub use super::context::{Source, Statistics};
+pub use super::module::Statistic;
 
 /// All current statistics of the node.
 #[must_use]

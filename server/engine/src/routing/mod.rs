@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `router.rs` | finds the receivers of a stanza |
-//! | `deliver.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
+//! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
 //! | `messages/` | stores a message, and notifies the sessions |
 //! | `new_accounts.rs` | holds a message back until its recipient has an account |
@@ -25,7 +25,9 @@ pub mod filters;
 pub mod messages;
 pub mod new_accounts;
 pub mod nodes;
+mod origin;
 pub mod presence;
+mod receivers;
 pub mod rooms;
 pub mod router;
 pub mod servers;

@@ -28,6 +28,7 @@ use super::messages::{stored_messages, waiting_messages};
 use super::nodes::address_queues::Congested;
 use super::nodes::transit;
 use super::nodes::transit::InFlightStanza;
+pub use super::origin::{Brake, Origin, ServerOrigin};
 use super::servers::{failures, sending};
 use super::slow::Pace;
 use super::{Next, bounce, deliver, new_accounts, rooms};
@@ -39,60 +40,6 @@ use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::{message_entry, pipeline};
 use crate::session::state::SessionState;
 use crate::session::stream_management::acknowledgements::AckGuard;
-
-/// The origin of a stanza.
-#[derive(Debug, Clone, Copy)]
-pub enum Origin<'a> {
-    /// This session's own client has caused the stanza. The client is slowed down if the receivers do not keep up.
-    Client(&'a SessionState),
-    /// This session has caused the stanza for another reason. It does not wait for receivers, since all who send to it would wait
-    /// too.
-    Session(&'a SessionState),
-    /// The stanza has arrived on a stream from another server or from a component. Its lane waits as a client does.
-    Server(ServerOrigin<'a>),
-    /// A message of a client, another server or a component has waited for its sender's turn, on the thread of its stream.
-    AfterTurn(Brake),
-    /// No session has caused the stanza.
-    Elsewhere,
-}
-
-/// Which receivers slow down a sender if they do not keep up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Brake {
-    /// None of them.
-    Off,
-    /// All of them.
-    On,
-    /// All except the sender's own session.
-    Except(BindIndex),
-}
-
-/// What the router needs of a stanza from another server or from a component.
-#[derive(Debug, Clone, Copy)]
-pub struct ServerOrigin<'a> {
-    /// Delays the acknowledgement of the stanza.
-    pub ack_guard: &'a AckGuard,
-    /// Whether the stanza waits for receivers that do not keep up.
-    pub is_braked: bool,
-}
-
-impl<'a> Origin<'a> {
-    fn session(self) -> Option<&'a SessionState> {
-        match self {
-            Origin::Client(session) | Origin::Session(session) => Some(session),
-            Origin::Server(_) | Origin::AfterTurn(_) | Origin::Elsewhere => None,
-        }
-    }
-
-    fn brake(self) -> Brake {
-        match self {
-            Origin::Client(session) => Brake::Except(session.index()),
-            Origin::Server(server) if server.is_braked => Brake::On,
-            Origin::AfterTurn(brake) => brake,
-            Origin::Server(_) | Origin::Session(_) | Origin::Elsewhere => Brake::Off,
-        }
-    }
-}
 
 /// Routes a stanza.
 pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
@@ -154,7 +101,7 @@ impl RoutingAttempt<'_> {
             {
                 self.for_receiver(routable.stanza, Pass::Server)
             }
-            Target::Remote if let Some(service) = service(self.node, stanza) => {
+            Target::Remote if let Some(service) = pipeline::service(self.node, stanza) => {
                 self.for_receiver(routable.stanza, service)
             }
             Target::Remote if let Some(to) = stanza.to().filter(|to| rooms::is_room(self.node, to)) => {
@@ -353,7 +300,7 @@ impl RoutingAttempt<'_> {
         let next = match self.deliver(stanza, &receivers) {
             Ok(_) if receivers.is_empty() => waiting_messages::no_recipient(node, stanza, &account),
             Ok(slow) => self.brake(slow),
-            // `deliver.rs` closes a session that has no space for presence.
+            // `receivers.rs` closes a session that has no space for presence.
             Err(Congested) if matches!(stanza.kind(), Kind::Presence(_)) => Next::NOTHING,
             Err(Congested) => return Next::Effects(bounce::congested(node, stanza)),
         };
@@ -387,14 +334,6 @@ fn priorities(sessions: &[Receiver]) -> impl Iterator<Item = i8> {
 
 pub(super) fn reachable(sessions: &[Receiver]) -> bool {
     delivery_rules::top_priority(priorities(sessions)).is_some()
-}
-
-/// The service of this server that the stanza is for.
-pub(super) fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
-    let to = stanza.to().filter(|to| to.node().is_none())?;
-    let (config, domain) = (node.config(), to.domain().as_str());
-    let pubsub = config.pubsub_host(domain).map(|_| Pass::Service(to.to_bare()));
-    pubsub.or_else(|| config.rooms_host(domain).map(|_| Pass::RoomService))
 }
 
 fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Next {

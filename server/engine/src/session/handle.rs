@@ -256,7 +256,7 @@ impl SessionHandle {
     /// Adds a stanza to the session's mailbox. An ending session accepts only broadcasts, because they can be discarded.
     ///
     /// # Errors
-    /// [`Refused`]. `routing/deliver.rs` describes how the caller handles it.
+    /// [`Refused`]. `routing/receivers.rs` describes how the caller handles it.
     pub fn deliver(&self, stanza: Stanza, share: OtherReceivers) -> Result<(), Refused> {
         let _open = self.gate.read();
         if self.pressure.is_ending() && !matches!(share, OtherReceivers::Broadcast) {

@@ -13,7 +13,7 @@ use althing_base::runtime::wait;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 
-use crate::core::context::Bound;
+use crate::core::bounds::Bound;
 
 /// Maximum delay of a sender for one stanza to a congested session. It is limited because a receiver that reads nothing must not
 /// block others for long. `limits.outbox_stall_s` closes such a receiver.

@@ -13,7 +13,7 @@ use althing_proto::xml::{Element, name};
 
 use super::to_component;
 use crate::core::context::NodeContext;
-use crate::routing::router::Origin;
+use crate::routing::origin::Origin;
 use crate::routing::{route, spawn_effects};
 
 /// The namespace since version 0.4.

@@ -19,7 +19,7 @@ use althing_proto::stanza::{Kind, Stanza};
 use super::ComponentHandle;
 use super::balance::{lane_named, lane_of};
 use crate::core::context::NodeContext;
-use crate::routing::deliver::Receiver;
+use crate::routing::receivers::Receiver;
 use crate::session::handle::Refused;
 use crate::session::pressure::MAX_SENDER_DELAY;
 

@@ -15,8 +15,8 @@ use super::waiting_messages;
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::message_entry::{CopyDirection, Entry};
-use crate::routing::deliver;
-use crate::routing::deliver::Receiver;
+use crate::routing::receivers;
+use crate::routing::receivers::Receiver;
 use crate::session::handle::SessionHandle;
 
 /// Whether a session that was chosen to receive a committed message has got it.
@@ -122,7 +122,7 @@ fn notify_session(
                 waiting_messages::spawn_find_next_recipient(&own, entry);
             }
         };
-        deliver::when_started(node, jid, route.index, Box::new(notify));
+        receivers::when_started(node, jid, route.index, Box::new(notify));
         return if is_recipient { Recipient::Present } else { Recipient::None };
     };
     if !session.notify_message(entry) || !is_recipient {

@@ -39,15 +39,16 @@ use althing_storage::{
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, notify_sessions};
 use super::turns::Turn;
-use super::waiting_messages;
-use super::waiting_messages::find_next_recipient;
+pub use super::waiting_messages::is_stored_offline;
+use super::waiting_messages::{self, find_next_recipient};
 use crate::core::context::NodeContext;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{CopyDirection, Entry, id_of};
+use crate::core::pipeline::service;
 use crate::core::{faults, message_entry};
 use crate::routing::bounce;
-use crate::routing::deliver::Receiver;
-use crate::routing::router::{Origin, service};
+use crate::routing::origin::Origin;
+use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
 use crate::session::handle::EndReason;
@@ -675,12 +676,6 @@ pub async fn flush_sender(node: &NodeContext, sender: &FullJid, max_wait: Durati
     if timeout(max_wait, all).await.is_err() {
         debug!(jid = %sender, "not all that a session has sent is with its receivers");
     }
-}
-
-/// Whether a message is stored if no session is available.
-#[must_use]
-pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
-    node.config().offline.enabled && policy_of(stanza).is_pending
 }
 
 #[cfg(test)]

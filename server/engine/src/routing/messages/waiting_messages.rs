@@ -19,14 +19,13 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::{MAX_MESSAGE_BYTES, ReleaseMessages};
 
 use super::notifications::{Recipient, notify_sessions};
-use super::stored_messages::is_stored_offline;
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::message_entry;
 use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::routing::nodes::account_events;
-use crate::routing::{Next, bounce, deliver, drive};
+use crate::routing::{Next, bounce, drive, receivers};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.
@@ -116,6 +115,12 @@ pub(crate) async fn release_when_possible(node: Arc<NodeContext>, account: BareJ
     }
 }
 
+/// Whether a message is stored if no session is available.
+#[must_use]
+pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
+    node.config().offline.enabled && delivery_rules::policy_of(stanza).is_pending
+}
+
 /// The delivery rule for a stanza if no session of the account is available.
 #[must_use]
 pub fn rule_without_sessions(stanza: &Stanza) -> Rule {
@@ -176,6 +181,6 @@ pub fn notify_available_here(node: &Arc<NodeContext>, account: &BareJid) {
         }
     });
     for index in here {
-        deliver::notify(node, index, &UserEvent::Drain);
+        receivers::notify(node, index, &UserEvent::Drain);
     }
 }

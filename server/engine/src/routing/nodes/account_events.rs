@@ -33,7 +33,7 @@ use althing_proto::xml::{Element, name};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
 use crate::routing::components::privileges;
-use crate::routing::deliver;
+use crate::routing::receivers;
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
         }
     });
     for index in here {
-        deliver::notify(node, index, event);
+        receivers::notify(node, index, event);
     }
     if elsewhere.is_empty() {
         return;
@@ -77,7 +77,7 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
         }
     });
     for session in &here {
-        deliver::notify(node, session.index, event);
+        receivers::notify(node, session.index, event);
     }
     let here = join_all(here.iter().map(|session| session.caught_up()));
     let elsewhere = elsewhere.into_iter().map(async |(target, sessions)| match to_task(account, event) {
@@ -116,8 +116,8 @@ fn cannot_send(node: &NodeContext, account: &BareJid, problem: &WireError) {
 pub async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &UserEvent) {
     let Some(route) = node.routes.locate(jid) else { return };
     if route.node == node.node_id {
-        if let Some(session) = deliver::wait_for_session(node, jid, route.index).await {
-            deliver::notify(node, session.index, event);
+        if let Some(session) = receivers::wait_for_session(node, jid, route.index).await {
+            receivers::notify(node, session.index, event);
         }
         return;
     }

@@ -32,10 +32,10 @@ use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::routing::components::balance::lane_named;
 use crate::routing::components::to_component;
-use crate::routing::deliver::{Receiver, Slow};
 use crate::routing::messages::waiting_messages;
+use crate::routing::receivers::{Receiver, Slow};
 use crate::routing::slow::Pace;
-use crate::routing::{bounce, deliver, drive, router};
+use crate::routing::{bounce, drive, receivers, router};
 use crate::session::handle::Refused;
 use crate::session::pressure::MAX_SENDER_DELAY;
 use crate::session::stream_management::acknowledgements::AckGuard;
@@ -236,7 +236,7 @@ fn deliver_here(
         return Ok(is_slow.then(|| Slow::Elsewhere(Box::pin(async move { handle.inbox.brake().await }))));
     }
     let session = node.sessions.get(owner).ok_or(Refused::Gone)?;
-    deliver::deliver_to(node, &session, item.stanza.clone(), item.share.clone())?;
+    receivers::deliver_to(node, &session, item.stanza.clone(), item.share.clone())?;
     Ok(session.pressure().is_congested().then_some(Slow::Here(session)))
 }
 
@@ -455,7 +455,7 @@ async fn attempt(
     let is_ready = match lane_named(to) {
         Some(_) => to_component::wait_for_connection(node, to, owner).await.is_some(),
         // A session that is still moving would accept a forwarded stanza, and forward it again behind later ones.
-        None => deliver::wait_for_session(node, to, owner)
+        None => receivers::wait_for_session(node, to, owner)
             .await
             .is_some_and(|session| !session.pressure().is_ending()),
     };

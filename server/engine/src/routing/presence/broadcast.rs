@@ -22,7 +22,7 @@ use super::probes;
 use crate::core::context::NodeContext;
 use crate::core::effect::Hidden;
 use crate::routing::router::Origin;
-use crate::routing::{deliver, route, spawn_effects};
+use crate::routing::{receivers, route, spawn_effects};
 use crate::session::handle::{Refused, SessionHandle};
 
 /// The maximum number of recipients of one task, and of bytes in their addresses. Together with the stanza, a task stays well
@@ -152,7 +152,7 @@ impl EndNotices {
             Some(_) => self.sessions.push(Arc::clone(session)),
             None => {}
         }
-        deliver::deliver_to(node, session, stanza, OtherReceivers::Broadcast)
+        receivers::deliver_to(node, session, stanza, OtherReceivers::Broadcast)
     }
 
     fn probe_successor(self, node: &Arc<NodeContext>) {

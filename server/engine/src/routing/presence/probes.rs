@@ -26,7 +26,7 @@ use althing_proto::xml::{Element, name};
 
 use crate::core::context::NodeContext;
 use crate::routing::router::Origin;
-use crate::routing::{deliver, route, spawn_effects};
+use crate::routing::{receivers, route, spawn_effects};
 use crate::session::handle::SessionHandle;
 
 /// The maximum number of sessions in one task.
@@ -92,7 +92,7 @@ pub fn ask(
                 answers.push(answer);
             }
         }
-        deliver::show(node, &session, answers);
+        receivers::show(node, &session, answers);
         asked
     });
     here.split_off(asked)
@@ -112,7 +112,7 @@ pub fn ask_one(node: &Arc<NodeContext>, asker: &Arc<SessionHandle>, route: &Rout
     let from = Jid::from(asker.jid.clone());
     while_shown(node, &[route.index], |shown| {
         let answers = shown.iter().filter_map(|(_, visible)| visible.as_ref()?.answer(&from));
-        deliver::show(node, asker, answers.collect());
+        receivers::show(node, asker, answers.collect());
     });
 }
 
@@ -145,7 +145,7 @@ pub fn answer(node: &Arc<NodeContext>, to: NodeId, task: &ProbeSessions) -> u64 
 /// Delivers presences from another node to a session of this node. Returns their number.
 pub fn shown(node: &Arc<NodeContext>, session: &Arc<SessionHandle>, presences: Vec<Stanza>) -> u64 {
     let count = presences.len() as u64;
-    deliver::show(node, session, presences);
+    receivers::show(node, session, presences);
     count
 }
 

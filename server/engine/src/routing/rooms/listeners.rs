@@ -12,7 +12,7 @@ use althing_proto::jid::BareJid;
 
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::routing::{deliver, spawn_effects};
+use crate::routing::{receivers, spawn_effects};
 use crate::session::handle::Refused;
 
 /// The sessions of this node that get the events of each room, each with the number of the events that have added it.
@@ -95,7 +95,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
             node.metrics.mailbox_full();
             // The next events of the room reveal the gap, and the session reads the presence from the store.
             if !publication.events.iter().all(is_presence_for_all) {
-                deliver::close_congested(&session);
+                receivers::close_congested(&session);
             }
         }
     }

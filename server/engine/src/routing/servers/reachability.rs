@@ -10,7 +10,7 @@ use althing_proto::jid::BareJid;
 
 use super::Pair;
 use crate::core::context::NodeContext;
-use crate::routing::deliver;
+use crate::routing::receivers;
 use crate::session::handle::{Refused, ServerEvent};
 
 /// A change of the state of another server.
@@ -54,7 +54,7 @@ pub fn report_here(node: &Arc<NodeContext>, task: &ReportReachability) {
             session.jid.domain() == pair.local() && session.shown().watched_servers().contains(hash);
         if is_concerned && session.notify_server_event(event.clone()) == Err(Refused::Full) {
             node.metrics.mailbox_full();
-            deliver::close_congested(&session);
+            receivers::close_congested(&session);
         }
     }
 }

@@ -15,8 +15,8 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 
 use crate::core::context::NodeContext;
-use crate::routing::deliver::{self, Receiver};
 use crate::routing::messages::stored_messages;
+use crate::routing::receivers::{self, Receiver};
 use crate::session::handle::SessionHandle;
 
 /// How long a stanza of a remote room waits at most, from its arrival. A session moves, or its node is declared down, in less time.
@@ -96,7 +96,7 @@ fn pause_for_mailbox(
     session: Arc<SessionHandle>,
     deadline: Instant,
 ) -> Option<BoxFuture<'static, ()>> {
-    let share = deliver::small_mailbox_share(node);
+    let share = receivers::small_mailbox_share(node);
     if session.pressure().unprocessed_bytes() < share || session.pressure().is_ending() {
         return None;
     }

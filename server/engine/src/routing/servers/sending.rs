@@ -29,10 +29,10 @@ use super::senders::{self, Batch, Item};
 use super::threads;
 use super::{Pair, failures, is_active};
 use crate::core::context::NodeContext;
-use crate::routing::deliver::Slow;
 use crate::routing::messages::stored_messages::PreparedMessage;
+use crate::routing::origin::Origin;
+use crate::routing::receivers::Slow;
 use crate::routing::rooms::failed_answer;
-use crate::routing::router::Origin;
 use crate::session::stream_management::acknowledgements::AckGuard;
 
 /// Largest stanza that is sent to another server, in bytes. Most servers close the stream at a larger one.

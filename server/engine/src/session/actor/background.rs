@@ -94,7 +94,7 @@ impl Session {
         None
     }
 
-    /// Applies the policy for a full mailbox (`routing/deliver.rs`) to a stanza that has already left the mailbox.
+    /// Applies the policy for a full mailbox (`routing/receivers.rs`) to a stanza that has already left the mailbox.
     pub(crate) fn congested(&mut self, IncomingStanza { stanza, share }: &IncomingStanza) {
         self.node.metrics.mailbox_full();
         if matches!(stanza.kind(), Kind::Presence(_)) {

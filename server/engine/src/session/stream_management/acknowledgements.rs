@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use althing_base::config::Durability;
 use althing_base::runtime::wait;
 use althing_cluster::routes::BindIndex;
 use althing_proto::ns;
@@ -32,10 +31,8 @@ use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::Count;
 use althing_proto::xml::Element;
-use althing_storage::{CommitPosition, Handled, StreamKey, StreamRecord};
+use althing_storage::{CommitPosition, Handled, StreamKey};
 
-use super::stream_records::Records;
-use crate::core::context::NodeContext;
 use crate::core::faults;
 use crate::core::faults::Fault;
 use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
@@ -58,7 +55,7 @@ pub struct ReceivedStanzas {
     progress: Notify,
     /// Set once the record of the stream is requested from the store.
     record: OnceLock<RecordedStream>,
-    /// Whether the stream is queued in [`Records`] for an update of its record.
+    /// Whether the stream is queued at its [`RecordWriter`] for an update of its record.
     is_queued: AtomicBool,
     /// Whether the peer is a server that keeps its stanzas until they are acknowledged.
     is_repeatable: AtomicBool,
@@ -66,11 +63,19 @@ pub struct ReceivedStanzas {
     is_abandoned: AtomicBool,
 }
 
+/// Writes the counts of streams to the store, in batches.
+pub(super) trait RecordWriter: Send + Sync {
+    /// Queues a stream with more handled stanzas than recorded. It is called once until the number is written.
+    fn queue_count(self: Arc<Self>, received: &Arc<ReceivedStanzas>);
+    /// Starts the next write at once, because a client waits for it.
+    fn write_now(&self);
+}
+
 /// A stream that has a record in the store.
 struct RecordedStream {
     key: StreamKey,
     bind: BindIndex,
-    node: Weak<NodeContext>,
+    writer: Weak<dyn RecordWriter>,
     requested: Instant,
 }
 
@@ -114,24 +119,23 @@ impl ReceivedStanzas {
         wait::until(&self.progress, || self.is_abandoned()).await;
     }
 
-    /// Creates the record of the stream in the store, with the number of stanzas that are handled so far. If the durability of
-    /// this account's host is `commit`, the server then acknowledges no more than the record contains.
-    pub fn record(self: &Arc<Self>, node: &Arc<NodeContext>, key: StreamKey, bind: BindIndex, seconds: u64) {
-        let durable = node.config().messages.durability_for(&key.jid.to_bare()) == Durability::Commit;
+    /// Returns the count for the new record. If that `is_durable`, the server acknowledges no more than the record contains.
+    pub(super) fn begin_record(
+        &self,
+        writer: Weak<dyn RecordWriter>,
+        key: StreamKey,
+        bind: BindIndex,
+        is_durable: bool,
+    ) -> Count {
         let handled = {
             let mut counter = self.counter.lock();
             let handled = counter.handled();
-            counter.stored().begin_record(handled, durable && !faults::makes(Fault::HandledNotCommitted));
+            counter.stored().begin_record(handled, is_durable && !faults::makes(Fault::HandledNotCommitted));
             handled
         };
         // Only the first call sets it.
-        let _ = self.record.set(RecordedStream {
-            key: key.clone(),
-            bind,
-            node: Arc::downgrade(node),
-            requested: Instant::now(),
-        });
-        Records::began(node, self, StreamRecord { key, bind, handled, seconds });
+        let _ = self.record.set(RecordedStream { key, bind, writer, requested: Instant::now() });
+        handled
     }
 
     /// The store has created the record with this number. Messages that do not wait for the record, such as those of background
@@ -175,13 +179,13 @@ impl ReceivedStanzas {
             self.writer.notify_one();
         }
         if actions.write_count
-            && let Some(node) = self.record.get().and_then(|record| record.node.upgrade())
+            && let Some(writer) = self.record.get().and_then(|record| record.writer.upgrade())
         {
             if !self.is_queued.swap(true, Ordering::SeqCst) {
-                Records::queue_count(&node, self);
+                Arc::clone(&writer).queue_count(self);
             }
             if actions.write_now {
-                node.records.write_now();
+                writer.write_now();
             }
         }
     }

@@ -17,6 +17,8 @@ use tokio::task::unconstrained;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
+use althing_base::config::Durability;
+use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
@@ -25,7 +27,7 @@ use althing_storage::{
     StreamKey, StreamRecord,
 };
 
-use super::acknowledgements::ReceivedStanzas;
+use super::acknowledgements::{ReceivedStanzas, RecordWriter};
 use crate::core::context::NodeContext;
 
 /// Maximum delay until the number of handled stanzas is written if the stream stores no message.
@@ -77,6 +79,28 @@ struct State {
     is_writing: bool,
 }
 
+impl ReceivedStanzas {
+    /// Creates the record of the stream in the store, with the number of stanzas that are handled so far. If the durability of
+    /// this account's host is `commit`, the server then acknowledges no more than the record contains.
+    pub fn record(self: &Arc<Self>, node: &Arc<NodeContext>, key: StreamKey, bind: BindIndex, seconds: u64) {
+        let durable = node.config().messages.durability_for(&key.jid.to_bare()) == Durability::Commit;
+        let handled = self.begin_record(Arc::<NodeContext>::downgrade(node), key.clone(), bind, durable);
+        Records::began(node, self, StreamRecord { key, bind, handled, seconds });
+    }
+}
+
+impl RecordWriter for NodeContext {
+    fn queue_count(self: Arc<Self>, received: &Arc<ReceivedStanzas>) {
+        let mut state = self.records.state.lock();
+        state.unrecorded.push_back(Arc::downgrade(received));
+        state.start_writing(&self);
+    }
+
+    fn write_now(&self) {
+        self.records.hurry.notify_one();
+    }
+}
+
 impl Records {
     /// Creates the record of a stream that begins or continues on this node. The messages of the stream wait for it.
     pub fn began(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>, record: StreamRecord) {
@@ -106,22 +130,10 @@ impl Records {
             state.changes.push(change);
         }
         if state.changes.len() >= MAX_CHANGES {
-            node.records.write_now();
+            node.write_now();
         }
         state.start_writing(node);
         Box::pin(std::future::ready(()))
-    }
-
-    /// Queues a stream with more handled stanzas than recorded. It is called once until the number is written.
-    pub(crate) fn queue_count(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>) {
-        let mut state = node.records.state.lock();
-        state.unrecorded.push_back(Arc::downgrade(received));
-        state.start_writing(node);
-    }
-
-    /// Starts the next write at once, because a client waits for it.
-    pub(crate) fn write_now(&self) {
-        self.hurry.notify_one();
     }
 
     fn take(&self) -> Batch {

@@ -163,6 +163,22 @@ def test_a_message_that_waits_for_the_record_of_its_stream_takes_a_turn(own_node
     until(lambda: own_node.metric("althing_message_wait_seconds_count"), "the turn is measured")
 
 
+@pytest.mark.parametrize("start", ["", xmpp.ENABLE], ids=["plain", "resumable"])
+def test_each_chat_of_a_burst_passes_the_router_once(tmp_path, start):
+    with Node(tmp_path, "[log]\nfilter = 'info,althing_engine::routing::router=debug'") as node:
+        sender, receiver = (log_in(node, node.add_user(name)) for name in ("alice", "bob"))
+        texts = [str(number) for number in range(200)]
+        sender.send(start, *(xmpp.chat(receiver.jid, text) for text in texts))
+        assert [receiver.body() for _ in texts] == texts
+
+        def passes():
+            return sum("routing::router" in line and receiver.jid in line for line in node.log.splitlines())
+
+        until(lambda: passes() >= len(texts), "the log is written")
+        assert passes() == len(texts)
+        until(lambda: any(node.samples("althing_admission_wait_seconds_count")), "a wait is measured")
+
+
 @pytest.mark.parametrize("end", ["", xmpp.STREAM_END], ids=["open", "closed"])
 @pytest.mark.parametrize("limit", ["stanzas_per_second = 10", "bytes_per_second = 1000"])
 def test_stanzas_that_arrive_with_the_bind_are_charged(tmp_path, limit, end):

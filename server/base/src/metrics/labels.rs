@@ -116,6 +116,17 @@ labels! {
         /// The address of the client is banned.
         Banned = "banned",
     }
+    /// What a stanza waits for before it is routed.
+    pub AdmissionStage {
+        /// The lookup of a recipient who has never logged in, in a directory or another source of accounts.
+        Lookup = "lookup",
+        /// Earlier stanzas of the same sender, or the record of its stream.
+        Order = "order",
+        /// Fair queuing among senders who already have a message in flight.
+        Fairness = "fairness",
+        /// The limit on messages that the node stores concurrently.
+        Capacity = "capacity",
+    }
     /// The result of storing a message.
     pub StoreResult {
         /// The message was stored according to the sender's and the recipient's settings.

@@ -47,9 +47,9 @@ pub use files::FileMetrics;
 pub use filters::FilterMetrics;
 pub use incoming::IncomingMetrics;
 pub use labels::{
-    AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
-    Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report, Resumed,
-    Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
+    AcmeOrder, AdmissionStage, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake,
+    IncomingEvent, Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload,
+    Report, Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
 use labels::{CounterMatrix, Counters, Gauges, Label, Name};
 use module::Modules;

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use prometheus::{Histogram, IntCounter, Result};
+use prometheus::{Histogram, HistogramTimer, IntCounter, Result};
 
 use super::MetricFactory;
-use super::labels::{Counters, StoreResult};
+use super::labels::{AdmissionStage, Counters, Label, StoreResult};
 
 /// Counts messages that are stored, and those that their receivers have got.
 #[derive(Debug, Clone)]
 pub struct StoredMessageMetrics {
     duration: Histogram,
     wait: Histogram,
+    admission: Vec<Histogram>,
     results: Counters<StoreResult>,
     received: IntCounter,
 }
@@ -21,6 +22,7 @@ impl StoredMessageMetrics {
         Ok(StoredMessageMetrics {
             duration: make.histogram("althing_keep_duration_seconds")?,
             wait: make.histogram("althing_message_wait_seconds")?,
+            admission: make.histograms::<AdmissionStage>("althing_admission_wait_seconds")?,
             results: make.by_label("althing_keeps_total")?,
             received: make.counter("althing_messages_settled_total")?,
         })
@@ -38,6 +40,12 @@ impl StoredMessageMetrics {
     /// being stored, so that accounts that flood do not distort the figure.
     pub fn record_wait(&self, wait: Duration) {
         self.wait.observe(wait.as_secs_f64());
+    }
+
+    /// Starts to time a wait before routing. It is recorded when the timer is dropped.
+    #[must_use]
+    pub fn time_admission(&self, stage: AdmissionStage) -> Option<HistogramTimer> {
+        self.admission.get(stage.index()).map(Histogram::start_timer)
     }
 
     /// The number of times that [`record_wait`](Self::record_wait) has recorded.

@@ -1,9 +1,9 @@
 //! A table of all metrics of a node. They are registered from it, and the reference page is generated from it.
 
 use super::labels::{
-    AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
-    Listener, Login, Name, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report,
-    Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
+    AcmeOrder, AdmissionStage, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake,
+    IncomingEvent, Listener, Login, Name, OwnRequest, ProxyConnection, Pushed, Registration, Rejection,
+    Reload, Report, Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
 
 /// The type of a metric.
@@ -426,6 +426,12 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Time from the routing of a message until it is committed, if its account had no other message waiting or being stored: the latency that ordinary users see.",
     ),
+    histogram(
+        "althing_admission_wait_seconds",
+        HANDLING,
+        &["stage"],
+        "Time that stanzas have waited before routing. Stanzas that pass a stage immediately are not counted.",
+    ),
     counter("althing_keeps_total", &["result"], "Messages that had to be stored, by the result."),
     counter(
         "althing_messages_settled_total",
@@ -608,6 +614,7 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_connections_rejected_total", "reason", Rejection::VALUES),
     ("althing_binds_refused_total", "reason", BindRefused::VALUES),
     ("althing_s2s_incoming_total", "event", IncomingEvent::VALUES),
+    ("althing_admission_wait_seconds", "stage", AdmissionStage::VALUES),
     ("althing_keeps_total", "result", StoreResult::VALUES),
     ("althing_web_requests_total", "answer", WebAnswer::VALUES),
     ("althing_file_requests_total", "answer", FileRequest::VALUES),

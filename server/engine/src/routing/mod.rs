@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `admission.rs`, `origin.rs` | what a stanza waits for before it is routed |
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
@@ -16,6 +17,7 @@
 //!
 //! This file performs the effects that need no session.
 
+mod admission;
 pub mod background;
 pub mod block_lists;
 pub mod bounce;

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use althing_base::metrics::AdmissionStage;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
@@ -147,6 +148,7 @@ pub(super) fn wait_for_recipient(node: &Arc<NodeContext>, stanza: &Stanza, is_st
     }
     let (node, stanza) = (Arc::clone(node), stanza.clone());
     Some(Next::Wait(Box::pin(async move {
+        let _timer = node.metrics.stored_messages.time_admission(AdmissionStage::Lookup);
         for user in &users {
             if provide(&node, user).await == Lookup::Unavailable {
                 return bounce::answer(&node, &stanza, unavailable());

@@ -15,7 +15,7 @@ pub enum Origin<'a> {
     Session(&'a SessionState),
     /// The stanza has arrived on a stream from another server or from a component. Its lane waits as a client does.
     Server(ServerOrigin<'a>),
-    /// A message of a client, another server or a component has waited for its sender's turn, on the thread of its stream.
+    /// A message of a client, another server or a component has waited for admission, on the thread of its stream.
     AfterTurn(Brake),
     /// No session has caused the stanza.
     Elsewhere,
@@ -46,6 +46,14 @@ impl<'a> Origin<'a> {
         match self {
             Origin::Client(session) | Origin::Session(session) => Some(session),
             Origin::Server(_) | Origin::AfterTurn(_) | Origin::Elsewhere => None,
+        }
+    }
+
+    /// The guard that delays the acknowledgement of the stanza (XEP-0198).
+    pub(super) fn ack_guard(self) -> Option<&'a AckGuard> {
+        match self {
+            Origin::Server(server) => Some(server.ack_guard),
+            _ => self.session()?.ack_guard(),
         }
     }
 

@@ -118,6 +118,11 @@ impl InFlight {
         self.with_sender(sender, |of| of.is_retrying)
     }
 
+    /// Waits until no message of that sender is being retried.
+    pub(crate) async fn wait_for_retries(&self, sender: Option<&Jid>) {
+        wait::until(&self.changed, || !self.is_retrying(sender)).await;
+    }
+
     /// Waits until [`contains`](Self::contains) is `false`. The caller sets the timeout, if any.
     pub async fn wait_until_clear(&self, sender: Option<&Jid>, receiver: Option<&BareJid>) {
         wait::until(&self.changed, || !self.contains(sender, receiver)).await;

@@ -72,10 +72,12 @@ pub fn has_inbox(node: &NodeContext) -> bool {
 /// Whether a stanza is stored before it is delivered. A message that already has a stanza-id of its receiver's account is not.
 #[must_use]
 pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
-    let policy = storage_policy(node, stanza);
-    if !policy.is_pending && !policy.archive {
-        return false;
-    }
+    policy_if_stored(node, stanza).is_some()
+}
+
+/// The [`storage_policy`] of a stanza that [is stored](is_stored).
+pub(crate) fn policy_if_stored(node: &NodeContext, stanza: &Stanza) -> Option<delivery_rules::StoragePolicy> {
+    let policy = Some(storage_policy(node, stanza)).filter(|policy| policy.is_pending || policy.archive)?;
     // RFC 6120 §10.3.1: a stanza without a recipient is for the sender's own account.
     let is_sent_here = stanza.to().or(stanza.from()).is_some_and(|to| is_ours(node, to));
     let is_sender_here = || stanza.from().is_some_and(|from| is_ours(node, from));
@@ -88,7 +90,8 @@ pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
         stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
             || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES
     };
-    has_owner && is_small() && stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none())
+    let is_new = || stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none());
+    (has_owner && is_small() && is_new()).then_some(policy)
 }
 
 /// Whether the acknowledgement to the sender waits for the commit. It does if the receiver's domain has the durability `commit`,

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use althing_base::metrics::Direction;
-use althing_base::rules::delivery_rules::{self, Presence, Rule, StoragePolicy};
+use althing_base::rules::delivery_rules::{self, Presence, Rule};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
@@ -22,13 +22,14 @@ use althing_storage::{
     SendRecord, StorageError,
 };
 
-use super::stored_messages::{self, PreparedMessage, Submitter};
+use super::stored_messages::{self, Submitter};
 use super::turns::Sender;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::{self, CopyDirection};
 use crate::core::pipeline::{self, Effects, Packet, Pass, View};
 use crate::core::screening::FilterVerdict;
+use crate::routing::admission::{self, Permit};
 use crate::routing::components::to_component;
 use crate::routing::deliver::{self, Receiver};
 use crate::routing::filters::{self, Entrance};
@@ -335,30 +336,19 @@ async fn send(
     is_retraction: bool,
 ) -> Result<Sent, SendError> {
     let Submission { stanza, id, application, key, is_delivered } = submission;
-    let turn = match node.routing().turns.take(Sender::Application(*application), stanza.to_bytes().len()) {
-        Ok(turn) => Some(turn),
-        Err(granted) => granted.await.ok(),
-    };
-    let permit = node.routing().permits.next(Some(from)).await.ok_or(StorageError::Closed)?;
+    let policy = stored_messages::policy_if_stored(node, stanza);
+    let (is_stored, policy) = (policy.is_some(), policy.unwrap_or_default());
+    let turn = admission::request_turn(node, Some(Sender::Application(*application)), stanza);
+    let permit = Permit::acquire(node, turn, Some(from), policy).await.ok_or(StorageError::Closed)?;
     let destination = find_destination(node, stanza, to)?;
-    let is_stored = stored_messages::is_stored(node, stanza);
-    let policy =
-        if is_stored { stored_messages::storage_policy(node, stanza) } else { StoragePolicy::default() };
     let account = match &destination {
         Destination::Account(account, _) if is_stored => Some(account.clone()),
         _ => None,
     };
     let (reply, committed) = oneshot::channel();
-    let message =
-        PreparedMessage::new(node, stanza, policy, account, (None, permit)).with_turn(turn).with_submitter(
-            *id,
-            Submitter {
-                key: *key,
-                cause: althing_storage::current_cause(),
-                is_retraction,
-                reply: Some(reply),
-            },
-        );
+    let cause = althing_storage::current_cause();
+    let submitter = Submitter { key: *key, cause, is_retraction, reply: Some(reply) };
+    let message = permit.prepare(node, stanza, account, None).with_submitter(*id, submitter);
     let sent = Sent { id: *id, stamp: message.stamp(), is_repeated: false };
     let is_delivered_by_commit = match &destination {
         Destination::Account(_, sessions) if is_stored => {

@@ -301,6 +301,21 @@ async fn a_message_that_waits_for_its_turn_does_not_overtake_retries() {
     assert_eq!(archived_ids(&node, &busy).await, sent);
 }
 
+/// If the wait ended early, the stream would ask again in a busy loop.
+#[actix_rt::test]
+async fn a_message_waits_for_the_retry_of_one_to_another_recipient() {
+    let (node, sender) = (Failing::node(0), session("a@localhost/x", 1));
+    node.has_account(&BareJid::new("b@localhost").unwrap()).await;
+    let other = BareJid::new("c@localhost").unwrap();
+    let retried = node.routing().in_flight.start(Some(&sender.jid().clone().into()), Some(other));
+    retried.mark_retrying();
+    let Next::Wait(mut routed) = chat(&node, &sender, "later") else { panic!("it overtakes the retry") };
+    assert!(futures_util::FutureExt::now_or_never(&mut routed).is_none());
+    drop(retried);
+    assert!(routed.await.is_empty());
+    assert_eq!(archived_ids(&node, &sender).await, ["later"]);
+}
+
 #[actix_rt::test]
 async fn in_an_outage_a_long_burst_fails_after_one_timeout() {
     let ((node, store), busy) = (Failing::forgetful_node(u32::MAX), session("a@localhost/x", 1));

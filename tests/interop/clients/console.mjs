@@ -269,7 +269,7 @@ try {
   await rooms(ann, friend);
   await invitations();
   await moderation(friend);
-  for (const name of ["Overview", "Cluster", "Other servers", "Check", "Configuration", "API reference"]) {
+  for (const name of ["Overview", "Cluster", "Federation", "Check", "Configuration", "API reference"]) {
     await go(name);
     await inspect(name.toLowerCase().replace(" ", "-"));
   }

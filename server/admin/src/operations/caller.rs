@@ -34,17 +34,17 @@ macro_rules! scopes {
 }
 
 scopes! {
-    All = "all", "do everything, also manage keys and domains, and change or act as the accounts in `xmpp.admins`";
+    All = "all", "do everything, including managing keys and domains, and changing or acting as the accounts in `xmpp.admins`";
     UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersLogin = "users:login", "issue login tokens, and check passwords";
     MessagesRead = "messages:read", "read archives and conversations";
-    MessagesSend = "messages:send", "send and retract messages in the name of users and rooms";
+    MessagesSend = "messages:send", "send and retract messages on behalf of users and rooms";
     RoomsRead = "rooms:read", "read rooms, their members and occupants";
     RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
-    ReportsRead = "reports:read", "read the reports of abuse, with their texts";
-    ReportsWrite = "reports:write", "close reports of abuse";
-    EventsRead = "events:read", "read events, without the texts of messages";
+    ReportsRead = "reports:read", "read abuse reports, including their text";
+    ReportsWrite = "reports:write", "close abuse reports";
+    EventsRead = "events:read", "read events, without message bodies";
     ServerRead = "server:read", "read the cluster, domains, other servers, bans, statistics, and with `events:read` the audit log";
     ServerWrite = "server:write", "change the cluster and bans";
 }

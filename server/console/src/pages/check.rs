@@ -26,7 +26,7 @@ const PARTS: &[(&str, &str)] = &[
     ("websocket", "Web clients"),
     ("upload", "File upload"),
     ("calls", "Calls"),
-    ("servers", "Other servers"),
+    ("servers", "Federation"),
     ("database", "Database"),
 ];
 

@@ -84,7 +84,7 @@ pub(super) fn redundancy(status: &ClusterStatus) -> Markup {
         None => {
             tile(Tone::Plain, "Nodes", "Single server", "A cluster of three survives the loss of a node.")
         }
-        Some(..0) => tile(Tone::Bad, "Nodes", "No majority", &detail),
+        Some(..0) => tile(Tone::Bad, "Nodes", "No quorum", &detail),
         Some(0) => tile(Tone::Warning, "Nodes", "No replica may fail", &detail),
         Some(1) => tile(tone, "Nodes", "1 replica may fail", &detail),
         Some(count) => tile(tone, "Nodes", &format!("{count} replicas may fail"), &detail),
@@ -124,7 +124,7 @@ fn backup(time: Option<Timestamp>, now: Timestamp) -> Markup {
     };
     let hours = now.since(time).as_secs() / HOUR_S;
     let (tone, age) = match hours {
-        0 => (Tone::Good, "Less than an hour ago".to_owned()),
+        0 => (Tone::Good, "Within the hour".to_owned()),
         1..BACKUP_WARNING_HOURS => (Tone::Good, format!("{hours} h ago")),
         _ => (Tone::Warning, format!("{} days ago", hours / 24)),
     };

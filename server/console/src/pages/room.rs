@@ -25,7 +25,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let destroy = form(room, "destroy", "Destroy")
         .confirm(format!("Destroy {room} with its members and its archive? This cannot be undone."))
         .command("althing room destroy {room}");
-    let add = form(room, "affiliate", "Set rights")
+    let add = form(room, "affiliate", "Set affiliation")
         .fields(html! {
             (ui::required("User", "user", "text")) (hint("An address. A ban can also be for a domain."))
             (ui::select("Rights", "affiliation", &[("member", "Member"), ("admin", "Admin"), ("owner", "Owner"), ("outcast", "Banned")], ""))

@@ -8,7 +8,7 @@ use althing_admin::operations::server::{Link, ListServers, ServersReport};
 use crate::prelude::*;
 
 pub(super) const SECTION: Section = Section {
-    title: "Other servers",
+    title: "Federation",
     path: "/console/servers",
     needs_all: false,
     routes: &[get!("/console/servers", show)],
@@ -32,7 +32,7 @@ fn waiting(link: &Link) -> u64 {
 
 fn list(ServersReport { mut links, silent_nodes }: ServersReport) -> Markup {
     links.sort_by_key(|link| Reverse((waiting(link), link.failure.is_some())));
-    let head = ["Server", "Own domain", "Outgoing", "Incoming streams", "Waiting stanzas", "Last failure"];
+    let head = ["Server", "Local domain", "Outgoing", "Incoming streams", "Queued stanzas", "Last failure"];
     let empty = ui::empty(
         "No streams to remote servers",
         "Streams open on demand. To test one, run `althing check domain DOMAIN`.",

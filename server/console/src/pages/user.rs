@@ -190,7 +190,7 @@ fn waiting(delivery: &UserDelivery) -> Markup {
     html! {
         @if !delivery.messages.is_empty() {
             h3 { "Waiting messages: " (delivery.waiting) }
-            (listing(&["From", "Received", "Waits for", "Expires"], rows, ""))
+            (listing(&["From", "Received", "Waiting for", "Expires"], rows, ""))
             @if delivery.messages.len() < delivery.waiting as usize { p { "These are the oldest " (delivery.messages.len()) "." } }
         }
     }

@@ -34,7 +34,7 @@ modules! {
     pub displayed,
     // XEP-0016 §2.2 rule 4: privacy lists are applied before all other delivery rules.
     pub blocking,
-    reporting,
+    pub reporting,
     privacy,
     pub block_lists,
     invisible,
@@ -70,7 +70,7 @@ modules! {
     services,
     multicast,
     pub commands,
-    devices,
+    pub devices,
     statistics,
     stream_management,
     client_state,

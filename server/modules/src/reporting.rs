@@ -16,12 +16,12 @@ use althing_base::config::Config;
 use althing_base::metrics;
 use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::wire;
-use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
+use althing_engine::core::command::{Call, NoteKind, Step};
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::RuleReport;
 use althing_engine::core::pipeline::{At, Effects, View};
-use althing_proto::form::{Answers, Field, Form};
+use althing_proto::form::{Field, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::time::Timestamp;
@@ -83,10 +83,6 @@ impl Module for Reporting {
 
     fn features(&self, _: &View<'_>) -> Vec<Feature> {
         vec![Feature { var: ns::REPORTING, at: At::SERVER }]
-    }
-
-    fn commands(&self) -> &'static [&'static dyn Command] {
-        &[&ListReports]
     }
 
     fn on_rule_report(&self, node: &Arc<NodeContext>, RuleReport { rule, from, to, text }: &RuleReport) {
@@ -207,7 +203,7 @@ pub(super) async fn take(
 }
 
 /// Returns the accounts that get reports.
-fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
+pub fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
     let config = node.config();
     let address = |uri: &String| jid::parse(uri.strip_prefix("xmpp:")?.split('?').next()?).ok();
     let account = |jid: &Jid| jid.node().is_some() && node.serves(jid.domain().as_str());
@@ -265,35 +261,8 @@ fn short(reason: &str) -> &str {
     }
 }
 
-/// The command that shows the open reports to a reader, oldest first.
-struct ListReports;
-
-impl Command for ListReports {
-    fn node(&self) -> &'static str {
-        "urn:althing:commands:reports"
-    }
-
-    fn name(&self) -> &'static str {
-        "Read Reports of Abuse"
-    }
-
-    fn may(&self, node: &NodeContext, asker: &Jid) -> bool {
-        readers(node).contains(&asker.to_bare())
-    }
-
-    fn next(&self, mut call: Call) -> NextStep {
-        let Some(answers) = call.answers.pop() else {
-            let form = Form::ask("Reports of Abuse").instruct("What users and filter rules have reported.");
-            return Step::ask(
-                form.with(Field::flag("forget", false).labelled("Close the reports that are shown")),
-            )
-            .ready();
-        };
-        Box::pin(list(call, answers))
-    }
-}
-
-async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanza::StanzaError> {
+/// Shows the oldest open reports to a reader, and closes them if `closes` is set.
+pub async fn list(call: &Call, closes: bool) -> Result<Step, althing_proto::stanza::StanzaError> {
     let (storage, reader) = (&call.node.storage, call.asker.to_bare());
     let failed = |error: StorageError| crate::commands::failed(&error);
     let mut earlier =
@@ -315,7 +284,7 @@ async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanz
             let reason = short(&report.reason).to_owned();
             table = table.row([at.to_xep0082(), from, report.about, reason, report.text]);
         }
-        if answers.flag("forget") {
+        if closes {
             storage
                 .run(DeletePrivate {
                     user: reader.clone(),
@@ -332,9 +301,7 @@ async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanz
             Reporter::Rule { name, .. } => name,
         };
         table = table.row([at.to_xep0082(), from, about.to_string(), reason, text]);
-        if answers.flag("forget")
-            && storage.run(RemoveReport { number, domains: None }).await.map_err(failed)?
-        {
+        if closes && storage.run(RemoveReport { number, domains: None }).await.map_err(failed)? {
             tracing::info!(report = number.to_string(), jid = %reader, "report closed by a reader");
         }
     }

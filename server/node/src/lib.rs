@@ -512,6 +512,7 @@ fn open_admin(
     if context.config().storage.backend == Backend::Memory {
         return Ok(None);
     }
+    admin::recovery::record(operations);
     let backend = NodeAdmin::new(Arc::clone(&context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
     let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend))?;

@@ -33,7 +33,7 @@ pub(super) enum AccountSource {
 }
 
 impl AccountSource {
-    async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
+    pub(super) async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
         match self {
             AccountSource::Node(node) => node.ask(&request).await,
             AccountSource::Store(accounts) => accounts.admin.ask(request).await,

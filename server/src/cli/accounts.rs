@@ -72,11 +72,6 @@ impl Accounts {
         })
     }
 
-    /// The store itself.
-    pub(super) fn storage(&self) -> &Storage {
-        &self.storage
-    }
-
     /// Writes all changes to the disk and closes the store.
     pub(super) async fn close(self) -> anyhow::Result<()> {
         Ok(self.storage.close().await?)

@@ -1,42 +1,28 @@
 //! Answers the requests of the admin socket on a running node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
-use futures_util::future::{BoxFuture, join_all};
-use tokio::time::timeout;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 
 use althing_cluster::routes::Route;
-use althing_engine::auth::devices;
-use althing_engine::auth::sources::explain_login;
 use althing_engine::core::context::NodeContext;
-use althing_modules::upload::{FileRestore, copy_restored, read_for_backup, test_slot};
+use althing_modules::upload::{FileRestore, test_slot};
 use althing_proto::jid::{BareJid, FullJid};
-use althing_storage::RestoreRows;
 
-use super::members::{self, Members};
-use super::protocol::{
-    Answer, CheckedSlot, Request, RouteReport, SESSIONS, SESSIONS_IN_PAGE, SessionReport, UNKNOWN_REQUEST,
-    UploadCheck,
-};
+use super::gate::Gate;
+use super::members::Members;
+use super::protocol::{Answer, CheckedSlot, Request, RouteReport, SESSIONS, SessionReport, UploadCheck};
 use super::status::StatusSource;
-use super::{restore, rooms, sessions, statistics, users};
+use super::{adapters, operator};
 use crate::Reloader;
-use crate::backup::file::PIECE_BYTES;
 use crate::backup::source::BackupSources;
-use crate::operations::sessions::{Announce, EndSessions, ListSessions};
-use crate::operations::users::{PurgePendingMessages, PutUser};
-use crate::operations::values::{Limit, Password};
-use crate::operations::{self, Caller, Operations, audit};
-use crate::telemetry::LogFilter;
+use crate::operations::{self, OPERATOR_NAME, Operations};
 
 /// The size of a test file in bytes.
 const CHECKED_BYTES: u64 = 1_024;
-
-/// How long the answer waits for the deletion of an account. It is less than the timeout of the admin socket.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(28);
 
 /// Answers the requests of the admin socket.
 #[async_trait]
@@ -58,11 +44,11 @@ pub fn account_address(jid: &str, domains: &[String]) -> anyhow::Result<BareJid>
 
 /// The backend of a running node.
 pub struct NodeAdmin {
-    context: Arc<NodeContext>,
+    pub(super) context: Arc<NodeContext>,
     pub(super) operations: Operations,
-    reloader: Option<Arc<Reloader>>,
-    backups: BackupSources,
-    restored_file: FileRestore,
+    pub(super) reloader: Option<Arc<Reloader>>,
+    pub(super) backups: BackupSources,
+    pub(super) restored_file: FileRestore,
 }
 
 impl NodeAdmin {
@@ -84,175 +70,33 @@ impl NodeAdmin {
         NodeAdmin { operations: Operations { members, ..self.operations }, ..self }
     }
 
-    pub(super) async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
-        Ok(match request {
-            Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.operations.status)())),
-            Request::RemoveMember { id } => members::remove(&self.operations, id).await?,
-            Request::SetReplicas { replicas } => members::set_replicas(&self.operations, replicas).await?,
-            Request::Drain => members::drain(&self.operations).await?,
-            Request::ClusterRecover { confirmed } => {
-                Box::pin(self.operations.members.recover(confirmed)).await?
-            }
-            Request::ClusterInit => {
-                let single =
-                    "this node runs as a single server: restart it with cluster.enabled = true first";
-                self.operations.members.cluster.as_ref().context(single)?.init().await?;
-                tracing::info!("cluster founded by an operator");
-                Answer::Done { changed: true }
-            }
-            Request::DatabaseTakeOver { force } => {
-                let what = "the database to forget the sessions of its former owner";
-                match self.operations.members.database()?.take_over(&self.context, force).await? {
-                    Some(changed) => Answer::Done { changed },
-                    None => Answer::Progress { waiting_for: Some(what.to_owned()) },
-                }
-            }
-            Request::DatabaseCheck => {
-                Answer::Database(Box::new(self.operations.members.database()?.report().await?))
-            }
-            Request::Reload => {
-                let reloader =
-                    self.reloader.as_ref().context("nobody knows where the configuration came from")?;
-                Answer::Reloaded(reloader.reload()?)
-            }
-            Request::Route { jid } => Answer::Route(self.route(&jid)?),
-            Request::UserAdd { jid, password } => users::add(&self.operations, jid, password).await?,
-            Request::UserSetPassword { jid, password } => {
-                let put = PutUser { user: jid, password: Some(Password(password)), ..PutUser::default() };
-                users::change(&self.operations, put).await?
-            }
-            Request::UserDelete { jid } => {
-                let deleted = timeout(DELETION_TIMEOUT, users::delete(&self.operations, jid.clone())).await;
-                deleted.ok().with_context(|| {
-                    format!("the deletion of {jid} takes longer and goes on; `althing user show {jid}` shows what is left")
-                })??
-            }
-            Request::UserSetDisabled { jid, disabled } => {
-                let put = PutUser { user: jid, disabled: Some(disabled), ..PutUser::default() };
-                users::change(&self.operations, put).await?
-            }
-            Request::PurgeSender { sender, domain, after } => {
-                let (sender, after) = (sender.to_string(), after.map(|after| after.to_string()));
-                users::purge(&self.operations, PurgePendingMessages { domain, sender, after }).await?
-            }
-            Request::BackupBegin { id } => {
-                let head = self.backups.begin(&self.context, id).await?;
-                tracing::info!("backup begun by an operator");
-                Answer::BackupBegun { head }
-            }
-            Request::BackupRows { id } => {
-                let rows = self.backups.next(&self.context, id).await?;
-                Answer::BackupRows { rows: rows.unwrap_or_default() }
-            }
-            Request::BackupFile { file, from } => {
-                let range = from..file.size.min(from.saturating_add(PIECE_BYTES));
-                match read_for_backup(&self.context, file.id, range).await? {
-                    Ok(bytes) => Answer::BackupFile { bytes },
-                    Err(absence) => Answer::BackupFileAbsent { absence },
-                }
-            }
-            Request::BackupFinish => {
-                crate::backup::last::record(&self.context).await?;
-                Answer::Done { changed: true }
-            }
-            Request::RestoreBegin { id, head } => restore::begin(&self.context, id, &head).await?,
-            Request::RestoreFile { file, from, bytes } => {
-                self.restored_file.write(&self.context, file, from, &bytes).await?;
-                Answer::Done { changed: true }
-            }
-            Request::RestoreCopies { file } => {
-                Answer::Done { changed: copy_restored(&self.context, file).await? }
-            }
-            Request::RestoreRows { id, rows } => {
-                restore::step(&self.context, RestoreRows { id, rows }).await?
-            }
-            Request::RestoreFinish { id } => {
-                self.restored_file.abandon();
-                restore::finish(&self.context, id).await?
-            }
-            Request::UserList { after, disabled } => users::list(&self.operations, after, disabled).await?,
-            Request::SessionList { user, domain, after } => {
-                let list = ListSessions { domain, user, after, limit: Limit(SESSIONS_IN_PAGE) };
-                sessions::list(&self.operations, list).await?
-            }
-            Request::SessionKick { jid, reason } => {
-                sessions::reach(&self.operations, EndSessions::at(&jid, reason)).await?
-            }
-            Request::RoomList { after } => rooms::list(&self.operations, after).await?,
-            Request::RoomShow { room } => rooms::show(&self.operations, room).await?,
-            Request::RoomChange { room, change } => rooms::change(&self.operations, room, change).await?,
-            Request::UserUsage { jid } => users::usage(&self.operations, jid).await?,
-            Request::Announce { text, user, domain } => {
-                sessions::reach(&self.operations, Announce { text, domain, user }).await?
-            }
-            Request::Invitations { invitations } => {
-                let answer = Box::pin(super::invitations::perform(&self.operations, invitations)).await?;
-                Answer::Invitations { invitations: Box::new(answer) }
-            }
-            Request::UserDetails { jids } => {
-                let users = jids.iter().map(|jid| self.account(jid)).collect::<anyhow::Result<Vec<_>>>()?;
-                let sessions = |user: &BareJid| self.context.routes.locate_account(user).len();
-                Answer::UserDetails {
-                    users: super::users::describe(&self.context.storage, users, sessions).await?,
-                }
-            }
-            Request::UserDevices { jid } => Answer::UserDevices {
-                list: Box::pin(devices::list(&self.context, &self.account(&jid)?)).await?,
-            },
-            Request::RevokeDevices { jid, device } => users::revoke(&self.operations, jid, device).await?,
-            Request::Group { action } => {
-                Answer::Group { result: Box::pin(super::groups::answer(&self.operations, action)).await? }
-            }
-            Request::Ban { action } => {
-                Answer::Ban { result: Box::pin(super::bans::answer(&self.operations, action)).await? }
-            }
-            Request::Statistics => statistics::of_nodes(&self.operations).await?,
-            Request::TopAccounts => statistics::top_accounts(&self.operations).await?,
-            Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),
-            Request::RenewCertificates { name } => {
-                Answer::Certificates(super::certificates::renew(&self.context, name.as_deref()).await?)
-            }
-            Request::Servers { domain } => {
-                Answer::Servers(Box::pin(super::servers::report(&self.operations, domain)).await?)
-            }
-            Request::DomainCheck { domain, from, part } => {
-                let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
-                Answer::DomainCheck { steps: Box::pin(check).await? }
-            }
-            Request::CheckLogin { jid, password } => {
-                let user = self.account(&jid)?;
-                Answer::LoginCheck { steps: Box::pin(explain_login(&self.context, &user, password)).await? }
-            }
-            Request::Setup => Answer::Setup(Box::new(super::setup::describe(&self.context))),
-            Request::UploadCheck => {
-                let domains = self.context.config().xmpp.domains.clone();
-                let checks = domains.into_iter().map(|domain| self.upload_check(domain));
-                Answer::UploadChecks { domains: join_all(checks).await }
-            }
-            Request::ImportSettings => {
-                Answer::ImportSettings(Box::new(super::moving::ImportSettings::of(&self.context.config())))
-            }
-            Request::Import { command } => Box::pin(super::moving::import(&self.context, &command)).await?,
-            Request::StoreQuery { query } => super::moving::read(&self.context, &query).await?,
-            Request::Operation { name, input } => {
-                let entry = operations::entries().find(|entry| entry.spec.name == name);
-                let entry = entry.with_context(|| format!("{UNKNOWN_REQUEST}: {name}"))?;
-                let performed = (entry.perform)(&self.operations, &Caller::operator(), input.0).await?;
-                Answer::Operation { output: serde_json::from_slice(&performed.json)? }
-            }
-            Request::LogFilter { filter } => {
-                let log = self.reloader.as_ref().context("the log is not this node's own")?.log();
-                if let Some(filter) = filter {
-                    log.set(LogFilter::parse(&filter)?);
-                    tracing::info!(filter, "log filter changed by an operator");
-                }
-                Answer::LogFilter { filter: log.text() }
-            }
+    fn perform(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Answer>> {
+        Box::pin(async move {
+            let mut gate = Gate::new(self);
+            let answer = Box::pin(adapters::answer(&mut gate, request)).await;
+            gate.finish(answer.as_ref().err()).await;
+            answer
         })
     }
 
+    /// Handles a request from the user of this process, for a single server that is not running.
+    ///
+    /// # Errors
+    /// The request has failed.
+    pub async fn answer_offline(&self, request: Request) -> anyhow::Result<Answer> {
+        static NAME: tokio::sync::OnceCell<String> = tokio::sync::OnceCell::const_new();
+        let answering = async {
+            match request {
+                // Without a timeout, because nothing would go on with it.
+                Request::UserDelete { jid } => adapters::delete_user(&Gate::new(self), jid).await,
+                request => self.perform(request).await,
+            }
+        };
+        OPERATOR_NAME.scope(NAME.get_or_init(operator::own_name).await.clone(), answering).await
+    }
+
     /// Slots for test files of a domain.
-    async fn upload_check(&self, domain: String) -> UploadCheck {
+    pub(super) async fn upload_check(&self, domain: String) -> UploadCheck {
         let slot = async |size| {
             let slot = test_slot(&self.context, &domain, size).await?;
             Ok(CheckedSlot { size, put: slot.put, authorization: slot.authorization, get: slot.get })
@@ -269,11 +113,11 @@ impl NodeAdmin {
         UploadCheck { domain: domain.clone(), small: small.ok(), large: large.ok(), problem }
     }
 
-    fn account(&self, jid: &str) -> anyhow::Result<BareJid> {
+    pub(super) fn account(&self, jid: &str) -> anyhow::Result<BareJid> {
         account_address(jid, &self.context.config().xmpp.domains)
     }
 
-    fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
+    pub(super) fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
         let parsed =
             althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
         let (routes, status) = (&self.context.routes, (self.operations.status)());
@@ -309,23 +153,6 @@ impl NodeAdmin {
     }
 }
 
-/// The entry of the audit log for a request that is no operation, and changes or copies data.
-fn audited_action(request: &Request) -> Option<audit::Action> {
-    let operation = match request {
-        Request::DatabaseTakeOver { .. } => "take_over_database",
-        Request::Reload => "reload",
-        Request::BackupBegin { .. } => "backup",
-        Request::RestoreFinish { .. } => "restore",
-        Request::Import { .. } => "import",
-        Request::RenewCertificates { .. } => "renew_certificates",
-        Request::LogFilter { filter: Some(_) } => "set_log_filter",
-        _ => return None,
-    };
-    // An import has many requests.
-    let is_pending = matches!(request, Request::Import { .. });
-    Some(audit::Action { operation, targets: Vec::new(), is_pending, is_forced: false })
-}
-
 fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
     SessionReport {
         jid: jid.to_string(),
@@ -342,25 +169,13 @@ fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
 impl AdminBackend for NodeAdmin {
     althing_engine::async_method!(
         fn answer<'a>(&'a self, request: Request) -> Answer {
-            self.answer_request(request)
+            let failed = |error: anyhow::Error| Answer::Failed { reason: format!("{error:#}") };
+            self.perform(request).map(move |answer| answer.unwrap_or_else(failed)).boxed()
         }
     );
 
     fn abandon_backup(&self, id: u64) {
         self.backups.end(&self.context, id);
-    }
-}
-
-impl NodeAdmin {
-    fn answer_request(&self, request: Request) -> BoxFuture<'_, Answer> {
-        Box::pin(async move {
-            let action = audited_action(&request);
-            let answer = self.perform(request).await;
-            if let Some(action) = action.filter(|_| answer.is_ok()) {
-                audit::record(&self.context, &Caller::operator(), action).await;
-            }
-            answer.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
-        })
     }
 }
 

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::Reached;
 pub use crate::operations::server::ListedBan;
-use crate::operations::server::{AddBan, AddedBan, ListBans, RemoveBan, RemovedBan};
-use crate::operations::values::Limit;
-use crate::operations::{Caller, Error, Operations};
 
 /// A request about bans.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,24 +50,4 @@ pub enum BanAnswer {
         /// The bans.
         bans: Vec<ListedBan>,
     },
-}
-
-/// Answers a request.
-pub(super) async fn answer(operations: &Operations, request: BanRequest) -> Result<BanAnswer, Error> {
-    let caller = &Caller::operator();
-    Ok(match request {
-        BanRequest::Add { network, duration_s, reason } => {
-            let added = operations.run(caller, AddBan { network, duration_s, reason }).await?;
-            let AddedBan { ban, sessions, unanswered } = added;
-            BanAnswer::Added { ban, reached: Reached { sessions, unanswered } }
-        }
-        BanRequest::Remove { network } => {
-            let RemovedBan { network, unanswered } = operations.run(caller, RemoveBan { network }).await?;
-            BanAnswer::Removed { network, unanswered }
-        }
-        BanRequest::List => {
-            let all = ListBans { after: None, limit: Limit(althing_storage::MAX_BANS) };
-            BanAnswer::Bans { bans: operations.run(caller, all).await?.items }
-        }
-    })
 }

@@ -4,12 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::Group;
 
-use crate::operations::groups::{
-    AddGroupMember, CreateGroup, DeleteGroup, GetGroup, ListGroups, RemoveGroupMember,
-};
-use crate::operations::values::Limit;
-use crate::operations::{Caller, Error, Operations};
-
 /// A request about groups.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -82,36 +76,4 @@ pub struct ListedMember {
     pub jid: String,
     /// `member`, or `joining` or `leaving` until all rosters are updated.
     pub state: String,
-}
-
-/// Answers a request.
-pub(super) async fn answer(operations: &Operations, request: GroupRequest) -> Result<GroupAnswer, Error> {
-    let caller = &Caller::operator();
-    Ok(match request {
-        GroupRequest::Create { group } => {
-            GroupAnswer::Done { changed: operations.run(caller, CreateGroup { group }).await?.changed }
-        }
-        GroupRequest::Delete { group } => {
-            let progress = operations.run(caller, DeleteGroup { group }).await?;
-            GroupAnswer::Done { changed: progress.waiting_for.is_none() }
-        }
-        GroupRequest::SetMember { group, jid, is_member: true } => {
-            let added = operations.run(caller, AddGroupMember { group, user: jid }).await?;
-            GroupAnswer::Member { changed: added.changed, skipped: added.skipped }
-        }
-        GroupRequest::SetMember { group, jid, is_member: false } => {
-            let removed = operations.run(caller, RemoveGroupMember { group, user: jid }).await?;
-            GroupAnswer::Member { changed: removed.changed, skipped: 0 }
-        }
-        GroupRequest::List { after } => {
-            let page = operations.run(caller, ListGroups { after, limit: Limit(Limit::MAX) }).await?;
-            let groups = page.items.into_iter().map(|item| Group { name: item.group, members: item.members });
-            GroupAnswer::Groups { groups: groups.collect(), more: page.next.is_some() }
-        }
-        GroupRequest::Show { group } => {
-            let members = operations.run(caller, GetGroup { group }).await?.members.into_iter();
-            let members = members.map(|member| ListedMember { jid: member.user, state: member.state });
-            GroupAnswer::Members { members: members.collect() }
-        }
-    })
 }

@@ -98,26 +98,28 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Answers an encoded query of the store.
-pub(super) async fn read(node: &NodeContext, query: &[u8]) -> anyhow::Result<Answer> {
-    let query = Query::decode(query).context("the command is of another release than the node")?;
+/// Whether an import asks this query. Any other one belongs to an export, which older command lines do not announce.
+pub(super) fn is_for_import(query: &Query) -> bool {
+    matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
+        || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
+        || matches!(query, Query::ReadRoomRows(_) | Query::GetUploads(_))
+}
+
+/// Answers a query of the store.
+pub(super) async fn read(node: &NodeContext, query: Query) -> anyhow::Result<Answer> {
     check_version(node, query.since())?;
     Ok(Answer::StoreAnswer { bytes: node.storage.backend.ask(query).await?.encode()? })
 }
 
 /// Makes a change. It can be repeated, even if its result is unknown.
-async fn run(
-    node: &NodeContext,
-    change: impl Change<Outcome = Vec<Imported>> + Clone,
-) -> anyhow::Result<Vec<Imported>> {
+pub(super) async fn run<C: Change + Clone>(node: &NodeContext, change: C) -> anyhow::Result<C::Outcome> {
     let began = Instant::now();
     loop {
         match node.storage.run(change.clone()).await {
-            Err(error) if error.is_transient() && began.elapsed() < RETRY_PERIOD => {
-                tokio::time::sleep(RETRY_DELAY).await
-            }
-            outcomes => return Ok(outcomes?),
+            Err(error) if error.is_transient() && began.elapsed() < RETRY_PERIOD => {}
+            outcome => return Ok(outcome?),
         }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

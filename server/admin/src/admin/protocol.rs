@@ -12,13 +12,15 @@ use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{DeviceId, Secret};
-use althing_storage::{DiskFile, Usage};
+use althing_storage::DiskFile;
 
 use super::servers::ServersReport;
 use super::status::ClusterStatus;
 use crate::backup::file::Head;
 use crate::database::report::DatabaseReport;
 pub use crate::operations::server::{NodeStatistics, StatisticsReport, TopAccount, TopAccountsReport};
+pub use crate::operations::sessions::ReachedSessions as Reached;
+pub use crate::operations::users::StoredData as DataUsage;
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
@@ -343,6 +345,12 @@ pub enum Request {
         #[serde(with = "base64")]
         command: Bytes,
     },
+    /// Tells the audit log what the following queries export: [`Answer::Done`].
+    #[serde(rename = "export_begin.1")]
+    ExportBegin {
+        /// Addresses, or `accounts`, `rooms` or `groups` for all of a kind.
+        targets: Vec<String>,
+    },
     /// Reads from the store, for an import or export: [`Answer::StoreAnswer`].
     #[serde(rename = "store_query.1")]
     StoreQuery {
@@ -587,23 +595,6 @@ pub enum Answer {
     },
 }
 
-/// How much data of one kind the store has for an account.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataUsage {
-    /// The kind of data.
-    pub data: String,
-    /// The number of rows.
-    pub rows: u64,
-    /// The size in bytes before compression.
-    pub bytes: u64,
-}
-
-impl From<Usage> for DataUsage {
-    fn from(Usage { concern, rows, bytes }: Usage) -> Self {
-        DataUsage { data: concern, rows, bytes }
-    }
-}
-
 /// The result of a configuration reload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadReport {
@@ -684,15 +675,6 @@ pub struct ListedDetails {
     pub transport: Option<String>,
     /// Whether the connection uses TLS.
     pub tls: Option<bool>,
-}
-
-/// How many sessions a request has reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reached {
-    /// Number of sessions.
-    pub sessions: u64,
-    /// Number of nodes or sessions that have not answered.
-    pub unanswered: usize,
 }
 
 /// What is necessary to test the file upload of a domain.

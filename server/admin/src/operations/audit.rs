@@ -1,16 +1,22 @@
-//! Writes changes to the audit log. That happens after the change, so an operator can act while the store does not answer.
+//! Writes changes and their outcomes to the audit log. That happens afterwards, so an operator can act while the store is down.
 
+use std::collections::VecDeque;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use althing_engine::core::context::NodeContext;
-use althing_storage::{AuditedAction, EventKind, GetEventSwitch, RecordAction, StorageError};
+use althing_storage::{
+    AuditedAction, Command, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
+};
 
-use super::{Caller, Role};
+use super::caller::{Caller, Role};
+use super::error::ErrorKind;
 
 /// How long the answer to the caller waits for the record.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
@@ -18,86 +24,175 @@ const ANSWER_DELAY: Duration = Duration::from_secs(1);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_WAITING_RECORDS: usize = 1_024;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A caller that repeats a call for unfinished work within this time only watches it.
-const WATCH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long unfinished work and failures are remembered, so that repeated calls do not flood the log, and how many.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_REMEMBERED: usize = 256;
+/// Maximum number of targets in a record, and of characters of each.
+const MAX_TARGETS: usize = 32;
+const MAX_TARGET_CHARS: usize = 512;
 
 /// The records of a node that are not written yet.
 pub(crate) struct Audit {
     permits: Arc<Semaphore>,
-    /// The last action whose work has gone on after its call, and the time of that call.
-    unfinished: Mutex<Option<(AuditedAction, Instant)>>,
+    recent: Mutex<VecDeque<RecentCall>>,
+}
+
+struct RecentCall {
+    action: AuditedAction,
+    failure: Option<ErrorKind>,
+    at: Instant,
 }
 
 impl Default for Audit {
     fn default() -> Self {
-        Audit { permits: Arc::new(Semaphore::new(MAX_WAITING_RECORDS)), unfinished: Mutex::default() }
+        Audit { permits: Arc::new(Semaphore::new(MAX_WAITING_RECORDS)), recent: Mutex::default() }
     }
 }
 
-/// A change that was made.
-pub(crate) struct Action {
-    pub(crate) operation: &'static str,
-    pub(crate) targets: Vec<String>,
-    /// Whether the caller repeats its request until the work is done.
-    pub(crate) is_pending: bool,
-    /// Whether it is recorded whatever the switch says, because it has turned the audit log off.
-    pub(crate) is_forced: bool,
+/// How a call has ended. An action can take many calls, and gets one record unless it fails later.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The action is complete.
+    Done,
+    /// A new action has begun. Its further calls are `Pending`, and have no targets.
+    Begun,
+    /// More calls may follow.
+    Pending,
+    /// Another call of this action writes the record.
+    Step,
+    Failed(ErrorKind),
 }
 
 impl Audit {
-    /// Whether the action continues the previous unfinished one.
-    fn is_repeated(&self, action: &AuditedAction, is_pending: bool) -> bool {
-        let mut unfinished = self.unfinished.lock();
-        let same = unfinished.take_if(|(earlier, _)| *earlier == *action);
-        if is_pending {
-            *unfinished = Some((action.clone(), Instant::now()));
+    /// Remembers a call. Returns whether it needs a record.
+    fn note(&self, action: &AuditedAction, outcome: Outcome, failure: Option<ErrorKind>) -> bool {
+        let (mut recent, mut action) = (self.recent.lock(), action.clone());
+        if outcome == Outcome::Begun {
+            action.targets.clear();
         }
-        same.is_some_and(|(_, called)| called.elapsed() < WATCH_INTERVAL)
+        recent.retain(|call| call.at.elapsed() < REPEAT_INTERVAL);
+        let same = recent.iter().position(|call| call.failure == failure && call.action == action);
+        if outcome == Outcome::Step || (failure.is_some() && same.is_some()) {
+            return false;
+        }
+        let earlier = same.and_then(|position| recent.remove(position));
+        if outcome != Outcome::Done {
+            recent.push_front(RecentCall { action, failure, at: Instant::now() });
+            recent.truncate(MAX_REMEMBERED);
+        }
+        earlier.is_none() || outcome == Outcome::Begun
     }
 }
 
-/// Records an action if the audit log is on. Returns when that is done, or after [`ANSWER_DELAY`].
-pub(crate) async fn record(node: &Arc<NodeContext>, caller: &Caller, action: Action) {
-    let role = match caller.role {
-        Role::Operator => "operator",
-        Role::Administrator => "administrator",
-        Role::Key { .. } => "key",
-        // It acts for its users, whose own changes are not recorded either.
-        Role::Component { .. } => return,
-    };
-    let Action { operation, targets, is_pending, is_forced } = action;
-    let action = AuditedAction {
-        operation: operation.to_owned(),
-        role: role.to_owned(),
-        caller: caller.name.clone(),
-        node: node.config().node.name.clone(),
-        targets,
-    };
-    let audit = node.state::<Audit>();
-    if !node.storage.has_events() || audit.is_repeated(&action, is_pending) {
-        return;
+/// The record of a running call. If it is dropped, after a timeout or a disconnect, the outcome is recorded as unknown.
+pub(crate) struct Record(Mutex<Option<Draft>>);
+
+struct Draft {
+    node: Arc<NodeContext>,
+    action: AuditedAction,
+    cause: Option<String>,
+    is_forced: bool,
+}
+
+impl Record {
+    pub(crate) fn begin(node: &Arc<NodeContext>, caller: &Caller, operation: &str) -> Self {
+        let role = match caller.role {
+            Role::Operator => "operator",
+            Role::Administrator => "administrator",
+            Role::Key { .. } => "key",
+            // It acts for its users, whose own changes are not recorded either.
+            Role::Component { .. } => return Record::none(),
+        };
+        let action = AuditedAction {
+            operation: operation.to_owned(),
+            role: role.to_owned(),
+            caller: caller.name.clone(),
+            node: node.config().node.name.clone(),
+            targets: Vec::new(),
+        };
+        let draft = Draft { node: Arc::clone(node), action, cause: caller.cause(), is_forced: false };
+        Record(Mutex::new(Some(draft)))
     }
-    let Ok(permit) = Arc::clone(&audit.permits).try_acquire_owned() else {
-        return give_up(node, &StorageError::Busy);
-    };
-    let (node, change) = (Arc::clone(node), RecordAction { action, time: node.now(), cause: caller.cause() });
-    let writing = tokio::spawn(async move {
-        let (_permit, deadline) = (permit, Instant::now() + RECORD_TIMEOUT);
-        while let Err(error) = write(&node, &change, is_forced).await {
-            if Instant::now() >= deadline || error == StorageError::Closed {
-                return give_up(&node, &error);
+
+    /// For a call that is not audited.
+    pub(crate) fn none() -> Self {
+        Record(Mutex::new(None))
+    }
+
+    pub(crate) fn name_target(&self, target: &dyn Display) {
+        if let Some(Draft { action, .. }) = self.0.lock().as_mut() {
+            let target: String = target.to_string().chars().take(MAX_TARGET_CHARS).collect();
+            if action.targets.len() < MAX_TARGETS && !action.targets.contains(&target) {
+                action.targets.push(target);
             }
-            sleep(RETRY_DELAY).await;
         }
-    });
-    let _goes_on = timeout(ANSWER_DELAY, writing).await;
+    }
+
+    /// Has the call recorded even if it turns the audit log off.
+    pub(super) fn force(&self) {
+        if let Some(draft) = self.0.lock().as_mut() {
+            draft.is_forced = true;
+        }
+    }
+
+    /// Writes the record if the audit log is on. Returns when that is done, or after [`ANSWER_DELAY`].
+    pub(crate) async fn finish(mut self, outcome: Outcome) {
+        let is_outage = matches!(outcome, Outcome::Failed(ErrorKind::Unavailable | ErrorKind::Unknown));
+        if let Some(writing) = self.submit(outcome).filter(|_| !is_outage) {
+            let _goes_on = timeout(ANSWER_DELAY, writing).await;
+        }
+    }
+
+    /// Starts writing the record, if one is needed.
+    pub(crate) fn submit(&mut self, outcome: Outcome) -> Option<JoinHandle<()>> {
+        let Draft { node, action, cause, is_forced } = self.0.get_mut().take()?;
+        let failure = if let Outcome::Failed(kind) = outcome { Some(kind) } else { None };
+        let audit = node.state::<Audit>();
+        if !audit.note(&action, outcome, failure) {
+            return None;
+        }
+        // During an outage, an application's failing calls must leave room for the operator's repairs.
+        let has_room = failure.is_none() || audit.permits.available_permits() > MAX_WAITING_RECORDS / 2;
+        let Some(permit) = Arc::clone(&audit.permits).try_acquire_owned().ok().filter(|_| has_room) else {
+            give_up(&node, &StorageError::Busy);
+            return None;
+        };
+        let (runtime, record) = (node.runtime.clone(), RecordAction { action, time: node.now(), cause });
+        Some(runtime.spawn(async move {
+            let (_permit, deadline) = (permit, Instant::now() + RECORD_TIMEOUT);
+            while let Err(error) = write(&node, record.clone(), failure, is_forced).await {
+                if Instant::now() >= deadline || error == StorageError::Closed {
+                    return give_up(&node, &error);
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        }))
+    }
 }
 
-async fn write(node: &NodeContext, change: &RecordAction, is_forced: bool) -> Result<(), StorageError> {
-    if is_forced || node.storage.ask(GetEventSwitch).await?.contains(EventKind::Audit) {
-        node.storage.run(change.clone()).await?;
+impl Drop for Record {
+    fn drop(&mut self) {
+        self.submit(Outcome::Failed(ErrorKind::Unknown));
     }
-    Ok(())
+}
+
+async fn write(
+    node: &NodeContext,
+    record: RecordAction,
+    failure: Option<ErrorKind>,
+    is_forced: bool,
+) -> Result<(), StorageError> {
+    if !node.storage.has_events() {
+        // A node without a lease may not know the versions of the other members yet.
+        return if node.lease.holds() { Ok(()) } else { Err(StorageError::Busy) };
+    }
+    if !is_forced && !node.storage.ask(GetEventSwitch).await?.contains(EventKind::Audit) {
+        return Ok(());
+    }
+    let Some(kind) = failure else { return node.storage.run(record).await };
+    let change = RecordFailedAction { record, outcome: kind.name().to_owned() };
+    let is_known = node.storage.engine.has_version(Command::from(change.clone()).since());
+    if is_known { node.storage.run(change).await } else { Ok(()) }
 }
 
 fn give_up(node: &NodeContext, error: &StorageError) {

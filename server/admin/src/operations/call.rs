@@ -3,26 +3,14 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::new_accounts::Lookup;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 use althing_storage::{GetAccount, StorageError};
 
+use super::audit::Record;
 use super::{Caller, Error, Method, Operations, Role, Scope, parse_account, parse_address, parse_domain};
-
-/// Maximum number of targets in a record of the audit log, and of characters of each.
-const MAX_TARGETS: usize = 32;
-const MAX_TARGET_CHARS: usize = 512;
-
-/// What an operation tells the audit log.
-#[derive(Default)]
-pub(super) struct AuditNotes {
-    pub(super) targets: Vec<String>,
-    pub(super) is_forced: bool,
-}
 
 /// One call of an operation.
 pub struct Call<'a> {
@@ -33,26 +21,14 @@ pub struct Call<'a> {
     /// Who calls.
     pub caller: &'a Caller,
     pub(super) method: Method,
-    pub(super) audit: Mutex<AuditNotes>,
+    pub(super) audit: Record,
 }
 
 impl Call<'_> {
-    /// Names something that the operation changes, for the audit log. It must be neither a secret nor a user's text. The accounts,
-    /// rooms and domains that the other methods check are named already.
+    /// Names something that the operation changes, for the audit log. It must be neither a secret nor a user's text, even if
+    /// the call fails. The accounts, rooms and domains that the other methods check are named already.
     pub fn name_target(&self, target: impl Display) {
-        if self.method == Method::Get {
-            return;
-        }
-        let target: String = target.to_string().chars().take(MAX_TARGET_CHARS).collect();
-        let targets = &mut self.audit.lock().targets;
-        if targets.len() < MAX_TARGETS && !targets.contains(&target) {
-            targets.push(target);
-        }
-    }
-
-    /// Has the operation recorded, even if it turns the audit log off.
-    pub(super) fn force_audit(&self) {
-        self.audit.lock().is_forced = true;
+        self.audit.name_target(&target);
     }
 
     /// Parses the address of an account that the operation reads, changes or acts as. The account need not exist.

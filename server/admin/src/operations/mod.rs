@@ -40,6 +40,7 @@ use althing_storage::with_cause;
 
 use crate::admin::members::Members;
 use crate::admin::status::StatusSource;
+use audit::{Outcome, Record};
 
 pub use addresses::{parse_account, parse_address, parse_domain};
 pub use call::Call;
@@ -122,13 +123,9 @@ impl Operations {
     /// The caller lacks the scope, or the operation has failed.
     pub async fn run<O: Operation>(&self, caller: &Caller, operation: O) -> Result<O::Output, Error> {
         let began = Instant::now();
-        let call = Call {
-            node: &self.node,
-            operations: self,
-            caller,
-            method: O::SPEC.method,
-            audit: Default::default(),
-        };
+        let audit =
+            if O::IS_AUDITED { Record::begin(&self.node, caller, O::SPEC.name) } else { Record::none() };
+        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method, audit };
         let result = match caller.need(O::SPEC.scope) {
             // Boxed, so that adapters which call many operations have small futures.
             Ok(()) => with_cause(caller.cause(), Box::pin(operation.run(&call))).await,
@@ -136,11 +133,12 @@ impl Operations {
         };
         let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
         self.node.metrics.operations.record(O::SPEC.name, outcome, began.elapsed());
-        if let Some(is_pending) = result.as_ref().ok().filter(|_| O::IS_AUDITED).map(O::is_pending) {
-            let call::AuditNotes { targets, is_forced } = call.audit.into_inner();
-            let action = audit::Action { operation: O::SPEC.name, targets, is_pending, is_forced };
-            Box::pin(audit::record(&self.node, caller, action)).await;
-        }
+        let outcome = match &result {
+            Ok(output) if O::is_pending(output) => Outcome::Pending,
+            Ok(_) => Outcome::Done,
+            Err(error) => Outcome::Failed(error.kind),
+        };
+        Box::pin(call.audit.finish(outcome)).await;
         result
     }
 }

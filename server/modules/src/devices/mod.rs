@@ -1,14 +1,11 @@
 //! XEP-0494: Client Access Management. Users list the clients that have access to their account, and revoke their tokens.
-//! `commands.rs` offers the same as ad-hoc commands, which more clients support.
-
-mod commands;
+//! Ad-hoc commands, which more clients support, offer the same.
 
 use std::sync::Arc;
 
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::devices;
 use althing_engine::auth::devices::{DeviceList, DeviceState, ListedDevice};
-use althing_engine::core::command::Command;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
@@ -47,10 +44,6 @@ impl Module for Devices {
 
     fn features(&self, _: &View<'_>) -> Vec<Feature> {
         vec![Feature { var: CAM, at: At::OWN_ACCOUNT }]
-    }
-
-    fn commands(&self) -> &'static [&'static dyn Command] {
-        commands::COMMANDS
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
@@ -105,7 +98,7 @@ async fn answer(
 }
 
 /// Revokes in a task of its own, because the session that asks may be among those that end.
-async fn revoke(
+pub async fn revoke(
     node: &Arc<NodeContext>,
     user: &BareJid,
     device: Option<DeviceId>,

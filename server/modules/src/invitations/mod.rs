@@ -4,7 +4,6 @@
 //! |-------------------|------------------------------------------------------------------|
 //! | `mod.rs`          | creates, finds and deletes invitations                           |
 //! | `link.rs`         | tokens, and the links that contain them                          |
-//! | `commands.rs`     | the ad-hoc commands with which users invite                      |
 //! | `registration.rs` | creates the account of an invitee (XEP-0445)                     |
 //! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
 //! | `reset.rs`        | links that reset the password of an existing account             |
@@ -12,7 +11,6 @@
 //! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
 //! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
 
-mod commands;
 mod http;
 mod language;
 mod link;
@@ -24,7 +22,6 @@ mod texts;
 
 use std::time::Duration;
 
-use althing_engine::core::command::Command;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -37,7 +34,7 @@ use super::{Module, Spec};
 pub use http::answer;
 pub use link::{ID_BYTES, Links, Token, id_of};
 pub use page::qr_code;
-pub use registration::Preauth;
+pub use registration::{Preauth, stanza_error};
 pub use reset::create_reset_link;
 
 /// The module.
@@ -60,10 +57,6 @@ pub(super) struct Invitations;
 impl Module for Invitations {
     fn spec(&self) -> Spec {
         SPEC
-    }
-
-    fn commands(&self) -> &'static [&'static dyn Command] {
-        &[&commands::Invite, &commands::CreateAccount]
     }
 }
 
@@ -115,7 +108,7 @@ pub struct Created {
 }
 
 /// Whether invitations can be created and used.
-fn is_enabled(node: &NodeContext) -> bool {
+pub fn is_enabled(node: &NodeContext) -> bool {
     node.config().invitations.enabled && node.storage.has_invitations()
 }
 
@@ -134,7 +127,7 @@ fn may_give_away(node: &NodeContext, creator: Option<&BareJid>, user: &BareJid) 
 }
 
 /// Whether the invitations of `creator` can create accounts.
-fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> bool {
+pub fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> bool {
     node.config().invitations.by_users || is_privileged(node, creator)
 }
 

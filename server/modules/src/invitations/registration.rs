@@ -175,7 +175,7 @@ pub(crate) fn counted_as(error: &InvitationError) -> Registration {
 }
 
 /// The answer to a client. A failure of the server is only logged.
-pub(crate) fn stanza_error(error: &InvitationError) -> StanzaError {
+pub fn stanza_error(error: &InvitationError) -> StanzaError {
     use InvitationRefusal::{Expired, NameTaken, OtherName, RosterFull, TooMany, Unknown, Unsuitable, Used};
 
     let condition = match error {

@@ -17,12 +17,10 @@
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
 //! | `purge.rs` | removes all messages of one user |
-//! | `commands.rs` | the same as ad-hoc commands |
 //! | `erasure.rs` | removes one user from all rows of a room |
 //! | `export.rs` | PURE: the settings of a room for an export |
 
 mod actor;
-mod commands;
 pub mod erasure;
 pub mod export;
 mod followers;
@@ -44,7 +42,6 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 
 use althing_base::config::Config;
-use althing_engine::core::command::Command;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
@@ -128,10 +125,6 @@ impl Module for Rooms {
         state.add(LocalRooms(submit));
         state.add(RoomReachability(other_servers::report_reachability));
         Ok(())
-    }
-
-    fn commands(&self) -> &'static [&'static dyn Command] {
-        commands::COMMANDS
     }
 
     /// §6.1.

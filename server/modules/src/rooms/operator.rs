@@ -25,8 +25,8 @@ use althing_storage::{
     StorageError,
 };
 
-pub use super::options::Options;
-use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, PREFIX};
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT};
+pub use super::options::{Options, PREFIX};
 use super::room::Settings;
 pub use super::room::{Erasure, Hat, Member};
 use super::stored::{self, Interruption};

@@ -11,7 +11,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 /// The `FORM_TYPE` of the form.
 pub(super) const FORM_TYPE: &str = "http://jabber.org/protocol/muc#roomconfig";
 /// The names of the fields begin with this.
-pub(super) const PREFIX: &str = "muc#roomconfig_";
+pub const PREFIX: &str = "muc#roomconfig_";
 
 /// Maximum size of a text in the configuration, in bytes.
 const MAX_TEXT_BYTES: usize = 1_024;
@@ -106,7 +106,7 @@ impl Options {
     }
 
     /// The form with the current values.
-    pub(super) fn form(&self) -> Form {
+    pub fn form(&self) -> Form {
         let field =
             |kind, name: &str, label: &str| Field::new(kind, format!("{PREFIX}{name}")).labelled(label);
         let text = |name, label, value: &str| field(FieldKind::TextSingle, name, label).value(value);

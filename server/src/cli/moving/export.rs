@@ -18,6 +18,7 @@ use althing_engine::routing::messages::inbox::with_id_and_delay;
 use althing_engine::session::state::roster_pushes::item_element;
 use althing_modules::{archived_id, write_archive_preferences, write_privacy_rule};
 use althing_node::admin::account_address;
+use althing_node::admin::protocol::Request;
 use althing_proto::form::{Field, Form, FormKind};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -133,6 +134,12 @@ fn write_all(
     args: &ExportArgs,
     only: Option<&BareJid>,
 ) -> anyhow::Result<(Counts, Vec<UploadedFile>)> {
+    let has_all_accounts = only.is_none() && args.room.is_empty() && !args.rooms && !args.groups;
+    let kinds = [("accounts", has_all_accounts), ("rooms", args.rooms), ("groups", args.groups)];
+    let kinds = kinds.into_iter().filter(|(_, is_exported)| *is_exported).map(|(kind, _)| kind.to_owned());
+    let targets = kinds.chain(only.into_iter().chain(&args.room).map(BareJid::to_string)).collect();
+    // An older node does not know this request. After any other error, the first query fails too.
+    drop(store.send(Request::ExportBegin { targets }));
     let (start, end) = (args.since, args.until);
     let mut export = Export {
         store,
@@ -145,7 +152,7 @@ fn write_all(
     };
     writeln!(export.out.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
     export.out.start("server-data", PIE, &[])?;
-    if only.is_some() || args.room.is_empty() && !args.rooms && !args.groups {
+    if only.is_some() || has_all_accounts {
         export.accounts(only)?;
     }
     export.named_rooms(&args.room)?;

@@ -36,17 +36,9 @@ impl Store {
 
     /// Answers a query.
     pub(super) fn ask<Q: Asked>(&mut self, question: Q) -> anyhow::Result<Q::Answer> {
-        let node = match &mut self.source {
-            AccountSource::Store(accounts) => {
-                return Ok(self.runner.block_on(accounts.storage().ask(question))?);
-            }
-            AccountSource::Node(node) => node,
-        };
         let query: Query = question.into();
         let request = Request::StoreQuery { query: query.encode()? };
-        let Answer::StoreAnswer { bytes } = self.runner.block_on(node.ask(&request))? else {
-            bail!(OTHER_ANSWER)
-        };
+        let Answer::StoreAnswer { bytes } = self.send(request)? else { bail!(OTHER_ANSWER) };
         Q::answer(storage::Answer::decode(&bytes)?).context(OTHER_ANSWER)
     }
 
@@ -65,16 +57,8 @@ impl Store {
 
     /// Stores a batch.
     pub(super) fn import(&mut self, import: UpdateImport) -> anyhow::Result<Vec<Imported>> {
-        let node = match &mut self.source {
-            AccountSource::Store(accounts) => {
-                return Ok(self.runner.block_on(accounts.storage().run(import))?);
-            }
-            AccountSource::Node(node) => node,
-        };
         let request = Request::Import { command: Command::from(import).encode()? };
-        let Answer::Imported { outcomes } = self.runner.block_on(node.ask(&request))? else {
-            bail!(OTHER_ANSWER)
-        };
+        let Answer::Imported { outcomes } = self.send(request)? else { bail!(OTHER_ANSWER) };
         Ok(outcomes)
     }
 
@@ -90,18 +74,17 @@ impl Store {
         matches!(self.source, AccountSource::Node(_))
     }
 
-    /// Sends a request that only a running node can answer.
-    fn ask_node(&mut self, request: &Request) -> anyhow::Result<Answer> {
-        let AccountSource::Node(node) = &mut self.source else { bail!("the server does not run") };
-        self.runner.block_on(node.ask(request))
+    /// Sends a request of the admin socket.
+    pub(super) fn send(&mut self, request: Request) -> anyhow::Result<Answer> {
+        self.runner.block_on(self.source.ask(request))
     }
 
     /// Adds a user to a shared roster group, which is created if necessary. Returns the reason if not all members are contacts of
     /// the user now.
     pub(super) fn add_to_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<Option<String>> {
-        self.ask_node(&Request::Group { action: GroupRequest::Create { group: group.to_owned() } })?;
+        self.send(Request::Group { action: GroupRequest::Create { group: group.to_owned() } })?;
         let add = GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: true };
-        Ok(match self.ask_node(&Request::Group { action: add }) {
+        Ok(match self.send(Request::Group { action: add }) {
             Ok(Answer::Group { result: GroupAnswer::Member { skipped: 0, .. } }) => None,
             Ok(_) => Some(
                 "a roster is too full for the members of a group: raise limits.roster_items and import again"
@@ -115,15 +98,15 @@ impl Store {
     pub(super) fn remove_from_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<()> {
         let action =
             GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: false };
-        self.ask_node(&Request::Group { action }).map(drop)
+        self.send(Request::Group { action }).map(drop)
     }
 
     /// Writes a piece of an uploaded file. After the last one, it returns when a majority of the replicas has the file.
     pub(super) fn write_file(&mut self, file: DiskFile, from: u64, piece: Vec<u8>) -> anyhow::Result<()> {
         let is_last = from + piece.len() as u64 == file.size;
-        self.ask_node(&Request::RestoreFile { file, from, bytes: piece.into() })?;
+        self.send(Request::RestoreFile { file, from, bytes: piece.into() })?;
         while is_last
-            && matches!(self.ask_node(&Request::RestoreCopies { file })?, Answer::Done { changed: false })
+            && matches!(self.send(Request::RestoreCopies { file })?, Answer::Done { changed: false })
         {
         }
         Ok(())

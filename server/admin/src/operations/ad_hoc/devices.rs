@@ -6,13 +6,14 @@ use althing_engine::auth::devices::{DeviceList, ListedDevice};
 use althing_engine::auth::tokens::is_offered;
 use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
 use althing_engine::core::context::NodeContext;
+use althing_modules::commands::{failed, is_account, not_acceptable};
 use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use crate::commands::is_account;
-use crate::commands::{failed, not_acceptable};
+use crate::operations::Operation;
+use crate::operations::users::RevokeDevices;
 
 pub(super) const COMMANDS: &[&dyn Command] = &[
     &DeviceCommand {
@@ -94,7 +95,15 @@ impl DeviceCommand {
             call.asker.to_bare()
         };
         if let Some(chosen) = answers.next() {
-            return self.revoke(&call, &user, chosen.all("devices")).await;
+            let revoking = self.revoke(&call, &user, chosen.all("devices"));
+            return super::audited(
+                &call,
+                self.is_for_admins,
+                RevokeDevices::SPEC.name,
+                user.as_str(),
+                revoking,
+            )
+            .await;
         }
         let list = devices::list(&call.node, &user).await.map_err(|error| failed(&error))?;
         let list = list.ok_or_else(|| {
@@ -110,7 +119,7 @@ impl DeviceCommand {
     async fn revoke(self, call: &Call, user: &BareJid, ids: &[String]) -> Result<Step, StanzaError> {
         // All begin at once: the session that asks may end with one of them.
         let chosen = ids.iter().filter_map(|id| DeviceId::parse(id));
-        let all = chosen.map(|device| super::revoke(&call.node, user, Some(device)));
+        let all = chosen.map(|device| althing_modules::devices::revoke(&call.node, user, Some(device)));
         let (mut devices, mut sessions, mut unanswered) = (0, 0, 0);
         for revoked in futures_util::future::join_all(all).await {
             let revoked = revoked.map_err(|error| failed(&error))?;

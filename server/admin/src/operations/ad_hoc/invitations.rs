@@ -3,14 +3,17 @@
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::command::{Call, Command, NextStep, Step};
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations::{
+    Created, Draft, create, id_of, is_enabled, may_create_accounts, stanza_error,
+};
+use althing_modules::new_address;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::InvitationPurpose;
 
-use super::registration::stanza_error;
-use super::{Created, Draft, create, id_of, is_enabled, may_create_accounts};
-use crate::register::new_address;
+use crate::operations::Operation;
+use crate::operations::invitations::CreateInvitation;
 
 /// §5.1: invites a contact, who can also create an account if the configuration permits it.
 pub(super) struct Invite;
@@ -37,7 +40,7 @@ impl Command for Invite {
             true => InvitationPurpose::ContactOrAccount,
             false => InvitationPurpose::Contact,
         };
-        Box::pin(async move { invite(&call.node, draft(&call.asker, purpose)).await })
+        Box::pin(async move { invite(&call, draft(&call.asker, purpose)).await })
     }
 }
 
@@ -78,7 +81,7 @@ impl Command for CreateAccount {
             if answers.has("roster-subscription") && !answers.flag("roster-subscription") {
                 draft.contact = None;
             }
-            invite(&call.node, draft).await
+            invite(&call, draft).await
         })
     }
 }
@@ -96,7 +99,14 @@ fn draft(asker: &Jid, purpose: InvitationPurpose) -> Draft {
     }
 }
 
-async fn invite(node: &NodeContext, draft: Draft) -> Result<Step, StanzaError> {
+async fn invite(call: &Call, draft: Draft) -> Result<Step, StanzaError> {
+    let target = draft.user.as_ref().unwrap_or(&draft.domain).clone();
+    let is_admin = call.node.is_any_admin(&call.asker);
+    super::audited(call, is_admin, CreateInvitation::SPEC.name, target.as_str(), issue(&call.node, draft))
+        .await
+}
+
+async fn issue(node: &NodeContext, draft: Draft) -> Result<Step, StanzaError> {
     let Created { invitation, links } = create(node, draft).await.map_err(|error| stanza_error(&error))?;
     let jid = invitation.creator.as_ref().map(|creator| creator.as_str());
     tracing::info!(jid, invitation = id_of(&invitation.hash), "invitation created by a user");

@@ -1,5 +1,6 @@
 //! XEP-0133: Service Administration. Ad-hoc commands for administrators, to manage accounts and sessions and to send
 //! announcements. All of them act on the whole cluster, and for the administrator of a domain on that domain only.
+//! The commands for reports, invitations, rooms and devices are here too, because their changes are audited.
 //!
 //! Some commands of XEP-0133 are missing:
 //!
@@ -14,18 +15,23 @@ mod add_user;
 mod announce;
 mod change_user_password;
 mod delete_user;
+mod devices;
 mod disable_user;
 mod disabled_users_list;
 mod end_user_session;
+mod invitations;
 mod online_users_list;
 mod online_users_num;
 mod reenable_user;
 mod registered_users_list;
+mod reports;
+mod rooms;
 mod user_lastlogin;
 mod user_roster;
 mod user_stats;
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use althing_cluster::task::{DescribeSession, SessionInfo, TaskReply};
@@ -39,6 +45,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::{Account, GetAccount};
 
+use super::audit::{Outcome, Record};
 use super::users::{ListUsers, ListedUser, PutUser, UserAction};
 use super::values::{Limit, Page};
 use super::{Caller, Error, ErrorKind, Operation, Operations};
@@ -106,7 +113,11 @@ impl Module for Admin {
     }
 
     fn commands(&self) -> &'static [&'static dyn Command] {
-        COMMANDS
+        const FIRST: &[&dyn Command] =
+            &[&reports::ListReports, &invitations::Invite, &invitations::CreateAccount];
+        static ALL: LazyLock<Vec<&'static dyn Command>> =
+            LazyLock::new(|| [FIRST, rooms::COMMANDS, COMMANDS, devices::COMMANDS].concat());
+        &ALL
     }
 }
 
@@ -148,12 +159,36 @@ fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaE
 
 /// Performs an operation for the administrator.
 async fn run<O: Operation>(call: &Call, operation: O) -> Result<O::Output, Error> {
-    let operations = Operations::of(&call.node)?;
+    Operations::of(&call.node)?.run(&caller(call), operation).await
+}
+
+/// Runs a command that ordinary users have too, and records it as `operation` if `is_audited`.
+async fn audited(
+    call: &Call,
+    is_audited: bool,
+    operation: &str,
+    target: &str,
+    work: impl Future<Output = Result<Step, StanzaError>>,
+) -> Result<Step, StanzaError> {
+    let record =
+        if is_audited { Record::begin(&call.node, &caller(call), operation) } else { Record::none() };
+    record.name_target(&target);
+    let result = work.await;
+    let outcome = match result.as_ref().map_err(|error| error.condition) {
+        Ok(_) => Outcome::Done,
+        Err(StanzaCondition::InternalServerError) => Outcome::Failed(ErrorKind::Unknown),
+        Err(_) => Outcome::Failed(ErrorKind::Conflict),
+    };
+    record.finish(outcome).await;
+    result
+}
+
+fn caller(call: &Call) -> Caller {
     let mut caller = Caller::administrator(call.asker.to_bare().to_string());
     if !call.node.is_admin(&call.asker) {
         caller.domains = vec![call.asker.domain().as_str().to_owned()];
     }
-    operations.run(&caller, operation).await
+    caller
 }
 
 /// Disables or enables the accounts in the field `accountjids`.

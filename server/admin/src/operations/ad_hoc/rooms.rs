@@ -3,14 +3,17 @@
 use althing_engine::core::command::{
     Call, Command, ForDomainAdmins, NextStep, NoteKind, SimpleCommand, Step,
 };
+use althing_modules::commands::{max_answer_bytes, size_of};
+use althing_modules::rooms::operator::{
+    self, Change, Options, PASSWORD_OPTION, PREFIX, RoomError, RoomOption, RoomPage,
+};
 use althing_proto::form::{Answers, Field, FieldKind, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use super::operator::{self, Change, PASSWORD_OPTION, RoomError, RoomOption, RoomPage};
-use super::options::{Options, PREFIX};
-use crate::commands::{max_answer_bytes, size_of};
+use super::caller;
+use crate::operations::rooms;
 
 /// The commands, in the order in which they are listed.
 pub(super) const COMMANDS: &[&dyn Command] = &[
@@ -62,7 +65,7 @@ impl ChosenRoom {
     }
 
     async fn change(&self, call: &Call, change: Change) -> Result<Step, StanzaError> {
-        operator::change(&call.node, &self.jid, &change, "an administrator").await.map_err(stanza_error)?;
+        rooms::change(&call.node, &caller(call), &self.jid, &change).await.map_err(stanza_error)?;
         Ok(Step::done().note(NoteKind::Info, format!("{}: {}", self.jid, change.result())))
     }
 }

@@ -106,7 +106,7 @@ impl Operation for SwitchEventKinds {
         let before = enabled_kinds(call).await?;
         call.node.storage.run(SwitchEvents { enable, disable }).await?;
         if before.contains(EventKind::Audit) {
-            call.force_audit();
+            call.audit.force();
         }
         self.enable.iter().for_each(|name| call.name_target(format_args!("+{name}")));
         self.disable.iter().for_each(|name| call.name_target(format_args!("-{name}")));

@@ -22,7 +22,7 @@ const MAX_VALID_S: u64 = 365 * 24 * 60 * 60;
 ///
 /// The link lets one person create an account and choose a password. It is returned only in this response. Requires
 /// `invitations.enabled`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateInvitation {
     /// The address of the new account, or only its name. The invitation reserves it. Without one, the invitee chooses it.

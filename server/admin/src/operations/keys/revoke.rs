@@ -32,10 +32,11 @@ impl Operation for RevokeKey {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        call.name_target(&self.name);
         if !call.node.storage.run(RemoveApiKey { name: self.name.clone() }).await? {
             return Err(Error::not_found(format!("no key is named {}", self.name)));
         }
+        // Not earlier: an unknown name may be the secret, given by mistake.
+        call.name_target(&self.name);
         tracing::info!(key = self.name, "API key revoked by {}", call.caller.role);
         Ok(Changed { changed: true })
     }

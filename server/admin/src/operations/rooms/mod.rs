@@ -14,19 +14,23 @@ mod put_member;
 mod remove_member;
 mod remove_message;
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use althing_modules::rooms::operator::{self, Listed, RoomError, RoomSummary};
+use althing_engine::core::context::NodeContext;
+use althing_modules::rooms::operator::{self, Change, Listed, RoomError, RoomSummary};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza::StanzaCondition;
 
+use super::audit::{Outcome, Record};
 use super::values::{Limit, Page};
-use super::{Call, Entry, Error, ErrorKind, parse_address};
+use super::{Call, Caller, Entry, Error, ErrorKind, Operation, parse_address};
 
 pub use destroy::DestroyRoom;
 pub use get::{GetRoom, Room};
@@ -122,25 +126,56 @@ pub struct RoomMember {
 
 impl From<RoomError> for Error {
     fn from(error: RoomError) -> Self {
-        let kind = match &error {
-            RoomError::Invalid(_) => ErrorKind::Invalid,
-            RoomError::NoRoom(_) | RoomError::NoAccount(_) => ErrorKind::NotFound,
-            RoomError::Refused { condition, .. } => match condition {
-                StanzaCondition::ItemNotFound => ErrorKind::NotFound,
-                StanzaCondition::ResourceConstraint => ErrorKind::Full,
-                StanzaCondition::InternalServerError => ErrorKind::Unavailable,
-                StanzaCondition::BadRequest
-                | StanzaCondition::NotAcceptable
-                | StanzaCondition::PolicyViolation => ErrorKind::Invalid,
-                _ => ErrorKind::Conflict,
-            },
-            RoomError::Unanswered(_) => ErrorKind::Unknown,
-            RoomError::OlderNode => ErrorKind::Unavailable,
-            RoomError::Damaged(_) => ErrorKind::Internal,
-            RoomError::Storage(error) => return error.clone().into(),
-        };
-        Error::new(kind, error)
+        Error::new(kind_of(&error), error)
     }
+}
+
+fn kind_of(error: &RoomError) -> ErrorKind {
+    match error {
+        RoomError::Invalid(_) => ErrorKind::Invalid,
+        RoomError::NoRoom(_) | RoomError::NoAccount(_) => ErrorKind::NotFound,
+        RoomError::Refused { condition, .. } => match condition {
+            StanzaCondition::ItemNotFound => ErrorKind::NotFound,
+            StanzaCondition::ResourceConstraint => ErrorKind::Full,
+            StanzaCondition::InternalServerError => ErrorKind::Unavailable,
+            StanzaCondition::BadRequest
+            | StanzaCondition::NotAcceptable
+            | StanzaCondition::PolicyViolation => ErrorKind::Invalid,
+            _ => ErrorKind::Conflict,
+        },
+        RoomError::Unanswered(_) => ErrorKind::Unknown,
+        RoomError::OlderNode => ErrorKind::Unavailable,
+        RoomError::Damaged(_) => ErrorKind::Internal,
+        RoomError::Storage(error) => Error::from(error.clone()).kind,
+    }
+}
+
+/// Changes a room for the command line or an ad-hoc command, which offer more than the API: hats, and all options of the
+/// configuration form. The caller's rights are checked already. The audit log has the name of the closest API operation.
+pub(crate) async fn change(
+    node: &Arc<NodeContext>,
+    caller: &Caller,
+    room: &BareJid,
+    change: &Change,
+) -> Result<(), RoomError> {
+    let (name, target) = match change {
+        Change::Create { owner, .. } => (PutRoom::SPEC.name, Some(owner.as_str())),
+        Change::Configure(_) | Change::Update(_) => (PutRoom::SPEC.name, None),
+        Change::Affiliate { user, affiliation: Affiliation::None, .. } => {
+            (RemoveRoomMember::SPEC.name, Some(user.as_str()))
+        }
+        Change::Affiliate { user, .. } => (PutRoomMember::SPEC.name, Some(user.as_str())),
+        Change::SetHats { user, .. } => ("set_room_hats", Some(user.as_str())),
+        Change::Kick { nick, .. } => (KickOccupant::SPEC.name, Some(nick.as_str())),
+        Change::Destroy { .. } => (DestroyRoom::SPEC.name, None),
+        Change::Moderate { .. } | Change::Erase(_) => (PurgeRoomMessages::SPEC.name, None),
+    };
+    let record = Record::begin(node, caller, name);
+    [room.as_str()].into_iter().chain(target).for_each(|target| record.name_target(&target));
+    let result = Box::pin(operator::change(node, room, change, &caller.role)).await;
+    let failure = result.as_ref().err().map(kind_of);
+    record.finish(failure.map_or(Outcome::Done, Outcome::Failed)).await;
+    result
 }
 
 /// Parses the user, of any server, or the domain that gets `affiliation`.

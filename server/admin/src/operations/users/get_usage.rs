@@ -36,6 +36,12 @@ pub struct StoredData {
     pub bytes: u64,
 }
 
+impl From<Usage> for StoredData {
+    fn from(Usage { concern, rows, bytes }: Usage) -> Self {
+        StoredData { data: concern, rows, bytes }
+    }
+}
+
 impl Operation for GetUsage {
     type Output = UserUsage;
 
@@ -56,7 +62,6 @@ impl Operation for GetUsage {
         if usage.is_empty() {
             return Err(no_account(&user));
         }
-        let item = |Usage { concern, rows, bytes }| StoredData { data: concern, rows, bytes };
-        Ok(UserUsage { items: usage.into_iter().map(item).collect() })
+        Ok(UserUsage { items: usage.into_iter().map(StoredData::from).collect() })
     }
 }

@@ -74,8 +74,8 @@ async fn all(call: &Call<'_>) -> Result<Vec<Webhook>, Error> {
 }
 
 async fn find(call: &Call<'_>, name: &str) -> Result<Webhook, Error> {
-    call.name_target(name);
-    all(call).await?.into_iter().find(|webhook| webhook.name == name).ok_or_else(|| unknown(name))
+    let found = all(call).await?.into_iter().find(|webhook| webhook.name == name);
+    found.inspect(|_| call.name_target(name)).ok_or_else(|| unknown(name))
 }
 
 fn unknown(name: &str) -> Error {

@@ -35,10 +35,19 @@ impl Authorities {
         Authorities { roots, named: Vec::new() }
     }
 
-    /// Reads the authorities of the system. Blocks.
+    /// Reads the authorities of the system. Those in `SSL_CERT_FILE` count as named by the operator. Blocks.
     #[must_use]
     pub fn of_system() -> Self {
-        Self::new(rustls_native_certs::load_native_certs().certs)
+        let file = std::env::var_os("SSL_CERT_FILE").map(std::path::PathBuf::from);
+        let named = rustls_native_certs::load_certs_from_paths(file.as_deref(), None).certs;
+        let mut public = rustls_native_certs::load_native_certs().certs;
+        public.retain(|certificate| !named.contains(certificate));
+        let mut authorities = Self::new(public);
+        for certificate in named {
+            // The file may be a system bundle, where one unreadable entry must not disable the others.
+            drop(authorities.add(certificate));
+        }
+        authorities
     }
 
     /// Also trusts an authority that the operator has named, or the certificate of the server itself.

@@ -1,34 +1,40 @@
-//! A client for HTTP requests that the server itself sends. It keeps connections for further requests to the same host.
+//! The client for all outgoing HTTP requests, with connection pooling and proxy support.
 
-use std::error::Error as _;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Empty, Full};
-use hyper::body::Incoming;
-use hyper::header::{HOST, HeaderValue};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{DATE, HOST, HeaderMap, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{self, Client};
+use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tower_service::Service;
 
+use althing_proto::time::Timestamp;
 use althing_storage::x509::{self, Authorities, Verifier};
 
-/// How long an unused connection is kept. A request fails if the server closes the connection at the same moment, so this is
+use super::http_proxy::ProxySetting;
+
+/// How long an unused connection is kept. A request is resent if the server closes the connection at the same moment, so this is
 /// less than the time for which servers commonly keep one: 2 s or more.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unused connections to one host.
@@ -89,11 +95,33 @@ impl From<hyper::Error> for HttpError {
 
 impl From<legacy::Error> for HttpError {
     fn from(error: legacy::Error) -> Self {
-        let Some(source) = error.source() else { return HttpError::Http(error.into()) };
-        let own = source.downcast_ref::<ConnectError>().and_then(|failure| failure.0.lock().take());
-        // The pool's own text only names the stage.
-        own.unwrap_or_else(|| HttpError::Http(source.to_string().into()))
+        cause(&error)
     }
+}
+
+/// The cause of an error of the pool or the tunnel, whose own texts only name the stage.
+fn cause(error: &(dyn std::error::Error + 'static)) -> HttpError {
+    let source = error.source().unwrap_or(error);
+    let own = source.downcast_ref::<ConnectError>().and_then(|failure| failure.0.lock().take());
+    own.unwrap_or_else(|| HttpError::Http(source.to_string().into()))
+}
+
+/// Whether body parsers, validators or web application firewalls use `status` to reject a request for its content.
+#[must_use]
+pub fn may_reject_content(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 403 | 406 | 413 | 422)
+}
+
+/// The delay in `Retry-After` (RFC 9110 §10.2.3). A date counts from the response's `Date`, because clocks differ.
+#[must_use]
+pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+    let date = |value: &HeaderValue| httpdate::parse_http_date(value.to_str().ok()?).ok();
+    let value = headers.get(RETRY_AFTER)?;
+    value.to_str().ok()?.parse().ok().map(Duration::from_secs).or_else(|| {
+        let now =
+            headers.get(DATE).and_then(date).unwrap_or(UNIX_EPOCH + Duration::from_millis(now.as_millis()));
+        Some(date(value)?.duration_since(now).unwrap_or_default())
+    })
 }
 
 /// A body without content.
@@ -108,12 +136,28 @@ pub fn full(content: Bytes) -> RequestBody {
     Full::new(content).map_err(|never| match never {}).boxed()
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Whether requests name their whole URL, as a proxy needs (RFC 9112 §3.2.2).
+    fn is_proxy(&self) -> bool {
+        false
+    }
+}
+
+impl Stream for TcpStream {}
+impl Stream for TlsStream<Box<dyn Stream>> {}
+
+/// A connection to a proxy that forwards plain HTTP. The wrapper only provides a distinct type.
+type ProxyStream = BufReader<Box<dyn Stream>>;
+
+impl Stream for ProxyStream {
+    fn is_proxy(&self) -> bool {
+        true
+    }
+}
 
 impl Connection for Box<dyn Stream> {
     fn connected(&self) -> Connected {
-        Connected::new()
+        Connected::new().proxy(self.is_proxy())
     }
 }
 
@@ -122,31 +166,75 @@ impl Connection for Box<dyn Stream> {
 #[error("no connection")]
 struct ConnectError(Mutex<Option<HttpError>>);
 
+fn is_https(url: &Uri) -> bool {
+    url.scheme_str() == Some("https")
+}
+
+/// The proxy that the environment sets for `url`.
+fn proxy_for(url: &Uri) -> Result<Option<&'static Intercept>, HttpError> {
+    static SETTINGS: LazyLock<[Option<ProxySetting>; 2]> = LazyLock::new(|| {
+        ["http", "https"].map(|scheme| ProxySetting::read(scheme, |name| std::env::var(name).ok()))
+    });
+    let Some(setting) = &SETTINGS[usize::from(is_https(url))] else { return Ok(None) };
+    setting
+        .select(url)
+        .map_err(|error| HttpError::Connect { to: "the proxy".to_owned(), error: io::Error::other(error) })
+}
+
 /// Opens the connections of the pool.
 #[derive(Clone)]
-struct Connector(TlsConnector);
+struct Connector {
+    tls: TlsConnector,
+    /// Whether it connects to the proxy itself.
+    is_direct: bool,
+}
 
 impl Connector {
     async fn connect(self, url: Uri) -> Result<Box<dyn Stream>, HttpError> {
         let wrong = || HttpError::Url(url.clone());
-        let is_https = url.scheme_str() == Some("https");
-        let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let port = url.port_u16().unwrap_or(if is_https(&url) { 443 } else { 80 });
         // IPv6 addresses have brackets in URLs only.
         let host = url.host().ok_or_else(wrong)?.trim_matches(['[', ']']);
         let to = format!("{host}:{port}");
-        let socket = TcpStream::connect((host, port)).await;
-        let socket = socket.and_then(|socket| socket.set_nodelay(true).map(|()| socket));
-        let socket = socket.map_err(|error| HttpError::Connect { to: to.clone(), error })?;
-        if !is_https {
-            return Ok(Box::new(socket));
+        let proxy = if self.is_direct { None } else { proxy_for(&url)? };
+        let socket: Box<dyn Stream> = if let Some(proxy) = proxy {
+            self.connect_through(proxy, &url).await.map_err(|error| HttpError::Connect {
+                to: format!("{to} through the proxy {}", proxy.uri()),
+                error: io::Error::other(if let HttpError::Http(reason) = error {
+                    reason
+                } else {
+                    error.into()
+                }),
+            })?
+        } else {
+            let socket = TcpStream::connect((host, port)).await;
+            let socket = socket.and_then(|socket| socket.set_nodelay(true).map(|()| socket));
+            Box::new(socket.map_err(|error| HttpError::Connect { to: to.clone(), error })?)
+        };
+        if !is_https(&url) {
+            return Ok(socket);
         }
         let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
-        let stream = self.0.connect(name, socket).await;
+        let stream = self.tls.connect(name, socket).await;
         Ok(Box::new(stream.map_err(|error| HttpError::Tls { to, error })?))
+    }
+
+    /// Only HTTPS is tunneled (RFC 9110 §9.3.6), because proxies commonly allow `CONNECT` to port 443 alone.
+    async fn connect_through(&self, proxy: &Intercept, url: &Uri) -> Result<Box<dyn Stream>, HttpError> {
+        let mut direct = Connector { tls: self.tls.clone(), is_direct: true };
+        if !is_https(url) {
+            let stream = direct.call(proxy.uri().clone()).await.map_err(|error| cause(&error))?;
+            return Ok(Box::new(ProxyStream::new(stream.into_inner())));
+        }
+        let headers =
+            HeaderMap::from_iter(proxy.basic_auth().map(|value| (PROXY_AUTHORIZATION, value.clone())));
+        let tunnel: BoxFuture<'static, _> =
+            Box::pin(Tunnel::new(proxy.uri().clone(), direct).with_headers(headers).call(url.clone()));
+        Ok(tunnel.await.map_err(|error| cause(&error))?.into_inner())
     }
 }
 
-impl tower_service::Service<Uri> for Connector {
+impl Service<Uri> for Connector {
     type Response = TokioIo<Box<dyn Stream>>;
     type Error = ConnectError;
     type Future = BoxFuture<'static, Result<Self::Response, ConnectError>>;
@@ -171,6 +259,8 @@ pub struct HttpClient {
     tls: Arc<ClientConfig>,
     authorities: Arc<Authorities>,
     pool: Arc<Client<Connector, RequestBody>>,
+    /// Opens a new connection for each request: if one pooled connection is broken, the others probably are too.
+    unpooled: Arc<Client<Connector, RequestBody>>,
 }
 
 impl std::fmt::Debug for HttpClient {
@@ -186,24 +276,20 @@ impl HttpClient {
     /// The file cannot be read, or contains something else.
     pub fn new(authority: Option<&Path>) -> io::Result<Self> {
         let mut roots = Authorities::of_system();
-        for certificate in authority
-            .map(CertificateDer::pem_file_iter)
-            .transpose()
-            .map_err(io::Error::other)?
-            .into_iter()
-            .flatten()
-        {
-            roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
+        if let Some(file) = authority {
+            for certificate in CertificateDer::pem_file_iter(file).map_err(io::Error::other)? {
+                roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
+            }
         }
         let authorities = Arc::new(roots);
         let builder = Verifier::new(Some(Arc::clone(&authorities)), true).client(rustls::DEFAULT_VERSIONS);
         let tls = Arc::new(builder.map_err(io::Error::other)?.with_no_client_auth());
-        let pool = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
-            .build(Connector(TlsConnector::from(Arc::clone(&tls))));
-        Ok(HttpClient { tls, authorities, pool: Arc::new(pool) })
+        let connector = Connector { tls: TlsConnector::from(Arc::clone(&tls)), is_direct: false };
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        let pool = Arc::new(builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector.clone()));
+        let unpooled = Arc::new(builder.pool_max_idle_per_host(0).build(connector));
+        Ok(HttpClient { tls, authorities, pool, unpooled })
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
@@ -226,6 +312,9 @@ impl HttpClient {
 
     /// Sends a request to the host in its URL, and returns when the head of the answer has arrived. The connection is
     /// used again if the body is read to its end. Redirections are not followed.
+    ///
+    /// A server may close a connection at any time (RFC 9112 §9.5). The request is then resent once, on a new connection, so it must be
+    /// safe to repeat (RFC 9110 §9.2.2). A body of unknown length is streamed, and not resent.
     ///
     /// # Errors
     /// [`HttpError`]. The status of the answer is not checked.
@@ -261,8 +350,25 @@ impl HttpClient {
         // The pool would leave a default port out, but signatures for S3 cover the host as the URL has it.
         let host = authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
         let host = host.ok_or_else(|| HttpError::Url(url.clone()))?;
+        // In a tunnel, the header would reach the origin server.
+        if !is_https(url)
+            && let Some(credentials) = proxy_for(url)?.and_then(Intercept::basic_auth)
+        {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
+        }
         request.headers_mut().insert(HOST, host);
-        Ok(self.pool.request(request).await?)
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("althing"));
+        if request.body().size_hint().exact().is_none() {
+            return Ok(self.unpooled.request(request).await?);
+        }
+        let (head, body) = request.into_parts();
+        let content = body.collect().await.map_err(|error| HttpError::Http(error.into()))?.to_bytes();
+        match self.pool.request(Request::from_parts(head.clone(), full(content.clone()))).await {
+            Err(error) if !error.is_connect() => {
+                Ok(self.unpooled.request(Request::from_parts(head, full(content))).await?)
+            }
+            result => Ok(result?),
+        }
     }
 }
 
@@ -280,4 +386,27 @@ pub async fn read_body(mut body: Incoming, max_bytes: usize) -> Result<Bytes, Ht
         content.extend_from_slice(&data);
     }
     Ok(content.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_a_number_or_a_date_in_any_of_three_formats() {
+        let seconds = |text| {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(text))]);
+            retry_after(&headers, Timestamp::from_millis(60_000)).map(|delay| delay.as_secs())
+        };
+        for text in [
+            "3540",
+            "Thu, 01 Jan 1970 01:00:00 GMT",
+            "Thursday, 01-Jan-70 01:00:00 GMT",
+            "Thu Jan  1 01:00:00 1970",
+        ] {
+            assert_eq!(seconds(text), Some(3_540), "{text}");
+        }
+        assert_eq!(seconds("Thu, 01 Jan 1970 00:00:00 GMT"), Some(0));
+        assert_eq!(seconds("-1"), None);
+    }
 }

@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod connections;
 pub mod http_client;
+mod http_proxy;
 pub mod rate_limit;
 pub mod s3;
 pub mod standard_webhooks;

@@ -6,7 +6,6 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -15,7 +14,7 @@ use tokio::time::timeout;
 
 use althing_proto::time::Timestamp;
 
-use super::http_client::HttpError;
+use super::http_client::{HttpError, read_body};
 use crate::config::Hidden;
 
 /// The validity of a URL that the server uses itself. The clock of the bucket may be ahead.
@@ -32,17 +31,28 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// # Errors
 /// The description has not arrived within `deadline`.
 pub async fn error_code_of(answer: Response<Incoming>, deadline: Duration) -> Result<String, HttpError> {
-    let body = timeout(deadline, Limited::new(answer.into_body(), MAX_ERROR_BYTES).collect()).await;
-    let body =
-        body.map_err(|_| HttpError::Timeout(deadline))?.map(|body| body.to_bytes()).unwrap_or_default();
+    let body = timeout(deadline, read_body(answer.into_body(), MAX_ERROR_BYTES)).await;
+    let body = body.map_err(|_| HttpError::Timeout(deadline))?.unwrap_or_default();
     Ok(error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().to_owned())
 }
 
 /// PURE: the code in the XML that describes an error.
 #[must_use]
 pub fn error_code(body: &str) -> Option<&str> {
-    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
-    (code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric())).then_some(code)
+    element_text(body, "Code")
+        .filter(|code| code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric()))
+}
+
+/// PURE: the raw text of the first element called `name`.
+#[must_use]
+pub fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once("</")?.0)
+}
+
+/// PURE: percent-encodes a path segment or a parameter.
+#[must_use]
+pub fn escape(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// The URL of a bucket in the form in which clients send it (RFC 3986 §6.2.2, §6.2.3). The signature covers host and path, so it
@@ -74,7 +84,7 @@ impl Location {
             match segment {
                 "." => {}
                 ".." => drop(segments.pop()),
-                _ => segments.push(format!("/{}", utf8_percent_encode(segment, ESCAPED))),
+                _ => segments.push(format!("/{}", escape(segment))),
             }
         }
         Some(Location { scheme: scheme.to_owned(), host, path: segments.concat() })
@@ -123,8 +133,7 @@ impl Signer {
         valid: Duration,
     ) -> String {
         let Location { scheme, host, path } = &self.location;
-        let key: Vec<String> =
-            key.split('/').map(|part| utf8_percent_encode(part, ESCAPED).to_string()).collect();
+        let key: Vec<String> = key.split('/').map(escape).collect();
         let (host, path) = (host.as_str(), format!("{path}/{}", key.join("/")));
         let time: String =
             now.to_xep0082().chars().take(19).filter(|c| !"-:".contains(*c)).collect::<String>() + "Z";
@@ -141,9 +150,8 @@ impl Signer {
             self.session_token.as_ref().map(|token| ("X-Amz-Security-Token", token.expose().to_owned()));
         let signed_headers = ("X-Amz-SignedHeaders", names.join(";"));
         let parameters = own.iter().chain(&token).chain([&signed_headers]).chain(&signed.query);
-        let query: Vec<String> = parameters
-            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED)))
-            .collect();
+        let query: Vec<String> =
+            parameters.map(|(name, value)| format!("{name}={}", escape(value))).collect();
         let query = query.join("&");
         let mut headers = String::new();
         for (name, value) in

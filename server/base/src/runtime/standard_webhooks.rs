@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hyper::header::{CONTENT_TYPE, USER_AGENT};
+use hyper::header::CONTENT_TYPE;
 use hyper::{Request, Uri};
 use ring::hmac;
 
@@ -79,7 +79,6 @@ pub fn signed_post(
     let signatures: Vec<_> = keys.iter().map(|key| key.sign(id, seconds, &body)).collect();
     let request = Request::post(url.clone())
         .header(CONTENT_TYPE, content_type)
-        .header(USER_AGENT, "althing")
         .header("webhook-id", id)
         .header("webhook-timestamp", seconds)
         .header("webhook-signature", signatures.join(" "));

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use anyhow::{Context as _, bail};
 use hyper::{Request, StatusCode, header};
 use minidom::Element;
 use tokio::time::timeout;
 
-use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_base::runtime::http_client::{HttpClient, HttpError, full};
 use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
@@ -57,16 +55,13 @@ async fn features(http: &HttpClient, url: &str, domain: &str) -> anyhow::Result<
 }
 
 async fn post(http: &HttpClient, url: &str, attributes: String) -> anyhow::Result<Element> {
-    let body = Full::new(Bytes::from(format!("<body xmlns='{}' {attributes}/>", ns::BOSH)));
+    let body = full(format!("<body xmlns='{}' {attributes}/>", ns::BOSH).into());
     let request = Request::post(url).header(header::CONTENT_TYPE, "text/xml; charset=utf-8");
-    let response = http.send(request.body(body.map_err(|never| match never {}).boxed())?, TIMEOUT).await?;
+    let response = http.fetch(request.body(body)?, TIMEOUT, MAX_BYTES).await?;
     if response.status() != StatusCode::OK {
         return Err(HttpError::Status(response.status()).into());
     }
-    let body =
-        Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| anyhow!("{error}"))?;
-    let bytes = body.to_bytes();
-    let event = StreamReader::document(Limits::AFTER_LOGIN).next(&mut &bytes[..])?;
+    let event = StreamReader::document(Limits::AFTER_LOGIN).next(&mut &response.body()[..])?;
     let Some(XmlEvent::Element(answer)) = event else { bail!("the answer is no XML element") };
     match answer.attr("condition") {
         Some(condition) => bail!("the server answers with {condition}"),

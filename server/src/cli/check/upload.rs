@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use futures_util::stream;
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
-use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
+use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty, full, read_body};
 use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
 use althing_node::admin::setup::{DomainSetup, Setup};
@@ -192,8 +192,7 @@ fn content(slot: &CheckedSlot) -> Bytes {
 }
 
 async fn upload(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
-    let body = Full::new(content(slot)).map_err(|never| match never {}).boxed();
-    let answer = client.send(put(slot, body)?, TIMEOUT).await?;
+    let answer = client.send(put(slot, full(content(slot)))?, TIMEOUT).await?;
     if answer.status().is_success() { Ok(()) } else { Err(HttpError::Status(answer.status())) }
 }
 
@@ -212,10 +211,9 @@ async fn download(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpErr
         return Err(HttpError::Status(answer.status()));
     }
     let expected = content(slot);
-    let body =
-        tokio::time::timeout(TIMEOUT, Limited::new(answer.into_body(), expected.len()).collect()).await;
+    let body = tokio::time::timeout(TIMEOUT, read_body(answer.into_body(), expected.len())).await;
     // A body that is too long or ends early is an error too.
-    let body = body.map_err(|_| HttpError::Timeout(TIMEOUT))?.map(|body| body.to_bytes());
+    let body = body.map_err(|_| HttpError::Timeout(TIMEOUT))?;
     if body.is_ok_and(|body| body == expected) { Ok(()) } else { Err(HttpError::Changed) }
 }
 

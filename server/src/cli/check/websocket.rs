@@ -3,10 +3,9 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header;
 use hyper::{Request, Response, StatusCode};
@@ -15,7 +14,7 @@ use minidom::Element;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use althing_base::runtime::http_client::{HttpClient, HttpError, empty};
+use althing_base::runtime::http_client::{HttpClient, HttpError, empty, read_body};
 use althing_base::tls::a_label;
 use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
@@ -237,12 +236,8 @@ async fn fetch(http: &HttpClient, address: &str) -> anyhow::Result<Response<Stri
             Some(location) => location.clone_into(&mut address),
             None if head.status != StatusCode::OK => return Err(HttpError::Status(head.status).into()),
             None => {
-                let body =
-                    Limited::new(body, MAX_BYTES).collect().await.map_err(|error| anyhow!("{error}"))?;
-                return Ok(Response::from_parts(
-                    head,
-                    String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-                ));
+                let body = read_body(body, MAX_BYTES).await?;
+                return Ok(Response::from_parts(head, String::from_utf8_lossy(&body).into_owned()));
             }
         }
     }

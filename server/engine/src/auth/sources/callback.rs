@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::HttpSource;
-use althing_base::runtime::http_client::{HttpClient, RequestBody};
+use althing_base::runtime::http_client::{HttpClient, RequestBody, full};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 
@@ -65,8 +63,7 @@ impl Callback {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization.clone());
         }
-        let body: RequestBody = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed();
-        Ok(request.body(body)?)
+        Ok(request.body(full(body.into()))?)
     }
 
     /// Asks whether `password` is that of `user`; without a password, whether the user exists.

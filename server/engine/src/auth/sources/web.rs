@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
-use hyper::header::{ACCEPT, HeaderValue, USER_AGENT};
+use hyper::header::{ACCEPT, HeaderValue};
 use hyper::{Request, StatusCode};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use tokio::time::timeout;
 
 use althing_base::config::Hidden;
 use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody};
@@ -40,20 +38,7 @@ pub(super) async fn fetch(
     time_limit: Duration,
 ) -> anyhow::Result<Bytes> {
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("althing"));
-    let answer = timeout(time_limit, Box::pin(exchange(client, request, time_limit))).await;
-    answer.map_err(|_| HttpError::Timeout(time_limit))?
-}
-
-async fn exchange(
-    client: &HttpClient,
-    request: Request<RequestBody>,
-    time_limit: Duration,
-) -> anyhow::Result<Bytes> {
-    let answer = client.send(request, time_limit).await?;
-    ensure!(answer.status() == StatusCode::OK, HttpError::Status(answer.status()));
-    match Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(error) => anyhow::bail!("the answer is incomplete or has more than 256 KiB: {error}"),
-    }
+    let response = client.fetch(request, time_limit, MAX_ANSWER_BYTES).await?;
+    ensure!(response.status() == StatusCode::OK, HttpError::Status(response.status()));
+    Ok(response.into_body())
 }

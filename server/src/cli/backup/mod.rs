@@ -2,6 +2,7 @@
 
 pub(super) mod bucket;
 mod s3_client;
+mod s3_role;
 pub(super) mod target;
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};

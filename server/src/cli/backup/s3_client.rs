@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{CONTENT_LENGTH, ETAG, RANGE};
 use hyper::{Method, Request, StatusCode};
 use minidom::Element;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use althing_base::runtime::clock;
-use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_base::runtime::http_client::{HttpClient, HttpError, full, retry_after};
 use althing_base::runtime::s3;
 use althing_base::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
 
 use super::note;
+use super::s3_role::{Role, variable};
 
 /// The size of the first parts of an upload, and of the ranges of a download.
 pub(super) const PART_BYTES: usize = 8 << 20;
@@ -34,26 +36,29 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(4)];
 
+/// The credentials of a role are valid for 15 minutes or more, and a backup can take longer.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
+
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error(transparent)]
     Http(#[from] HttpError),
-    #[error("the answer of the bucket cannot be read: {0}")]
-    Body(String),
+    #[error("cannot get credentials for the role: {0:#}")]
+    Role(anyhow::Error),
     #[error("the bucket answers {status} ({code}): {}", advice(.code))]
-    Refused { status: StatusCode, code: String },
+    Refused { status: StatusCode, code: String, retry_after: Option<Duration> },
 }
 
 impl RequestError {
     fn is_temporary(&self) -> bool {
         match self {
-            RequestError::Refused { status, code } => {
+            RequestError::Refused { status, code, .. } => {
                 status.is_server_error()
                     || *status == StatusCode::TOO_MANY_REQUESTS
                     || ["InternalError", "SlowDown", "RequestTimeout"].contains(&code.as_str())
             }
-            RequestError::Http(_) | RequestError::Body(_) => true,
+            RequestError::Http(_) | RequestError::Role(_) => true,
         }
     }
 }
@@ -134,28 +139,33 @@ fn child_text(parent: &Element, name: &str) -> Option<String> {
     parent.children().find(|child| child.name() == name).map(Element::text)
 }
 
+struct Credentials {
+    signer: Signer,
+    renew_at: Instant,
+}
+
 /// A client for one bucket.
 pub(super) struct Client {
-    signer: Signer,
+    credentials: Mutex<Credentials>,
+    role: Option<Role>,
     http: HttpClient,
 }
 
 impl Client {
     /// Takes the key, the region and the server from the environment variables that the tools of AWS use.
     pub(super) fn from_environment(bucket: &str) -> anyhow::Result<Self> {
-        // A value from a file often ends with a line break.
-        let variable =
-            |name: &str| Some(std::env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty());
-        let needed = |name: &str| {
-            variable(name).with_context(|| format!("a bucket needs the environment variable {name}"))
-        };
-        let (key_id, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?.into());
         let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         ensure!(
             region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
             "AWS_REGION must be a name such as eu-west-1"
         );
+        let role = Role::from_environment(&region).filter(|_| variable("AWS_ACCESS_KEY_ID").is_none());
+        let needed = |name: &str| {
+            let value = if role.is_some() { Some(String::new()) } else { variable(name) };
+            value.with_context(|| format!("a bucket needs the environment variable {name}, or a role"))
+        };
+        let (key_id, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?.into());
         let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
         let url = bucket_url(bucket, &region, endpoint.as_deref())?;
         let location = Location::parse(&url).context("AWS_ENDPOINT_URL is no URL")?;
@@ -167,7 +177,8 @@ impl Client {
             "this system has no certificate authorities: install them, or set AWS_CA_BUNDLE"
         );
         let session_token = variable("AWS_SESSION_TOKEN").map(Into::into);
-        Ok(Client { signer: Signer { location, region, key_id, secret, session_token }, http })
+        let signer = Signer { location, region, key_id, secret, session_token };
+        Ok(Client { credentials: Mutex::new(Credentials { signer, renew_at: Instant::now() }), role, http })
     }
 
     /// The objects whose keys are `prefix` followed by a text without a slash, sorted by key.
@@ -245,37 +256,40 @@ impl Client {
     async fn repeat(&self, call: &Call<'_>) -> Result<Reply, RequestError> {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
-            let reply = tokio::time::timeout(TIMEOUT, self.attempt(call)).await;
-            match (reply.unwrap_or_else(|_| Err(HttpError::Timeout(TIMEOUT).into())), delays.next()) {
-                (Err(error), Some(delay)) if error.is_temporary() => tokio::time::sleep(delay).await,
+            match (self.attempt(call).await, delays.next()) {
+                (Err(error), Some(mut delay)) if error.is_temporary() => {
+                    if let RequestError::Refused { retry_after: Some(wanted), .. } = error {
+                        delay = delay.max(wanted.min(TIMEOUT));
+                    }
+                    tokio::time::sleep(delay).await;
+                }
                 (reply, _) => return reply,
             }
         }
     }
 
     async fn attempt(&self, call: &Call<'_>) -> Result<Reply, RequestError> {
+        let mut credentials = self.credentials.lock().await;
+        if let Some(role) = self.role.as_ref().filter(|_| Instant::now() >= credentials.renew_at) {
+            role.renew(&self.http, &mut credentials.signer).await.map_err(RequestError::Role)?;
+            credentials.renew_at = Instant::now() + RENEWAL_INTERVAL;
+        }
         let signed = Signed { headers: Vec::new(), query: call.query.clone() };
-        let url = self.signer.sign(&call.method, call.key, &signed, clock::now(), REQUEST_VALIDITY);
+        let url = credentials.signer.sign(&call.method, call.key, &signed, clock::now(), REQUEST_VALIDITY);
         let mut request =
             Request::builder().method(&call.method).uri(url).header(CONTENT_LENGTH, call.body.len());
         if let Some(range) = &call.range {
             request = request.header(RANGE, range);
         }
-        let body = Full::new(call.body.clone()).map_err(|never| match never {}).boxed();
-        let answer = self.http.send(request.body(body).map_err(HttpError::Request)?, TIMEOUT).await?;
-        let status = answer.status();
-        if !status.is_success() {
-            return Err(RequestError::Refused { status, code: s3::error_code_of(answer, TIMEOUT).await? });
-        }
-        let etag = answer.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).map(str::to_owned);
-        let body = Limited::new(answer.into_body(), PART_BYTES).collect().await;
-        let body = body.map_err(|error| RequestError::Body(error.to_string()))?.to_bytes();
+        let request = request.body(full(call.body.clone())).map_err(HttpError::Request)?;
+        let (head, body) = self.http.fetch(request, TIMEOUT, PART_BYTES).await?.into_parts();
+        let code = || s3::error_code(&String::from_utf8_lossy(&body)).map(str::to_owned);
         // The completion of an upload can fail after its status 200 was sent.
-        if call.method == Method::POST
-            && let Some(code) = s3::error_code(&String::from_utf8_lossy(&body))
-        {
-            return Err(RequestError::Refused { status, code: code.to_owned() });
+        if !head.status.is_success() || call.method == Method::POST && code().is_some() {
+            let (code, retry_after) = (code().unwrap_or_default(), retry_after(&head.headers, clock::now()));
+            return Err(RequestError::Refused { status: head.status, code, retry_after });
         }
+        let etag = head.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).map(str::to_owned);
         Ok(Reply { etag, body })
     }
 }

@@ -1,0 +1,76 @@
+//! Temporary S3 credentials for the role of a Kubernetes service account, found as the AWS SDKs find them.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use serde_json::Value;
+
+use althing_base::runtime::http_client::{HttpClient, RequestBody, empty, full};
+use althing_base::runtime::s3::{self, Signer};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+
+/// A non-empty environment variable. A value from a file often ends with a line break.
+pub(super) fn variable(name: &str) -> Option<String> {
+    Some(std::env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// A service that exchanges the pod's token for credentials.
+pub(super) struct Role {
+    url: String,
+    token_file: String,
+    /// The role to assume with STS. The agent of EKS Pod Identity knows the role itself.
+    arn: Option<String>,
+}
+
+impl Role {
+    pub(super) fn from_environment(region: &str) -> Option<Self> {
+        let Some(token_file) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else {
+            let url = variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")?;
+            return Some(Role {
+                url,
+                token_file: variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?,
+                arn: None,
+            });
+        };
+        let url = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
+        let url = url.unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+        Some(Role { url, token_file, arn: Some(variable("AWS_ROLE_ARN")?) })
+    }
+
+    /// Reads the token each time, because Kubernetes rotates it.
+    fn request(&self) -> anyhow::Result<Request<RequestBody>> {
+        let token = std::fs::read_to_string(&self.token_file).context(self.token_file.clone())?;
+        let Some(arn) = &self.arn else {
+            return Ok(Request::get(&self.url).header(AUTHORIZATION, token.trim()).body(empty())?);
+        };
+        let form = format!(
+            "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleSessionName=althing&RoleArn={}&WebIdentityToken={}",
+            s3::escape(arn),
+            s3::escape(token.trim())
+        );
+        let request = Request::post(&self.url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        Ok(request.body(full(form.into()))?)
+    }
+
+    /// Gives `signer` new credentials.
+    pub(super) async fn renew(&self, http: &HttpClient, signer: &mut Signer) -> anyhow::Result<()> {
+        let response = http.fetch(self.request()?, TIMEOUT, MAX_RESPONSE_BYTES).await?;
+        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
+        let code = s3::error_code(&text).unwrap_or("no error code");
+        ensure!(status.is_success(), "the response is {status} ({code}): check the role's trust policy");
+        // STS responds with XML, and the agent with JSON.
+        let json: Value = serde_json::from_str(&text).unwrap_or_default();
+        let field = |name: &str| {
+            let value = json[name].as_str().or_else(|| s3::element_text(&text, name));
+            value.map(|value| value.trim().to_owned()).with_context(|| format!("the response has no {name}"))
+        };
+        let token = field(if self.arn.is_some() { "SessionToken" } else { "Token" })?;
+        (signer.key_id, signer.secret) = (field("AccessKeyId")?, field("SecretAccessKey")?.into());
+        signer.session_token = Some(token.into());
+        Ok(())
+    }
+}

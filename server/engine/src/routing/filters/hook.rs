@@ -9,6 +9,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::{StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use tracing::warn;
 
 use althing_base::config::{FilterKind, FilterOutage, FilterRule, read_text};
 use althing_base::runtime::clock;
-use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_base::runtime::http_client::{HttpClient, HttpError, may_reject_content};
 use althing_base::runtime::standard_webhooks::{InvalidSecret, Payload, SigningKey, signed_post};
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
@@ -43,8 +44,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// JSON can take six bytes for one of a text.
-const MAX_ANSWER_BYTES: usize = 6 * MAX_MESSAGE_BYTES;
+const JSON_EXPANSION: usize = 6;
 const MAX_REASON_BYTES: usize = 1_024;
+const TOO_LONG: &str = "the message is too long";
 
 /// Why the keys of a rule cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +68,9 @@ pub(super) enum HookError {
     Down,
     #[error(transparent)]
     Http(#[from] HttpError),
+    /// A sender can provoke this, so it is not an outage and the message never passes.
+    #[error("the service is up, but has not checked this message: {0}")]
+    Declined(HttpError),
     #[error("the request cannot be created")]
     Request,
     #[error("the answer is not JSON with the action \"pass\", \"refuse\", or \"rewrite\" and a body")]
@@ -167,7 +172,9 @@ impl Hook {
             return Err(HookError::Down);
         }
         let answer = self.exchange(rule, message, receiver).await;
-        self.health.lock().record(sender, answer.as_ref().err(), Instant::now());
+        // A remote server can make up any number of senders.
+        let origin = group.filter(|_| matches!(entrance, Entrance::Peer)).unwrap_or(sender);
+        self.health.lock().record(origin, answer.as_ref().err(), Instant::now());
         if let Err(error) = &answer {
             self.warn(rule, error);
         }
@@ -207,17 +214,14 @@ impl Hook {
             text: message.texts.join("\n"),
             stanza: str::from_utf8(&xml).map_err(|_| HookError::Request)?,
         };
-        let body = serde_json::to_vec(&question).map_err(|_| HookError::Request)?.into();
-        let random =
-            ring::rand::generate(&ring::rand::SystemRandom::new()).map_err(|_| HookError::Request)?;
-        let id = StanzaId::from_bytes(random.expose()).to_string();
-        let payload = Payload { id: &id, content_type: "application/json", body };
-        let request = signed_post(&self.url, self.key.as_slice(), payload, clock::now())?;
-        let response = self.client.fetch(request, self.timeout, MAX_ANSWER_BYTES).await?;
-        if response.status() != StatusCode::OK {
-            return Err(HttpError::Status(response.status()).into());
-        }
-        match serde_json::from_slice(response.body()).map_err(|_| HookError::Malformed)? {
+        let response = match self.post(&question).await {
+            Err(HookError::Http(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE))) => {
+                return Ok(Answer::Refuse(Some(TOO_LONG.to_owned())));
+            }
+            Err(HookError::Http(error)) => return Err(Box::pin(self.classify(error, question)).await),
+            response => response?,
+        };
+        match serde_json::from_slice(&response).map_err(|_| HookError::Malformed)? {
             Reply::Pass => Ok(Answer::Pass),
             // The refusal holds even if its reason cannot be sent.
             Reply::Refuse { reason } => Ok(Answer::Refuse(
@@ -229,9 +233,47 @@ impl Hook {
                 // A larger message would not be stored. As an outage, it could pass without the rewrite.
                 Ok(match rewritten.to_standalone().len() <= MAX_MESSAGE_BYTES.max(xml.len()) {
                     true => Answer::Rewrite(rewritten),
-                    false => Answer::Refuse(Some("the message is too long".to_owned())),
+                    false => Answer::Refuse(Some(TOO_LONG.to_owned())),
                 })
             }
+        }
+    }
+
+    async fn post(&self, question: &Question<'_>) -> Result<Bytes, HookError> {
+        let body = serde_json::to_vec(question).map_err(|_| HookError::Request)?.into();
+        let random =
+            ring::rand::generate(&ring::rand::SystemRandom::new()).map_err(|_| HookError::Request)?;
+        let id = StanzaId::from_bytes(random.expose()).to_string();
+        let payload = Payload { id: &id, content_type: "application/json", body };
+        let request = signed_post(&self.url, self.key.as_slice(), payload, clock::now())?;
+        let max_bytes = JSON_EXPANSION * MAX_MESSAGE_BYTES.max(question.stanza.len());
+        let response = self.client.fetch(request, self.timeout, max_bytes).await?;
+        if response.status() != StatusCode::OK {
+            return Err(HttpError::Status(response.status()).into());
+        }
+        Ok(response.into_body())
+    }
+
+    /// Tells a failure that the sender has caused from an outage. A firewall that dislikes the text and a service with the wrong secret
+    /// use the same statuses, and a size limit can look like a crash, so the question is asked again with a harmless text.
+    async fn classify(&self, error: HttpError, question: Question<'_>) -> HookError {
+        match error {
+            HttpError::Status(StatusCode::TOO_MANY_REQUESTS) => return HookError::Declined(error),
+            HttpError::Status(status) if may_reject_content(status) => {}
+            HttpError::Http(_) => {}
+            _ => return error.into(),
+        }
+        let [from, to] =
+            [question.from, question.to].map(|jid| jid.split_once('/').map_or(jid, |(bare, _)| bare));
+        let (text, stanza) =
+            ("test".to_owned(), "<message xmlns='jabber:client'><body>test</body></message>");
+        let probe =
+            Question { from, to, id: Some("probe"), body: Some(text.clone()), text, stanza, ..question };
+        match self.post(&probe).await {
+            Ok(_) | Err(HookError::Http(HttpError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
+                HookError::Declined(error)
+            }
+            Err(_) => error.into(),
         }
     }
 

@@ -283,6 +283,8 @@ impl<E: Environment> Case<'_, E> {
     async fn ask(&self, rule: &Rule, hook: &Hook, message: &Message, receiver: &Receiver) -> FilterVerdict {
         let began = Instant::now();
         let answer = hook.ask(&rule.name, message, receiver, self.entrance).await;
+        let unchecked =
+            || refusal(receiver, StanzaError::new(StanzaCondition::ResourceConstraint, OUTAGE_REASON));
         let (result, verdict) = match &answer {
             Ok(Answer::Pass) => (RuleResult::Pass, FilterVerdict::Pass),
             Ok(Answer::Rewrite(stanza)) => (RuleResult::Rewrite, FilterVerdict::Rewrite(stanza.clone())),
@@ -290,11 +292,9 @@ impl<E: Environment> Case<'_, E> {
                 let reason = reason.as_deref().or(rule.reason.as_deref());
                 (RuleResult::Refuse, refusal(receiver, violation(reason)))
             }
+            Err(HookError::Declined(_)) => (RuleResult::Refuse, unchecked()),
             Err(_) if hook.outage == FilterOutage::Pass => (RuleResult::Outage, FilterVerdict::Pass),
-            Err(_) => {
-                let error = StanzaError::new(StanzaCondition::ResourceConstraint, OUTAGE_REASON);
-                (RuleResult::Outage, refusal(receiver, error))
-            }
+            Err(_) => (RuleResult::Outage, unchecked()),
         };
         let (waited, error) = (Some(began.elapsed()), answer.as_ref().err());
         self.environment.record(&Match { rule, message, receiver, result, waited, error });

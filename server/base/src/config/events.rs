@@ -1,5 +1,7 @@
 //! Section `[events]`: the event log.
 
+use std::path::PathBuf;
+
 use super::section::section;
 
 section! {
@@ -15,5 +17,7 @@ section! {
         max_bytes: u64 = 1_073_741_824, in 4096..=1099511627776;
         /// Seconds after which a message that has not reached a user causes the event `message.undelivered`.
         undelivered_after_s: u32 = 10, in 1..=3600;
+        /// PEM file with CA certificates that are trusted for webhook endpoints, in addition to the system CAs.
+        webhook_ca: Option<PathBuf> = None, like "\"/etc/althing/tls/webhook-ca.pem\"";
     }
 }

@@ -333,6 +333,7 @@ impl Config {
             &mut self.acme.ca,
             &mut self.storage.ca,
             &mut self.storage.password_file,
+            &mut self.events.webhook_ca,
             &mut self.federation.ca,
             &mut cluster.ca,
             &mut cluster.ca_key,

@@ -4,16 +4,16 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Uri;
+use hyper::{StatusCode, Uri};
 use tokio::time::timeout;
 
-use althing_base::runtime::http_client::{HttpClient, HttpError, read_body};
+use althing_base::runtime::http_client::{HttpClient, HttpError, may_reject_content, read_body, retry_after};
 use althing_base::runtime::standard_webhooks::{Payload, SigningKey, signed_post};
 use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
 use althing_storage::{GetWebhookSecrets, StorageError, Webhook, WebhookSecrets};
 
-use super::Webhooks;
+use super::pace::Failure;
 use crate::events::Event;
 use crate::values::Time;
 
@@ -35,10 +35,39 @@ pub enum PostError {
     NoSecret,
     #[error("the URL cannot be used")]
     Url,
-    #[error("the certificate authorities of this system cannot be read: {0}")]
+    #[error("events.webhook_ca cannot be read: {0}")]
     Authorities(#[from] io::Error),
     #[error(transparent)]
     Http(HttpError),
+    /// The status is not 2xx. The duration is from `Retry-After`.
+    #[error("the response is {0}{advice}", advice = advice(.0))]
+    Status(StatusCode, Option<Duration>),
+}
+
+/// PURE: the fix for a status that retries do not change.
+fn advice(status: &StatusCode) -> &'static str {
+    match status.as_u16() {
+        300..=399 => ": redirects are not followed, so add the webhook with the final URL",
+        407 => ": check the credentials in HTTP_PROXY",
+        410 => ": remove the webhook if it is no longer needed",
+        413 => ": raise the endpoint's body size limit",
+        415 => ": make the endpoint parse application/cloudevents-batch+json as JSON",
+        _ => "",
+    }
+}
+
+impl PostError {
+    pub(super) fn failure(&self) -> Failure {
+        match *self {
+            // Some rate limiters add `Retry-After` to every response, so it does not show that a size limit is temporary.
+            PostError::Status(StatusCode::PAYLOAD_TOO_LARGE, _) => Failure::TooLarge,
+            PostError::Status(_, Some(delay)) => Failure::Unavailable(delay),
+            PostError::Status(status, _) if may_reject_content(status) => Failure::Rejected,
+            PostError::Status(status, _) if !matches!(status.as_u16(), 429 | 503) => Failure::Other,
+            PostError::Http(HttpError::Timeout(_) | HttpError::Http(_)) => Failure::Other,
+            _ => Failure::Unavailable(Duration::ZERO),
+        }
+    }
 }
 
 impl From<HttpError> for PostError {
@@ -54,34 +83,44 @@ impl From<HttpError> for PostError {
 pub struct Endpoint {
     url: Option<Uri>,
     secrets: Option<WebhookSecrets>,
+    client: Option<HttpClient>,
 }
 
 impl Endpoint {
     /// Reads the secrets of `webhook`.
     pub async fn load(node: &NodeContext, webhook: &Webhook) -> Result<Self, StorageError> {
         let secrets = node.storage.ask(GetWebhookSecrets { id: webhook.id }).await?;
-        Ok(Endpoint { url: webhook.url.parse().ok(), secrets })
+        Ok(Endpoint { url: webhook.url.parse().ok(), secrets, client: None })
     }
 
     /// Posts a JSON array of events. Only a status of 2xx is a success.
-    pub async fn post(&self, node: &NodeContext, id: &str, body: Bytes) -> Result<(), PostError> {
+    pub async fn post(&mut self, node: &NodeContext, id: &str, body: Bytes) -> Result<(), PostError> {
         let secrets = self.secrets.as_ref().ok_or(PostError::NoSecret)?;
-        let (client, now) = (client(node).await?, node.now());
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => new_client(node).await?,
+        };
+        let now = node.now();
         let previous = secrets.previous.filter(|_| now.since(secrets.changed) < PREVIOUS_SECRET_LIFETIME);
         let keys: Vec<_> =
             [secrets.current].into_iter().chain(previous).map(|secret| SigningKey::new(&secret.0)).collect();
         let payload = Payload { id, content_type: CONTENT_TYPE, body };
         let request = signed_post(self.url.as_ref().ok_or(PostError::Url)?, &keys, payload, now)?;
         let (head, body) = client.send(request, ANSWER_TIMEOUT).await?.into_parts();
+        // Without a response the client is dropped, so the next attempt reads a renewed CA file.
+        self.client = Some(client);
         drop(timeout(BODY_TIMEOUT, read_body(body, MAX_BODY_BYTES)).await);
-        if head.status.is_success() { Ok(()) } else { Err(HttpError::Status(head.status).into()) }
+        if head.status.is_success() {
+            Ok(())
+        } else {
+            Err(PostError::Status(head.status, retry_after(&head.headers, node.now())))
+        }
     }
 }
 
-/// A node without webhooks never reads the certificates of the system for them.
-async fn client(node: &NodeContext) -> io::Result<&HttpClient> {
-    let create = || async { tokio::task::spawn_blocking(|| HttpClient::new(None)).await? };
-    node.state::<Webhooks>().client.get_or_try_init(create).await
+async fn new_client(node: &NodeContext) -> io::Result<HttpClient> {
+    let ca = node.config().events.webhook_ca.clone();
+    tokio::task::spawn_blocking(move || HttpClient::new(ca.as_deref())).await?
 }
 
 /// An event about the webhook itself, which is not in the log. It has no data yet.

@@ -8,12 +8,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, OnceCell};
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use althing_base::runtime::http_client::HttpClient;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 use althing_cluster::task::ReloadWebhooks;
@@ -34,7 +33,6 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Webhooks {
     changed: Notify,
-    client: OnceCell<HttpClient>,
 }
 
 /// Makes this node read the webhooks soon.

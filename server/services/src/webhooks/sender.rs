@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde_json::Map;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
@@ -18,10 +19,12 @@ use althing_storage::{
 
 use super::endpoint::{Endpoint, PostError, own_event};
 use super::pace::Pace;
-use crate::events::{self, Batch, Filter, ReadError};
+use crate::events::{self, Batch, Event, Filter, ReadError};
 
 /// A request ends before the event that would make it larger than this, which is half of what nginx accepts by default.
 const MAX_REQUEST_BYTES: usize = 512 * 1024;
+/// A larger field is omitted along with the content, such as the list of users in a large room.
+const MAX_FIELD_BYTES: usize = 32 * 1024;
 /// Minimum time from one request to the next, unless events wait. A request and a commit then serve many events.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time without an event for the webhook, its cursor moves past the other events.
@@ -85,10 +88,20 @@ pub(super) async fn run(node: Arc<NodeContext>, webhook: Webhook, oldest: Oldest
     }
 }
 
+/// PURE: removes the fields that a user can fill, and lists them in `omitted`.
+fn omit_content(event: &mut Event) {
+    let (omitted, kept): (Map<_, _>, _) =
+        std::mem::take(&mut event.data).into_iter().partition(|(name, value)| {
+            ["body", "json", "xml"].contains(&name.as_str()) || value.to_string().len() > MAX_FIELD_BYTES
+        });
+    event.data = kept;
+    event.data.insert("omitted".to_owned(), omitted.keys().cloned().collect());
+}
+
 impl Sender {
     /// Returns `Ok` when the lease is lost.
     async fn serve(&mut self) -> Result<(), Obstacle> {
-        let endpoint = Endpoint::load(&self.node, &self.webhook).await?;
+        let mut endpoint = Endpoint::load(&self.node, &self.webhook).await?;
         loop {
             let delivery = self.next_delivery().await?;
             *self.oldest.lock() = Some(delivery.oldest);
@@ -106,7 +119,7 @@ impl Sender {
                 }
                 Err(error) => {
                     self.record_failure(&error).await?;
-                    sleep(self.pace.fail(delivery.events)).await;
+                    sleep(self.pace.fail(delivery.events, error.failure())).await;
                 }
             }
         }
@@ -117,12 +130,15 @@ impl Sender {
         let filter = Filter { kinds: self.webhook.kinds, domains: Vec::new(), with_texts: true };
         loop {
             let cursor = self.webhook.progress.cursor;
-            let batch = match events::read(&self.node, &filter, cursor, self.pace.limit(), READ_TIMEOUT).await
-            {
-                Ok(batch) => batch,
-                Err(ReadError::Gap { first }) => return self.gap_delivery(first).await,
-                Err(ReadError::Storage(error)) => return Err(error.into()),
-            };
+            let mut batch =
+                match events::read(&self.node, &filter, cursor, self.pace.limit(), READ_TIMEOUT).await {
+                    Ok(batch) => batch,
+                    Err(ReadError::Gap { first }) => return self.gap_delivery(first).await,
+                    Err(ReadError::Storage(error)) => return Err(error.into()),
+                };
+            if let Some(event) = batch.events.first_mut().filter(|_| self.pace.omits_content()) {
+                omit_content(event);
+            }
             if let Some(delivery) = self.delivery_of(&batch)? {
                 return Ok(delivery);
             }
@@ -183,6 +199,9 @@ impl Sender {
     }
 
     async fn record_success(&mut self, delivery: &Delivery) -> Result<(), Obstacle> {
+        if self.pace.omits_content() {
+            warn!(webhook = self.webhook.name, "a webhook has accepted an event only without its content");
+        }
         self.pace.succeed(delivery.events);
         self.node.metrics.webhooks.events.inc_by(delivery.events as u64);
         let progress = self.webhook.progress.clone();

@@ -1,13 +1,10 @@
 //! Personal eventing, publish-subscribe, push and other requests between servers.
 
-use std::time::Duration;
-
 use minidom::Element;
 
 use althing_proto::disco::{Identity, Info};
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
-use althing_tests::deadline::within;
 use althing_tests::federation::{
     NORTH, PEER, PeerStream, REFUSED, Server, befriend, body_of, chat, server_and_peer, two_servers,
 };
@@ -282,13 +279,7 @@ async fn users_of_another_server_get_what_is_published_and_no_service_of_local_u
 
 async fn until_pushed(server: &Server, outcome: &str, count: f64) {
     let series = format!("althing_push_total{{outcome=\"{outcome}\"");
-    let counted = async {
-        while server.metric(&series).await < count {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
-    };
-    within(&series, counted).await.unwrap();
+    server.until_metric(&series, |n| n >= count).await.unwrap();
 }
 
 #[tokio::test]

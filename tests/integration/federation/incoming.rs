@@ -299,7 +299,7 @@ async fn flood_and_reconnect(nodes: usize) {
     for n in 0..=13 {
         assert_eq!(next_body(&mut alice).await, n.to_string());
     }
-    assert!(north.metric("althing_s2s_incoming_total{event=\"paused\"").await > 0.0);
+    north.until_metric("althing_s2s_incoming_total{event=\"paused\"", |n| n > 0.0).await.unwrap();
 }
 
 #[tokio::test]

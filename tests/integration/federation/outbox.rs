@@ -115,7 +115,8 @@ async fn stored_and_other_stanzas_keep_their_order_from_every_node() {
         ended = confirming => panic!("{ended:?}"),
         link = until_link(&north, 1, PEER, is_done) => assert_eq!(link["incoming"].as_array().unwrap().len(), 1),
     }
-    assert_eq!(north.metric("althing_s2s_connection_attempts_total").await, 1.0, "one stream for the pair");
+    // One stream serves the pair.
+    north.until_metric("althing_s2s_connection_attempts_total", |n| n == 1.0).await.unwrap();
 }
 
 #[tokio::test]
@@ -151,7 +152,7 @@ async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
     }
     // The other server does not store the large message for an absent user.
     assert_eq!(bodies, ["first", "last"]);
-    assert_eq!(north.metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"").await, 4.0);
+    north.until_metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"", |n| n == 4.0).await.unwrap();
 }
 
 /// Without its entry in `federation.hosts`, the domain has no permitted address, as if DNS had none.
@@ -192,7 +193,10 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
     // A permanent failure needs no timeout: loopback addresses are no permitted targets.
     alice.send(&chat(&format!("bob@{}", north.address(0).ip()), "private")).await.unwrap();
     assert!(error_for(&mut alice, "private").await.starts_with("remote-server-not-found"));
-    assert_eq!(north.metric("althing_s2s_connection_attempts_total{outcome=\"forbidden\"").await, 1.0);
+    north
+        .until_metric("althing_s2s_connection_attempts_total{outcome=\"forbidden\"", |n| n == 1.0)
+        .await
+        .unwrap();
     let mut visitor = anonymous_client(&north).await;
     visitor.send(&chat(&to, "anonymous")).await.unwrap();
     assert!(error_for(&mut visitor, "anonymous").await.starts_with("not-allowed: users without an account"));

@@ -65,7 +65,7 @@ async fn dialback_follows_a_refused_certificate_and_its_key_can_be_verified() {
     }
     stream.send(&format!("<db:result from='{PEER}' to='{NORTH}' type='valid'/>")).await.unwrap();
     assert_eq!(next_body(&mut stream).await, "first");
-    assert_eq!(north.metric("althing_s2s_streams{direction=\"out\"").await, 1.0);
+    north.until_metric("althing_s2s_streams{direction=\"out\"", |n| n == 1.0).await.unwrap();
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn any_answer_to_a_ping_confirms_what_was_before_it() {
     let mut stream = peer.accept().await.unwrap();
     assert_eq!(next_body(&mut stream).await, "unconfirmed");
     // "confirmed", the answer to the ping, and the error for the message to the gateway.
-    assert_eq!(north.metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"").await, 3.0);
+    north.until_metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"", |n| n == 3.0).await.unwrap();
 
     // A peer that cannot answer pings, but answers the end tag, gets nothing twice.
     until_closed(&mut stream).await;

@@ -107,13 +107,7 @@ async fn sleep(server: &Server, phone: Client) {
 
 /// Waits until exactly this many sessions have no connection.
 pub(crate) async fn wait_for_detached(server: &Server, count: f64) {
-    let noticed = async {
-        while (server.metric(DETACHED).await - count).abs() > 0.5 {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-        Ok(())
-    };
-    althing_tests::deadline::within("the number of sessions without a connection", noticed).await.unwrap();
+    server.until_metric(DETACHED, |n| n == count).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,7 +35,7 @@ async fn presence_of_strangers_does_not_end_a_session_that_lags() {
     stream.send("<r xmlns='urn:xmpp:sm:3'/>").await.unwrap();
     stream.recv_until(|answer| answer.attr("h") == Some("1000")).await.unwrap();
     alice.ping().await.unwrap();
-    assert!(north.metric(REFUSALS).await >= 10.0);
+    north.until_metric(REFUSALS, |n| n >= 10.0).await.unwrap();
 
     // A stranger reaches a client that keeps up, and the limit for the size does not apply to a room.
     for (from, bytes) in [("eve@peer.test/a", 10), ("room@peer.test/bob", 20_000)] {

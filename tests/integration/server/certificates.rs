@@ -5,11 +5,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use althing_tests::client::Security;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
-use althing_tests::deadline::step;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, authenticated, newcomer, register_at};
 use althing_tests::node::TestNode;
@@ -29,15 +27,6 @@ fn dev_certificates(directory: &Path) {
 fn expiry(certificate: &Path) -> f64 {
     let der = CertificateDer::from_pem_file(certificate).unwrap();
     x509_parser::parse_x509_certificate(&der).unwrap().1.validity().not_after.timestamp() as f64
-}
-
-/// Waits until the log has `count` lines with `text`.
-async fn until_count(node: &TestNode, text: &str, count: usize) {
-    let began = Instant::now();
-    while node.log().matches(text).count() < count {
-        assert!(began.elapsed() < step(), "not {count} times \"{text}\":\n{}", node.log_end());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Checks that each listener shows a certificate of the CA in `directory`.
@@ -80,9 +69,10 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
     for (count, directory) in [(1, second), (2, third)] {
         dev_certificates(directory);
         swap(secret, directory);
-        until_count(&node, REPLACED, count).await;
+        node.until_logged_times(REPLACED, count).await.unwrap();
         assert_served(&node, &alice, directory).await;
-        assert_eq!(node.metrics().await.unwrap()[CLIENT_EXPIRY], expiry(&directory.join("server.pem")));
+        let expected = expiry(&directory.join("server.pem"));
+        node.until_metric(CLIENT_EXPIRY, |time| time == expected).await.unwrap();
     }
 
     // The certificate comes before its key.
@@ -92,7 +82,7 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
         .unwrap();
     assert_served(&node, &alice, third).await;
     fs::copy(first.join("server.key"), third.join("server.key")).unwrap();
-    until_count(&node, REPLACED, 3).await;
+    node.until_logged_times(REPLACED, 3).await.unwrap();
     assert_served(&node, &alice, first).await;
     assert_eq!(node.log().matches("not replaced").count(), 1);
     stays.ping().await.unwrap();
@@ -115,8 +105,9 @@ async fn nodes_change_to_another_ca_while_they_run() {
         .await
         .unwrap();
     copy("ca.pem");
-    until_count(cluster.node(0), REPLACED, 1).await;
-    assert_eq!(cluster.metric(0, NODE_EXPIRY).await.unwrap(), expiry(&new.path().join("node-0.pem")));
+    cluster.node(0).until_logged_times(REPLACED, 1).await.unwrap();
+    let expected = expiry(&new.path().join("node-0.pem"));
+    cluster.node(0).until_metric(NODE_EXPIRY, |time| time == expected).await.unwrap();
 
     // The restarted node knows only the new CA. Links go in both directions.
     cluster.node_mut(1).terminate().await.unwrap();
@@ -146,6 +137,10 @@ async fn one_secret_serves_all_nodes() {
     cluster.start_all().await.unwrap();
     newcomer(&cluster.endpoint(1), "alice").await.unwrap();
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    assert_eq!(((cluster.metric(1, NODE_EXPIRY).await.unwrap() - now) / 86_400.0).round(), 90.0);
+    cluster
+        .node(1)
+        .until_metric(NODE_EXPIRY, |time| ((time - now) / 86_400.0).round() == 90.0)
+        .await
+        .unwrap();
     assert_eq!(fs::read_dir(secret.path()).unwrap().count(), 2);
 }

@@ -7,29 +7,16 @@ use std::path::{Path, PathBuf};
 
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::converse::{Speaker, round};
-use althing_tests::deadline::within;
 use althing_tests::login::newcomer;
 use althing_tests::metrics_used::{missing, used};
-use althing_tests::node::POLL;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Waits until the sum of a node's series that begin with `prefix` is at least `least`.
-async fn until(cluster: &TestCluster, node: usize, prefix: &str, least: f64) {
-    let reached = within(prefix, async {
-        while cluster.metric(node, prefix).await? < least {
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    });
-    let reached = reached.await;
-    assert!(
-        reached.is_ok(),
-        "node-{node}: {prefix} is {:?}, not {least}",
-        cluster.metric(node, prefix).await
-    );
+/// Waits until a node's metric is at least `least`.
+async fn until(cluster: &TestCluster, node: usize, series: &str, least: f64) {
+    cluster.node(node).until_metric(series, |n| n >= least).await.unwrap();
 }
 
 /// C14: each node shows the figures of its route table, links and groups.
@@ -78,8 +65,8 @@ async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
     }
     let leader = cluster.leader().await.unwrap();
     for node in 0..3 {
-        let leads = cluster.metric(node, "althing_raft_is_leader{group=\"routes\"}").await.unwrap();
-        assert_eq!(leads == 1.0, node == leader, "node-{node}");
+        let is_right = |leads| (leads == 1.0) == (node == leader);
+        cluster.node(node).until_metric("althing_raft_is_leader{group=\"routes\"}", is_right).await.unwrap();
     }
 
     let lost = cluster.others(leader)[0];
@@ -89,11 +76,5 @@ async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
     cluster.node_mut(leader).kill().unwrap();
     until(&cluster, alone, "althing_cluster_suspensions_total", 1.0).await;
     // On a busy machine, the counter may show an earlier suspension.
-    let suspended = within("the last node stops serving", async {
-        while cluster.metric(alone, "althing_cluster_serving").await? != 0.0 {
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    });
-    suspended.await.unwrap();
+    cluster.node(alone).until_metric("althing_cluster_serving", |n| n == 0.0).await.unwrap();
 }

@@ -2,11 +2,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
-use std::time::Duration;
+use std::time::Instant;
 
 use althing_tests::client::Client;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
-use althing_tests::deadline::within_time;
 use althing_tests::login::newcomer;
 
 const SESSIONS: usize = 40;
@@ -15,13 +14,7 @@ const READS: &str = "althing_storage_duration_seconds_count{op=\"read\"}";
 /// Waits until the first node has logged `event` so many times, and until its sessions have reacted to it: each gets a message
 /// that is not stored, which waits for the session's check of the store.
 async fn until_reacted(cluster: &TestCluster, clients: &mut [Client], event: &str, times: usize) {
-    let logged = within_time(Duration::from_secs(60), event, async {
-        while cluster.node(0).log().matches(event).count() < times {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        Ok(())
-    });
-    logged.await.unwrap();
+    cluster.node(0).until_logged_times(event, times).await.unwrap();
     for client in clients {
         let message = format!("<message to='{}' type='headline' id='after'/>", client.jid());
         client.send(&message).await.unwrap();
@@ -44,6 +37,7 @@ async fn sessions_do_not_query_the_store_one_by_one_when_a_node_stops_or_crashes
     let (downs, ups) =
         (cluster.node(0).log().matches(down).count(), cluster.node(0).log().matches(up).count());
     until_reacted(&cluster, &mut clients, up, ups).await;
+    let began = Instant::now();
     let before = cluster.metric(0, READS).await.unwrap();
 
     assert!(cluster.node_mut(2).terminate().await.unwrap());
@@ -55,7 +49,8 @@ async fn sessions_do_not_query_the_store_one_by_one_when_a_node_stops_or_crashes
     until_reacted(&cluster, &mut clients, up, ups + 1).await;
     cluster.node_mut(2).kill().unwrap();
     until_reacted(&cluster, &mut clients, down, downs + 1).await;
-    // The node's background jobs read the store too.
+    // The node's background jobs read the store too, at least once every two seconds.
+    let background = began.elapsed().as_secs_f64() / 2.0;
     let reads = cluster.metric(0, READS).await.unwrap() - before;
-    assert!(reads < SESSIONS as f64, "{reads} reads");
+    assert!(reads < SESSIONS as f64 + background, "{reads} reads");
 }

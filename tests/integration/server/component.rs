@@ -65,12 +65,9 @@ async fn wrong_handshakes_are_refused_by_name() {
     let (mut silent, _) = component::open(&endpoint, GATEWAY).await.unwrap();
     assert_eq!(end(&mut silent).await.as_deref(), Some("connection-timeout"));
     component::attach(&endpoint, GATEWAY).await.unwrap();
-    let (_, metrics) = node.http("/metrics").await.unwrap();
-    for line in ["result=\"attached\"} 1", "result=\"not_authorized\"} 2", "result=\"refused\"} 2"] {
-        assert!(
-            metrics.contains(&format!("althing_component_handshakes_total{{{line}")),
-            "{line} in {metrics}"
-        );
+    for (result, count) in [("attached", 1.0), ("not_authorized", 2.0), ("refused", 2.0)] {
+        let series = format!("althing_component_handshakes_total{{result=\"{result}\"}}");
+        node.until_metric(&series, |n| n == count).await.unwrap();
     }
     assert!(!node.log().contains("known to all tests"), "the secret is in the log");
 }
@@ -105,17 +102,8 @@ async fn t2_t13_a_component_that_never_reads_causes_errors_and_is_closed() {
         }
     }
     assert_delivered(&mut bob, &mut bots).await;
-    let metrics = async {
-        loop {
-            let (_, metrics) = node.http("/metrics").await.unwrap();
-            if metrics.contains("althing_slow_consumers_total 1") {
-                return metrics;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let metrics = tokio::time::timeout(Duration::from_secs(30), metrics).await.expect("it is not closed");
-    assert!(!metrics.contains("althing_component_inbox_full_total 0"), "{metrics}");
+    node.until_metric("althing_slow_consumers_total", |n| n == 1.0).await.unwrap();
+    node.until_metric("althing_component_inbox_full_total", |n| n > 0.0).await.unwrap();
     // Read the data that is still in the network. The last stanza can be incomplete.
     tokio::time::timeout(Duration::from_secs(30), async {
         while let Ok(Event::Element(_) | Event::Header(_)) = deaf.event().await {}

@@ -14,7 +14,7 @@ use althing_tests::friends::subscribe;
 use althing_tests::login::{
     Account, Binding, Verdict, authenticate, bind, connect, logged_in, newcomer, register_at,
 };
-use althing_tests::node::{POLL, TestNode};
+use althing_tests::node::TestNode;
 use althing_tests::tls::Versions;
 use anyhow::Result;
 use base64::Engine as _;
@@ -32,16 +32,7 @@ async fn scrape(node: &TestNode) -> Scrape {
 
 /// Waits until `series` is at least `value`. The end of a connection is counted a moment after the client has seen it.
 async fn until(node: &TestNode, series: &str, value: f64) {
-    let reached = within(series, async {
-        loop {
-            if scrape(node).await.get(series).is_some_and(|seen| *seen >= value) {
-                return Ok(());
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    });
-    let reached = reached.await.is_ok();
-    assert!(reached, "{series} is {:?}, expected at least {value}", scrape(node).await.get(series));
+    node.until_metric(series, |n| n >= value).await.unwrap();
 }
 
 async fn login(endpoint: &Endpoint, account: &Account, mechanism: Mechanism) -> Verdict {
@@ -101,7 +92,7 @@ async fn each_metric_moves_with_what_it_counts() {
     let mut bob = connect(&endpoint, &bob, "b").await.unwrap();
     bob.come_online().await.unwrap();
     until(&node, "althing_sessions", 2.0).await;
-    assert_eq!(scrape(&node).await["althing_connections{listener=\"c2s\"}"], 2.0);
+    node.until_metric("althing_connections{listener=\"c2s\"}", |n| n == 2.0).await.unwrap();
 
     let (to_bob, of_bob) = (bob.jid().to_owned(), bob.bare().to_owned());
     alice.send(&format!("<message to='{to_bob}'><body>hello</body></message>")).await.unwrap();

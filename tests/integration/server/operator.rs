@@ -169,7 +169,7 @@ async fn one_node_answers_and_refuses_in_words() {
     stdout_of(&node, &["log-level", "debug"]);
     assert_eq!(stdout_of(&node, &["log-level"]), "debug\n");
     alice.ping().await.unwrap();
-    assert!(node.log().contains("DEBUG"));
+    node.until_logged(&["DEBUG"]).await.unwrap();
     stdout_of(&node, &["reload"]);
     assert_eq!(stdout_of(&node, &["log-level"]), before);
 }

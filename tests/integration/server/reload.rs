@@ -8,10 +8,9 @@ use althing_proto::ns;
 use althing_proto::sasl::Mechanism;
 use althing_tests::client::{Client, Security, condition_of, connect_tcp, stanza_error};
 use althing_tests::component;
-use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, Binding, Verdict, authenticate, bind, connect, newcomer, register_at};
-use althing_tests::node::{POLL, TestNode};
+use althing_tests::node::TestNode;
 use althing_tests::setup::client_certificates;
 use althing_tests::tls::{Versions, handshake};
 use althing_tests::websocket;
@@ -25,20 +24,6 @@ async fn fits(client: &mut Client, bytes: usize) -> Result<()> {
     let body = "x".repeat(bytes);
     client.send(&format!("<message to='{to}' id='{id}'><body>{body}</body></message>")).await?;
     client.recv_until(|stanza| stanza.attr("id") == Some(&id)).await.map(drop)
-}
-
-async fn metric(node: &TestNode, line: &str) -> bool {
-    node.http("/metrics").await.is_ok_and(|(_, text)| text.contains(&format!("\n{line}\n")))
-}
-
-pub(crate) async fn until_metric(node: &TestNode, line: &str) {
-    let wait = async {
-        while !metric(node, line).await {
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    };
-    within(line, Box::pin(wait)).await.unwrap();
 }
 
 /// The serial number of the certificate that the node uses for a new connection.
@@ -66,7 +51,7 @@ async fn t15_limits_change_for_clients_that_stay() {
 
     node.rewrite(LARGE).unwrap();
     node.hang_up().unwrap();
-    until_metric(&node, "althing_config_reloads_total{result=\"success\"} 1").await;
+    node.until_metric("althing_config_reloads_total{result=\"success\"}", |n| n == 1.0).await.unwrap();
     fits(&mut alice, 100_000).await.unwrap();
     assert!(connect(&endpoint, &account, "three").await.is_err());
 
@@ -217,9 +202,9 @@ async fn a_configuration_that_cannot_be_used_changes_nothing() {
     let (code, output) = node.reload().await.unwrap();
     assert_eq!(code, 1, "{output}");
     assert!(output.contains("server.key: holds no private key"), "{output}");
-    assert!(metric(&node, "althing_config_reloads_total{result=\"failure\"} 4").await);
-    assert!(metric(&node, "althing_config_last_reload_successful 0").await);
-    assert!(node.log().contains("configuration not reloaded"));
+    node.until_metric("althing_config_reloads_total{result=\"failure\"}", |n| n == 4.0).await.unwrap();
+    node.until_metric("althing_config_last_reload_successful", |n| n == 0.0).await.unwrap();
+    node.until_logged(&["configuration not reloaded"]).await.unwrap();
     serial(&node.endpoint()).await.unwrap();
     fits(&mut alice, 10_000).await.unwrap();
     alice.send(&format!("<message><body>{}</body></message>", "x".repeat(100_000))).await.unwrap();
@@ -227,7 +212,7 @@ async fn a_configuration_that_cannot_be_used_changes_nothing() {
 
     std::fs::write(&key, good_key).unwrap();
     assert_eq!(node.reload().await.unwrap().0, 0);
-    assert!(metric(&node, "althing_config_last_reload_successful 1").await);
+    node.until_metric("althing_config_last_reload_successful", |n| n == 1.0).await.unwrap();
 }
 
 /// T15: the durability of a domain can be changed. A domain that is not served is refused, also if the new file alone
@@ -269,7 +254,7 @@ async fn keys_that_need_a_restart_are_named() {
     // The new log filter is in force, and the port is still open.
     let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
     alice.ping().await.unwrap();
-    assert!(node.log().contains("connection accepted"));
+    node.until_logged(&["connection accepted"]).await.unwrap();
     assert_eq!(websocket::ask(&node.endpoint(), false, "/", "").await.unwrap().0, 404);
 }
 
@@ -343,7 +328,7 @@ async fn t15_nothing_is_lost_while_it_is_read_again_and_again() {
                 node.rewrite(SMALL).unwrap();
                 node.hang_up().unwrap();
                 reloads += 1;
-                until_metric(&node, &format!("{READ} {reloads}")).await;
+                node.until_metric(READ, |n| n == f64::from(reloads)).await.unwrap();
             }
         }
     }
@@ -354,7 +339,9 @@ async fn t15_nothing_is_lost_while_it_is_read_again_and_again() {
         other.ping().await.unwrap();
     }
     assert_ne!(serial(&node.endpoint()).await.unwrap(), before);
-    assert!(metric(&node, &format!("{READ} {reloads}")).await);
-    assert!(metric(&node, &format!("althing_config_reloads_total{{result=\"failure\"}} {refused}")).await);
+    node.until_metric(READ, |n| n == f64::from(reloads)).await.unwrap();
+    node.until_metric("althing_config_reloads_total{result=\"failure\"}", |n| n == f64::from(refused))
+        .await
+        .unwrap();
     assert_eq!(value(&node, "althing_sessions").await.as_deref(), Some("6"), "nobody has gone");
 }

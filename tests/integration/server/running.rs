@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use althing_proto::ns;
 use althing_proto::sasl::Mechanism;
 use althing_tests::client::{Client, Security};
-use althing_tests::deadline::within_time;
+use althing_tests::deadline::{step, within};
 use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, register_at};
 use althing_tests::node::{POLL, TestNode};
 use althing_tests::offline::{Writer, take};
@@ -21,26 +21,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio::net::TcpStream;
 
-/// Maximum time for things that normally take a moment.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The lines of `log` that contain `text`.
 fn lines<'a>(log: &'a str, text: &str) -> Vec<&'a str> {
     log.lines().filter(|line| line.contains(text)).collect()
-}
-
-/// Waits until the log has `number` lines with `text`. Some lines are written a moment after the client has got its answer.
-async fn until_logged(node: &TestNode, text: &str, number: usize) -> String {
-    let found = within_time(TIMEOUT, text, async {
-        loop {
-            let log = node.log();
-            if lines(&log, text).len() >= number {
-                return Ok(log);
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    });
-    found.await.unwrap()
 }
 
 /// There are more idle connections than file descriptors. Existing clients are not affected, and new ones can connect
@@ -53,7 +36,7 @@ async fn idle_strangers_cost_nobody_the_store() {
     let endpoint = node.endpoint();
     let absent = Account::fresh("absent");
     register_at(&endpoint, &absent).await.unwrap();
-    let mut writer = Writer::connect(&endpoint, TIMEOUT).await.unwrap();
+    let mut writer = Writer::connect(&endpoint, step()).await.unwrap();
 
     let address = endpoint.c2s.ip();
     let ports = [5222, 5223, 5281, 5282, 5347];
@@ -62,17 +45,7 @@ async fn idle_strangers_cost_nobody_the_store() {
         let address = SocketAddr::new(address, ports[number % ports.len()]);
         strangers.push(TcpStream::connect(address).await.unwrap());
     }
-    within_time(TIMEOUT, "refusing strangers", async {
-        loop {
-            let refused = "althing_connections_rejected_total{reason=\"limit\"}";
-            if node.metrics().await?.get(refused).is_some_and(|refused| *refused >= 100.0) {
-                return Ok(());
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    })
-    .await
-    .unwrap();
+    node.until_metric("althing_connections_rejected_total{reason=\"limit\"}", |n| n >= 100.0).await.unwrap();
     writer.write(&format!("{}@localhost", absent.user), 0..20).await.unwrap();
     let (code, output) = node.reload().await.unwrap();
     assert_eq!(code, 0, "{output}");
@@ -84,8 +57,8 @@ async fn idle_strangers_cost_nobody_the_store() {
         }
         Ok(())
     });
-    within_time(TIMEOUT, "logging in", logs_in).await.unwrap();
-    take(&endpoint, &absent, 20, TIMEOUT).await.unwrap();
+    within("logging in", logs_in).await.unwrap();
+    take(&endpoint, &absent, 20, step()).await.unwrap();
     newcomer(&endpoint, "late").await.unwrap();
     assert_eq!(lines(&node.log(), "limits.connections is more than the system allows").len(), 1);
 }
@@ -115,16 +88,9 @@ async fn a_second_interrupt_ends_the_process_at_once() {
     // A TLS handshake is in progress. The node gives it some time before it stops.
     let _stranger = TcpStream::connect(node.endpoint().c2s_tls).await.unwrap();
     let accepted = "althing_connections{listener=\"c2s_tls\"}";
-    within_time(TIMEOUT, accepted, async {
-        while node.metrics().await?.get(accepted) != Some(&1.0) {
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    })
-    .await
-    .unwrap();
+    node.until_metric(accepted, |n| n == 1.0).await.unwrap();
     node.interrupt().unwrap();
-    until_logged(&node, "node stops", 1).await;
+    node.until_logged_times("node stops", 1).await.unwrap();
     node.interrupt().unwrap();
     assert_eq!(node.ended().await.unwrap(), Some(130));
     assert!(!node.log().contains("node has stopped"));
@@ -154,19 +120,20 @@ async fn the_log_says_who_logs_in_and_who_fails_to() {
             authenticate(&mut stream, account, mechanism, Binding::Unsupported).await.unwrap();
         }
     }
-    let before = until_logged(&node, "login failed", 2).await.lines().count();
+    node.until_logged_times("login failed", 2).await.unwrap();
     for user in
         ["nobody-here", "a\nb\r\u{1b}[31mc", &"x".repeat(5_000), &format!("{}\nINFO forged", alice.user)]
     {
         assert_eq!(plain(&node, user, "mistyped-secret").await.unwrap(), "failure");
     }
-    let log = until_logged(&node, "login failed", 6).await;
+    let log = node.until_logged_times("login failed", 6).await.unwrap();
     let jid = format!("{}@localhost", alice.user);
     let (right, failed) = (lines(&log, "login succeeded"), lines(&log, "login failed"));
     assert_eq!(right.iter().filter(|line| line.contains(&jid)).count(), 2, "{log}");
     assert!(failed[..2].iter().all(|line| line.contains(&jid) && line.contains("wrong password")), "{log}");
     assert_eq!(failed.len(), 6, "{log}");
-    assert_eq!(log.lines().count(), before + 4, "a line each: {log}");
+    // A line break in a name would start a line without a timestamp.
+    assert!(log.lines().all(|line| line.starts_with(|first: char| first.is_ascii_digit())), "{log}");
     assert!(lines(&log, "no such account").len() == 1 && log.lines().all(|line| line.len() < 1_000), "{log}");
     // If there is no account with this name, the name may be a password that was entered in the wrong field.
     assert!(!log.contains("mistyped-secret") && !log.contains("nobody-here"), "{log}");
@@ -211,7 +178,7 @@ async fn texts_of_users_reach_the_log_without_control_characters() {
         let ping = "<iq type='get' id='marked\u{9b}2J\u{7f}\u{202e}&#9;'><ping xmlns='urn:xmpp:ping'/></iq>";
         alice.send(ping).await.unwrap();
         alice.recv().await.unwrap();
-        let log = until_logged(&node, "marked", 2).await;
+        let log = node.until_logged_times("marked", 2).await.unwrap();
         assert!(!log.contains(['\u{9b}', '\u{7f}', '\u{202e}', '\t']), "{format}: {log}");
     }
 }

@@ -62,7 +62,7 @@ async fn invalid_requests_are_answered() {
         assert_eq!(std::str::from_utf8(&start).unwrap(), format!("HTTP/1.1 {status}"));
     }
     // A request that cannot be parsed is counted after its answer.
-    crate::reload::until_metric(&node, "althing_web_requests_total{answer=\"refused\"} 4").await;
+    node.until_metric("althing_web_requests_total{answer=\"refused\"}", |n| n == 4.0).await.unwrap();
 }
 
 async fn http2(node: &TestNode) -> (SendRequest<bytes::Bytes>, JoinHandle<Result<(), h2::Error>>) {

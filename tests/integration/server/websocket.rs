@@ -143,10 +143,9 @@ async fn host_meta_says_where_the_websocket_is_and_nothing_else_is_seen() {
     }
     let evil = format!("{}Origin: https://evil.example\r\n", handshake_fields());
     assert_eq!(ask(&endpoint, true, PATH, &evil).await.unwrap().0, 403);
-    let (_, metrics) = node.http("/metrics").await.unwrap();
-    for (answer, count) in [("host_meta", 2), ("refused", 5), ("origin", 1)] {
-        let line = format!("althing_web_requests_total{{answer=\"{answer}\"}} {count}\n");
-        assert!(metrics.contains(&line), "{line}");
+    for (answer, count) in [("host_meta", 2.0), ("refused", 5.0), ("origin", 1.0)] {
+        let series = format!("althing_web_requests_total{{answer=\"{answer}\"}}");
+        node.until_metric(&series, |n| n == count).await.unwrap();
     }
 }
 

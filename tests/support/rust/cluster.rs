@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 use crate::admin::{self, ClusterStatus, RouteReport};
-use crate::deadline::{step, within_time};
+use crate::deadline::{eventually, step, within_time};
 use crate::endpoint::Endpoint;
 use crate::node::{POLL, START_TIMEOUT, TestNode};
 use crate::postgres::Database;
@@ -267,6 +267,21 @@ impl TestCluster {
 }
 
 impl TestNode {
+    /// Waits until a metric exists and has the expected value. `series` is a name with all its labels, or a name alone for
+    /// the sum over all labels.
+    ///
+    /// # Errors
+    /// See [`eventually`].
+    pub async fn until_metric(&self, series: &str, is_expected: impl Fn(f64) -> bool) -> Result<()> {
+        let sum = || async {
+            let mut metrics = self.metrics().await?;
+            metrics.retain(|name, _| name == series || name.split('{').next() == Some(series));
+            Ok(metrics.into_values().reduce(|sum, value| sum + value))
+        };
+        let what = format!("{series} on {}", self.setup().name);
+        eventually(&what, sum, |sum| sum.is_some_and(&is_expected)).await.map(drop)
+    }
+
     /// The metrics of the node. The keys are the names with their labels, as in Prometheus.
     ///
     /// # Errors

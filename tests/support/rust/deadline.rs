@@ -1,9 +1,12 @@
 //! Deadlines. All tests have a deadline for each wait, and wait for conditions instead of sleeping.
 
+use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+
+use crate::node::POLL;
 
 /// Maximum time for one step of a test, for example a stanza, a handshake or an answer. It is so long that only missing
 /// events reach it, also on a busy machine. `ALTHING_TEST_DEADLINE_S` (seconds) changes it, to see failures sooner.
@@ -31,6 +34,33 @@ pub async fn within_time<T>(
     future: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     tokio::time::timeout(limit, future).await.with_context(|| format!("{what}: not within {limit:?}"))?
+}
+
+/// Polls `observe` until its value is the expected one, and returns that value.
+///
+/// A response orders only the events of its own stream. Use this function for everything else: metrics, logs and the state
+/// of other nodes can all lag behind it.
+///
+/// # Errors
+/// `observe` fails, or one [`step`] passes. The error shows the last value.
+pub async fn eventually<T: Debug, F: Future<Output = Result<T>>>(
+    what: &str,
+    observe: impl Fn() -> F,
+    is_expected: impl Fn(&T) -> bool,
+) -> Result<T> {
+    let mut last = None;
+    let polling = Box::pin(async {
+        loop {
+            let value = observe().await?;
+            if is_expected(&value) {
+                return Ok(value);
+            }
+            last = Some(value);
+            tokio::time::sleep(POLL).await;
+        }
+    });
+    let result = within(what, polling).await;
+    result.with_context(|| format!("{what}: the last value was {last:?}"))
 }
 
 /// A number that can be changed by an environment variable, for long runs that are started manually.

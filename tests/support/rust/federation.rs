@@ -18,7 +18,7 @@ pub use self::peer::{Peer, PeerStream};
 use crate::admin;
 use crate::client::Client;
 use crate::cluster::SHORT_TIMES;
-use crate::deadline::within_time;
+use crate::deadline::{eventually, within_time};
 use crate::endpoint::Endpoint;
 use crate::friends::subscribe;
 use crate::login::{Account, connect, register_at};
@@ -351,6 +351,16 @@ impl Server {
             sum += series.iter().filter(|(name, _)| name.starts_with(prefix)).map(|(_, n)| n).sum::<f64>();
         }
         sum
+    }
+
+    /// Waits until [`Server::metric`] has the expected value.
+    ///
+    /// # Errors
+    /// See [`eventually`].
+    pub async fn until_metric(&self, prefix: &str, is_expected: impl Fn(f64) -> bool) -> Result<()> {
+        eventually(prefix, || async { Ok(self.metric(prefix).await) }, |sum| is_expected(*sum))
+            .await
+            .map(drop)
     }
 }
 

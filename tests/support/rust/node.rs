@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::deadline::{within, within_time};
+use crate::deadline::{eventually, within, within_time};
 use crate::endpoint::Endpoint;
 use crate::postgres::Database;
 use crate::setup::{
@@ -412,6 +412,16 @@ impl TestNode {
             Ok(())
         });
         logged.await.with_context(|| format!("{words:?} is not in:\n{}", self.log_end()))
+    }
+
+    /// Waits until at least `count` log lines contain `text`, and returns the log.
+    ///
+    /// # Errors
+    /// It takes too long.
+    pub async fn until_logged_times(&self, text: &str, count: usize) -> Result<String> {
+        let lines = || async { Ok(self.log().lines().filter(|line| line.contains(text)).count()) };
+        eventually(&format!("{count} log lines with {text:?}"), lines, |found| *found >= count).await?;
+        Ok(self.log())
     }
 
     /// Waits until the node has converted the Raft log of `store` for the first time.

@@ -93,8 +93,9 @@ async fn the_limit_is_for_the_client_and_a_balancer_must_send_a_header() {
     for _ in 0..3 {
         assert!(open(&node, b"").await.is_none());
     }
-    let (_, metrics) = node.http("/metrics").await.unwrap();
-    assert!(metrics.contains("althing_connections_rejected_total{reason=\"proxy_header\"} 3\n"), "{metrics}");
+    node.until_metric("althing_connections_rejected_total{reason=\"proxy_header\"}", |n| n == 3.0)
+        .await
+        .unwrap();
     node.until_logged(&["listen.proxy_protocol"]).await.unwrap();
     assert_eq!(node.log().matches("listen.proxy_protocol").count(), 1);
 }

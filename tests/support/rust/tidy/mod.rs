@@ -7,6 +7,7 @@ pub mod imports;
 pub mod layers;
 pub mod modules;
 pub mod queues;
+pub mod races;
 pub mod references;
 pub mod table;
 pub mod tree;
@@ -46,6 +47,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     }
     modules::registered(tree, &mut findings);
     queues::queues(tree, table::NOT_QUEUES, &mut findings);
+    races::unawaited_reads(tree, &mut findings);
     references::log_fields(tree, &mut findings);
     references::metrics(tree, &mut findings);
     findings.sort();

@@ -4,25 +4,16 @@
 
 use std::time::{Duration, Instant};
 
-use althing_tests::cluster::{CLOSE, SHORT_TIMES, TestCluster};
-use althing_tests::deadline::within_time;
+use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::deadline::{eventually, step};
 use althing_tests::login::newcomer;
-use althing_tests::node::{POLL, TestNode};
+use althing_tests::node::TestNode;
 use althing_tests::offline::Writer;
 
 /// Waits until the log of `node` contains `text` after byte `from`. Returns this part of the log.
 async fn until_logged(node: &TestNode, from: usize, text: &str) -> String {
-    within_time(CLOSE * 4, text, async {
-        loop {
-            let part = node.log().get(from..).unwrap_or_default().to_owned();
-            if part.lines().any(|line| line.contains(text)) {
-                return Ok(part);
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    })
-    .await
-    .unwrap()
+    let part = || async { Ok(node.log().get(from..).unwrap_or_default().to_owned()) };
+    eventually(text, part, |part| part.contains(text)).await.unwrap()
 }
 
 /// Number of lines in `log` that contain `text`.
@@ -36,12 +27,17 @@ async fn each_event_is_one_line() {
     let looks = cluster.leader().await.unwrap();
     let others = cluster.others(looks);
     let name = |index: usize| format!("member=\"node-{index}\"");
-    let start = cluster.node(looks).log();
-    assert_eq!((count(&start, "node serves"), count(&start, "lease")), (1, 0), "{start}");
+    // A node is ready before it has logged the last steps of its startup.
+    cluster.node(looks).until_logged(&["component attached"]).await.unwrap();
+    let start = until_logged(cluster.node(looks), 0, "node serves").await;
+    // The space excludes "releases".
+    assert_eq!((count(&start, "node serves"), count(&start, " lease")), (1, 0), "{start}");
 
     let mark = start.len();
     cluster.node_mut(others[0]).kill().unwrap();
-    until_logged(cluster.node(looks), mark, "another node is down").await;
+    let log = until_logged(cluster.node(looks), mark, "another node is down").await;
+    // An earlier "another node is up" still belongs to the startup.
+    let mark = mark + log.find("another node is down").unwrap();
     cluster.node_mut(others[0]).restart().await.unwrap();
     let log = until_logged(cluster.node(looks), mark, "another node is up").await;
     for event in ["another node is down", "another node is up"] {
@@ -54,7 +50,7 @@ async fn each_event_is_one_line() {
     cluster.until_settled().await.unwrap();
 
     // There is no majority, and a client sends messages that cannot be stored.
-    let mut writer = Writer::connect(&cluster.endpoint(looks), CLOSE).await.unwrap();
+    let mut writer = Writer::connect(&cluster.endpoint(looks), step()).await.unwrap();
     let mark = cluster.node(looks).log().len();
     for other in &others {
         cluster.node_mut(*other).kill().unwrap();

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use althing_tests::admin::add_user;
-use althing_tests::cluster::TestCluster;
+use althing_tests::cluster::{LONG_LEASES, TestCluster};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::node::TestNode;
 use althing_tests::postgres::{self, Database};
@@ -157,6 +157,7 @@ async fn test(server: Server, uses_postgres: bool, cases: &[Case]) -> Result<()>
     match server {
         Server::One => play_on_nodes(&scripts, &[TestNode::start(&overlay).await?], uses_postgres).await,
         Server::Three | Server::Postgres => {
+            let overlay = format!("{LONG_LEASES}{overlay}");
             play_on_nodes(&scripts, TestCluster::start(3, &overlay).await?.nodes_mut(), uses_postgres).await
         }
         Server::Given => play_all(&scripts, &[Endpoint::parse(&std::env::var(GIVEN)?)?]).await,

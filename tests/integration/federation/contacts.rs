@@ -2,6 +2,7 @@
 
 use althing_proto::ns;
 use althing_tests::client::Client;
+use althing_tests::cluster::SHORT_TIMES;
 use althing_tests::component;
 use althing_tests::federation::{
     NORTH, SOUTH, Server, account_of, befriend, body_of, chat, server_and_peer, two_servers,
@@ -359,7 +360,8 @@ async fn a_reader_learns_of_a_vanished_room_and_of_a_lost_server() {
 
 #[tokio::test]
 async fn slow_a_dead_node_withdraws_its_sessions_but_not_those_that_have_moved() {
-    let (mut north, mut south) = two_servers(3, 1, "[federation]\nlost_after_s = 5").await.unwrap();
+    let (mut north, mut south) =
+        two_servers(3, 1, &format!("{SHORT_TIMES}[federation]\nlost_after_s = 5")).await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
     befriend(&mut alice, &mut bob).await.unwrap();

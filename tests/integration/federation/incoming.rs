@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use althing_proto::ns;
 use althing_tests::client::{Client, Event, stanza_error};
+use althing_tests::cluster::SHORT_TIMES;
 use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, PORT_TLS, Peer, PeerStream, REFUSED, Server, body_of, server_and_peer,
@@ -327,7 +328,7 @@ async fn slow_an_account_that_reads_nothing_does_not_stop_its_stream() {
 
 #[tokio::test]
 async fn slow_a_node_without_its_majority_acknowledges_nothing_and_ends_the_stream() {
-    let (north, peer) = server_and_peer(3, "").await.unwrap();
+    let (north, peer) = server_and_peer(3, SHORT_TIMES).await.unwrap();
     north.register("alice").await.unwrap();
     let room = "room@conference.north.test";
     let mut owner = north.online(0, "owner").await.unwrap();

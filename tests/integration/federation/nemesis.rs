@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use althing_tests::cluster::DOWN;
+use althing_tests::cluster::{DOWN, SHORT_TIMES};
 use althing_tests::deadline::{number, within_time};
 use althing_tests::federation::{Network, SOUTH, Server};
 use althing_tests::nemesis::checker::{Rules, Violation, check};
@@ -159,7 +159,7 @@ async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let time = Duration::from_secs(number("ALTHING_NEMESIS_SECONDS", 60) as u64);
     let network = Network::new(&[(DOMAIN, NODES), (SOUTH, NODES)]).unwrap();
-    let overlay = &format!("{}{LARGE_INBOXES}", rooms::UNLIMITED);
+    let overlay = &format!("{SHORT_TIMES}{}{LARGE_INBOXES}", rooms::UNLIMITED);
     let mut servers =
         [network.start(DOMAIN, overlay).await.unwrap(), network.start(SOUTH, overlay).await.unwrap()];
     let outcome = Box::pin(run(&mut servers, seed, time)).await;

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use althing_proto::ns;
+use althing_tests::cluster::LONG_LEASES;
 use althing_tests::federation::{
     NORTH, Network, PEER, PORT, PORT_TLS, REFUSED, SOUTH, body_of, chat, server_and_peer,
 };
@@ -11,7 +12,7 @@ use serde_json::Value;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::outbox::{LONG_LEASES, error_for, next_body, until_link};
+use crate::outbox::{error_for, next_body, until_link};
 
 #[tokio::test]
 async fn waiting_messages_fail_when_their_domain_is_blocked_or_federation_is_turned_off() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use althing_proto::ns;
 use althing_tests::client::{Client, Security, stanza_error};
+use althing_tests::cluster::{LONG_LEASES, SHORT_TIMES};
 use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, Peer, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
@@ -15,8 +16,6 @@ use serde_json::Value;
 
 const BOB: &str = "bob@south.test/test";
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// On a loaded machine, no node may count as down by mistake: that would lose the stanzas that are not stored.
-pub(crate) const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000";
 const SM: &str = "urn:xmpp:sm:3";
 
 /// A stanza with this id: a stored message or one of three kinds that are not stored.
@@ -314,7 +313,7 @@ async fn send_during(client: &mut Client, first: usize, event: impl Future<Outpu
 
 #[tokio::test]
 async fn slow_a_planned_move_of_the_sender_repeats_nothing_and_a_crash_loses_nothing() {
-    let (mut north, south) = two_servers(3, 1, "").await.unwrap();
+    let (mut north, south) = two_servers(3, 1, SHORT_TIMES).await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
     bob.set_timeout(TIMEOUT);
     north.online(0, "first").await.unwrap().send(&chat(BOB, "hello")).await.unwrap();

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use althing_proto::ns;
 use althing_tests::client::Security;
+use althing_tests::cluster::LONG_LEASES;
 use althing_tests::federation::{PEER, PeerStream, REFUSED, Server, server_and_peer, two_servers};
 use althing_tests::login::authenticated;
 use althing_tests::resumable::{Resumable, SM};
 use tokio::time::sleep;
 
-use crate::outbox::{LONG_LEASES, error_for, until_link};
+use crate::outbox::{error_for, until_link};
 
 const ROOM: &str = "hall@peer.test";
 /// More messages than can wait for one address.

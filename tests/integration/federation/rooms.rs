@@ -2,6 +2,7 @@
 
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
+use althing_tests::cluster::SHORT_TIMES;
 use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, PeerStream, SOUTH, Server, body_of, server_and_peer, two_servers,
@@ -335,7 +336,8 @@ async fn absent_members_get_a_push_notification_for_a_mention() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_remote_occupants_miss_nothing_when_the_node_of_the_room_is_killed() {
     const ROUND: usize = 100;
-    let (mut north, south) = two_servers(3, 1, "[rooms]\nmessages_per_minute = 0").await.unwrap();
+    let (mut north, south) =
+        two_servers(3, 1, &format!("{SHORT_TIMES}[rooms]\nmessages_per_minute = 0")).await.unwrap();
     open_room(&north).await.close().await.unwrap();
     let (mut bob, mut eve) = (south.online(0, "bob").await.unwrap(), south.online(0, "eve").await.unwrap());
     enter(&mut bob, "bob").await;

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use althing_tests::client::Security;
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, authenticated, newcomer, register_at};
 use althing_tests::node::TestNode;
@@ -91,7 +91,7 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_change_to_another_ca_while_they_run() {
     const REPLACED: &str = "certificate for other nodes replaced";
-    let mut cluster = TestCluster::start(2, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(2, "").await.unwrap();
     let old = cluster.node(0).setup().cluster.clone().unwrap().certificates;
     let new = tempfile::tempdir().unwrap();
     cluster_certificates(new.path(), &["node-0".to_owned(), "node-1".to_owned()]).unwrap();
@@ -117,7 +117,7 @@ async fn nodes_change_to_another_ca_while_they_run() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_secret_serves_all_nodes() {
-    let mut cluster = TestCluster::prepare(2, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::prepare(2, "").await.unwrap();
     let secret = tempfile::tempdir().unwrap();
     let made = std::process::Command::new(binary().unwrap())
         .args(["cert", "cluster", "--dir"])

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::login::{Account, connect, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::postgres::skip_unless_embedded;
@@ -30,7 +30,7 @@ async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
     if skip_unless_embedded("only it needs `althing cluster init`") {
         return;
     }
-    let mut cluster = TestCluster::start_single(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start_single(3, "").await.unwrap();
     let (alice, bob) = (Account::fresh("alice"), Account::fresh("bob"));
     register_at(&cluster.endpoint(0), &alice).await.unwrap();
     assert!(refusal(cluster.node(0)).await.contains("restart it with cluster.enabled = true"));
@@ -68,7 +68,7 @@ async fn the_data_of_a_single_server_is_never_mixed_with_other_data() {
     if skip_unless_embedded("only it needs `althing cluster init`") {
         return;
     }
-    let mut cluster = TestCluster::start_single(2, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start_single(2, "").await.unwrap();
     let alice = Account::fresh("alice");
     cluster.node_mut(1).set_membership(None).unwrap();
     cluster.node_mut(1).restart().await.unwrap();
@@ -98,7 +98,7 @@ async fn the_data_of_a_single_server_is_never_mixed_with_other_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_majority_logs_whom_it_does_not_reach() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     cluster.kill_all().unwrap();
     cluster.node_mut(1).spawn().unwrap();
     let peer = |index: usize| {

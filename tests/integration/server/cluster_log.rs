@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::{eventually, step};
 use althing_tests::login::newcomer;
 use althing_tests::node::TestNode;
@@ -23,7 +23,7 @@ fn count(log: &str, text: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_event_is_one_line() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let looks = cluster.leader().await.unwrap();
     let others = cluster.others(looks);
     let name = |index: usize| format!("member=\"node-{index}\"");

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
 use althing_tests::login::newcomer;
 use althing_tests::metrics_used::{missing, used};
@@ -22,7 +22,7 @@ async fn until(cluster: &TestCluster, node: usize, series: &str, least: f64) {
 /// C14: each node shows the figures of its route table, links and groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
     let bob = newcomer(&cluster.endpoint(1), "bob").await.unwrap();
     let (to_alice, to_bob) = (alice.jid().to_owned(), bob.jid().to_owned());

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use althing_tests::client::Client;
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::login::newcomer;
 
 const SESSIONS: usize = 40;
@@ -24,7 +24,7 @@ async fn until_reacted(cluster: &TestCluster, clients: &mut [Client], event: &st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_do_not_query_the_store_one_by_one_when_a_node_stops_or_crashes() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let mut clients = Vec::new();
     for _ in 0..SESSIONS {
         let mut client = newcomer(&cluster.endpoint(0), "idle").await.unwrap();

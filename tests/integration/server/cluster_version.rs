@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, register_at};
 use althing_tests::offline::{Writer, take};
@@ -47,7 +47,7 @@ fn set_format(database: &Path, key: &[u8], value: &[u8]) -> Result<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("owner");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
     let data = cluster.node(REFUSES).setup().data();

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use corpus::{Expected, Opening, Port};
 
 /// The buffer is small, so that slow clients are disconnected soon.
-const OVERLAY: &str = "[limits]\nlogin_timeout_s = 2\noutbox_bytes = 1048576\n";
+const OVERLAY: &str = "[limits]\noutbox_bytes = 1048576\n";
 /// Maximum time until the server closes the connection: the login timeout, and some time for a busy machine.
 const CLOSED_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum growth of the process in bytes after all hostile clients.
@@ -101,6 +101,9 @@ async fn hostile_openings_are_refused_and_nobody_else_notices() {
     let mut node = TestNode::start(OVERLAY).await.unwrap();
     let endpoint = node.endpoint();
     let client = newcomer(&endpoint, "bystander").await.unwrap();
+    // Only the hostile clients get the short timeout, which a login could exceed on a busy machine.
+    node.rewrite(&format!("{OVERLAY}login_timeout_s = 2")).unwrap();
+    assert_eq!(node.reload().await.unwrap().0, 0);
     let (stop, stopped) = watch::channel(false);
     let talking = tokio::spawn(bystander(client, stopped));
     let before = node.resident().unwrap();

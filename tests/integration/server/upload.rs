@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::TestCluster;
 use althing_tests::component;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
@@ -132,7 +132,7 @@ async fn a_gateway_uploads_attachments_if_the_operator_allows_it() {
 /// Each node accepts files and serves all of them, also without the node that has received them.
 #[tokio::test]
 async fn a_file_is_served_by_all_nodes() {
-    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
     let size = 3 * MIB + 5;
     let file = slot(&mut alice, size).await;

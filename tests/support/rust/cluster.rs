@@ -21,7 +21,11 @@ pub const CLOSE: Duration = Duration::from_millis(3_500);
 /// See [`SUSPEND`].
 pub const DOWN: Duration = Duration::from_millis(5_500);
 
-/// Configuration with short timeouts, which still work on a busy machine.
+/// Configuration for tests in which no node may be declared down, however busy the machine is.
+pub const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000\n";
+
+/// Configuration with short timeouts, for fault tests that have the machine to themselves. Beside other tests, healthy nodes
+/// would lose their leases.
 pub const SHORT_TIMES: &str = "[cluster]\nheartbeat_ms = 120\nelection_ms = 400\n\
                                suspend_ms = 1500\nclose_ms = 3500\ndown_ms = 5500\n";
 

@@ -17,7 +17,6 @@ use toml::Table;
 pub use self::peer::{Peer, PeerStream};
 use crate::admin;
 use crate::client::Client;
-use crate::cluster::SHORT_TIMES;
 use crate::deadline::{eventually, within_time};
 use crate::endpoint::Endpoint;
 use crate::friends::subscribe;
@@ -148,7 +147,7 @@ impl Network {
         Ok(server)
     }
 
-    /// Writes the configuration of a domain's server. Several nodes are a cluster with [`SHORT_TIMES`]. The component
+    /// Writes the configuration of a domain's server. Several nodes are a cluster. The component
     /// `gateway.` below the domain may attach.
     ///
     /// # Errors
@@ -166,9 +165,6 @@ impl Network {
         let mut nodes = Vec::new();
         for (name, address) in initial {
             let mut table: Table = self.settings(domain, address).parse()?;
-            if cluster.is_some() {
-                lay_over(&mut table, SHORT_TIMES.parse()?);
-            }
             lay_over(&mut table, overlay.parse().context("the overlay is no TOML")?);
             let mut node = TestNode::prepare(Setup {
                 directory: home.join(&name),

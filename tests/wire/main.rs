@@ -160,7 +160,7 @@ async fn test(server: Server, uses_postgres: bool, cases: &[Case]) -> Result<()>
             let overlay = format!("{LONG_LEASES}{overlay}");
             play_on_nodes(&scripts, TestCluster::start(3, &overlay).await?.nodes_mut(), uses_postgres).await
         }
-        Server::Given => play_all(&scripts, &[Endpoint::parse(&std::env::var(GIVEN)?)?]).await,
+        Server::Given => play_all(&scripts, &[Endpoint::parse(&std::env::var(GIVEN)?)?], &[]).await,
     }
 }
 
@@ -171,7 +171,8 @@ async fn play_on_nodes(scripts: &[Script], nodes: &[TestNode], uses_postgres: bo
     let has_database = nodes[0].metrics().await?.contains_key("althing_database_up");
     ensure!(has_database == uses_postgres, "the node uses the wrong store");
     let endpoints: Vec<Endpoint> = nodes.iter().map(TestNode::endpoint).collect();
-    play_all(scripts, &endpoints).await.inspect_err(|_| {
+    let data: Vec<PathBuf> = nodes.iter().map(|node| node.setup().data()).collect();
+    play_all(scripts, &endpoints, &data).await.inspect_err(|_| {
         for node in nodes {
             println!("\nthe end of the log of {}:\n{}", node.setup().name, node.log_end());
         }
@@ -179,13 +180,13 @@ async fn play_on_nodes(scripts: &[Script], nodes: &[TestNode], uses_postgres: bo
 }
 
 /// Plays first the scripts that need the server for themselves, and then the others side by side.
-async fn play_all(scripts: &[Script], endpoints: &[Endpoint]) -> Result<()> {
+async fn play_all(scripts: &[Script], endpoints: &[Endpoint], data: &[PathBuf]) -> Result<()> {
     let (exclusive, others): (Vec<_>, Vec<_>) =
         scripts.iter().partition(|script| runner::is_exclusive(script));
     let mut failures = Vec::new();
     for (scripts, concurrency) in [(exclusive, 1), (others, CONCURRENT_SCRIPTS)] {
         let results =
-            stream::iter(scripts).map(|script| play(script, endpoints)).buffer_unordered(concurrency);
+            stream::iter(scripts).map(|script| play(script, endpoints, data)).buffer_unordered(concurrency);
         failures.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
     }
     ensure!(
@@ -199,9 +200,9 @@ async fn play_all(scripts: &[Script], endpoints: &[Endpoint]) -> Result<()> {
 }
 
 /// Plays a script and prints its result. Returns the description of a failure.
-async fn play(script: &Script, endpoints: &[Endpoint]) -> Option<String> {
+async fn play(script: &Script, endpoints: &[Endpoint], data: &[PathBuf]) -> Option<String> {
     let (name, began) = (&script.name, Instant::now());
-    let result = Box::pin(runner::run(script, endpoints)).await;
+    let result = Box::pin(runner::run(script, endpoints, data)).await;
     let word = if result.is_ok() { "ok" } else { "FAILED" };
     println!("script {name} ({:.2} s) ... {word}", began.elapsed().as_secs_f64());
     let causes: Vec<String> = result.err()?.chain().map(ToString::to_string).collect();

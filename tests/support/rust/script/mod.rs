@@ -7,4 +7,5 @@ pub mod matcher;
 mod observer;
 pub mod parser;
 pub mod play;
+mod routes;
 pub mod runner;

@@ -47,6 +47,8 @@ pub(super) struct Player {
     tolerated: Vec<Element>,
     /// The text of the last step `sends`.
     last_sent: String,
+    /// Whether the client has enabled or requested resumption, so that its session may outlive its connection.
+    pub(super) is_resumable: bool,
     /// Whether all further stanzas are ignored.
     pub(super) ignoring: bool,
 }
@@ -63,7 +65,17 @@ impl Player {
     fn new(name: &str, endpoint: Endpoint, part: Part) -> Player {
         let name = name.to_owned();
         let (state, unread, tolerated) = (State::Disconnected, VecDeque::new(), Vec::new());
-        Player { name, endpoint, part, state, unread, tolerated, last_sent: String::new(), ignoring: false }
+        Player {
+            name,
+            endpoint,
+            part,
+            state,
+            unread,
+            tolerated,
+            last_sent: String::new(),
+            is_resumable: false,
+            ignoring: false,
+        }
     }
 
     /// The account of a client.
@@ -103,6 +115,7 @@ impl Player {
         if matches!(self.state, State::Disconnected) {
             // These events belong to an earlier connection.
             self.unread.clear();
+            self.is_resumable = false;
         }
         match action {
             Action::Connect => self.connect(captures).await?,
@@ -112,6 +125,7 @@ impl Player {
             Action::Send(text) => {
                 let text = captures.fill(text, escape_xml)?;
                 self.send(&text).await?;
+                self.is_resumable |= text.contains("resume");
                 self.last_sent = text;
             }
             Action::Poll(templates) => self.poll(templates, captures).await?,

@@ -1,6 +1,7 @@
 //! Runs a script with new accounts. The clients are distributed over the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -8,6 +9,7 @@ use super::captures::Captures;
 use super::observer::Observer;
 use super::parser::{Action, Declared, Role, Script, Step};
 use super::play::Player;
+use super::routes::Routes;
 use crate::endpoint::Endpoint;
 use crate::login::{Account, register_at};
 
@@ -24,14 +26,17 @@ pub(super) struct Run<'a> {
     pub(super) refused_pairs: BTreeSet<(String, String)>,
     /// The client that detects the end of sessions. It connects when the first client closes its stream.
     observer: Option<Observer>,
+    routes: Routes<'a>,
+    /// Whether a step may have changed the route table since the last wait for its replication.
+    has_changed_routes: bool,
 }
 
 /// Runs `script` against `endpoints`. The clients are distributed over them in the order of their declaration, so the
-/// same script tests a single node and a cluster.
+/// same script tests a single node and a cluster. `data` lists the data directories of the nodes, if they are known.
 ///
 /// # Errors
 /// The first step that fails, with its line number.
-pub async fn run(script: &Script, endpoints: &[Endpoint]) -> Result<()> {
+pub async fn run(script: &Script, endpoints: &[Endpoint], data: &[PathBuf]) -> Result<()> {
     let first = endpoints.first().context("no endpoint")?;
     let mut run = Run {
         endpoints,
@@ -40,6 +45,8 @@ pub async fn run(script: &Script, endpoints: &[Endpoint]) -> Result<()> {
         captures: Captures::default(),
         refused_pairs: BTreeSet::new(),
         observer: None,
+        routes: Routes(data),
+        has_changed_routes: false,
     };
     run.captures.set("domain", first.domain.as_str());
     let account = |declared: &Declared| match &declared.role {
@@ -69,6 +76,23 @@ pub fn is_exclusive(script: &Script) -> bool {
         Role::Client { account, .. } => account == ADMIN,
         Role::Component { .. } => true,
     })
+}
+
+/// Whether the step can start, move or end a session, or change its availability.
+fn changes_routes(action: &Action) -> bool {
+    match action {
+        Action::Send(text) => ["<bind", "<resume", "<presence/", "<presence>", "<presence type"]
+            .iter()
+            .any(|tag| text.contains(tag)),
+        Action::Connect
+        | Action::Online(_)
+        | Action::Befriend(_)
+        | Action::Close
+        | Action::Closed
+        | Action::Disconnect
+        | Action::StreamError(_) => true,
+        _ => false,
+    }
 }
 
 async fn registered(endpoint: &Endpoint, name: &str) -> Result<Account> {
@@ -119,6 +143,12 @@ impl Run<'_> {
     }
 
     async fn step(&mut self, step: &Step) -> Result<()> {
+        // The wait comes as late as possible, after the steps that receive the server's confirmation of the change.
+        if self.has_changed_routes && matches!(step.action, Action::Send(_) | Action::Online(_)) {
+            self.routes.until_replicated().await?;
+            self.has_changed_routes = false;
+        }
+        self.has_changed_routes |= changes_routes(&step.action);
         match &step.action {
             Action::ReceiveNothing => self.nothing_for(&step.who).await,
             Action::Befriend(other) => self.befriend(&step.who, other).await,
@@ -135,6 +165,9 @@ impl Run<'_> {
                 player.play(action, &mut self.captures).await.with_context(|| step.who.clone())?;
                 match (action, session) {
                     (Action::Close, Some(jid)) => self.until_gone(&jid).await,
+                    (Action::Disconnect, Some(jid)) if !player.is_resumable => {
+                        self.routes.until_removed(&jid).await
+                    }
                     _ => Ok(()),
                 }
             }

@@ -108,7 +108,7 @@ def test_each_transport_pauses_and_passes_a_stanza_above_the_burst(tmp_path, tra
         assert [receiver.body() for _ in texts] == texts
         assert xmpp.outcome(sender.next("iq")) == "result"
         assert time.monotonic() - start >= (50_000 - 20_000) / 20_000
-        assert node.metric(PAUSES)
+        node.until_metric(PAUSES)
 
 
 @pytest.mark.parametrize("transport", CLIENTS)
@@ -124,7 +124,7 @@ def test_the_end_of_a_stream_in_a_pause_loses_nothing(tmp_path, transport):
             close = "<close xmlns='urn:ietf:params:xml:ns:xmpp-framing'/>"
             sender.send(*chats, close if transport == "websocket" else xmpp.STREAM_END)
         assert [receiver.body() for _ in texts] == texts
-        assert node.metric(PAUSES)
+        node.until_metric(PAUSES)
 
 
 def test_requests_for_acknowledgements_do_not_count_as_stanzas(tmp_path):

@@ -130,7 +130,7 @@ def test_members_of_a_group_see_each_other_at_once_and_keep_what_is_theirs(clust
             await client.log_out()
 
     run_async(scenario())
-    assert len(logged(second, "member added to a group by an operator", "by=", a, team)) == 1
+    assert len(second.until_logged("member added to a group by an operator", "by=", a, team)) == 1
     assert not logged(third, "member added")
 
 
@@ -214,7 +214,7 @@ def test_a_ban_ends_sessions_and_refuses_clients_on_all_nodes(cluster):
         # Only a trusted proxy can name another client.
         assert web_status(node, outside, inside) not in (None, 403)
     assert [(row["network"], row["reason"]) for row in third.rows("ban", "list")] == [("127.200.1.0/24", "spam")]
-    assert len(logged(first, "address banned by an operator", "by=", "127.200.1.0/24", "spam")) == 1
+    assert len(first.until_logged("address banned by an operator", "by=", "127.200.1.0/24", "spam")) == 1
     second.run("ban", "remove", "127.200.1.0/24")
     assert not [node for node in cluster.nodes if is_refused(node, inside)]
 
@@ -270,6 +270,6 @@ def test_ad_hoc_commands_name_the_administrator_in_the_log_and_know_the_last_log
     session = stream_from(cluster.nodes[0], "127.200.3.1").log_in(account)
     run("disable-user")
     assert ends_with(session, "disabled")
-    assert len(logged(node, "account disabled by an administrator", f"by={ADMIN.jid}/", jid)) == 1
+    assert len(node.until_logged("account disabled by an administrator", f"by={ADMIN.jid}/", jid)) == 1
     until(lambda: (row := node.rows("user", "show", jid)[0])["last_login"] and not row["sessions"])
     assert run("get-user-lastlogin").findtext(".//{*}field[@var='lastlogin']/{*}value").startswith("20")

@@ -69,7 +69,7 @@ def test_a_key_expires(cluster):
 def test_the_log_names_the_key_of_a_change(cluster):
     node = cluster.nodes[1]
     Api(node, create_key(node, name="deploy")).post("/v1/keys", {"name": "made", "scopes": ["rooms:read"]})
-    assert [line for line in node.log.splitlines() if "by=deploy" in line and "created by an API key" in line]
+    node.until_logged("by=deploy", "created by an API key")
 
 
 def test_errors_are_problems_that_say_what_is_wrong(cluster):
@@ -88,7 +88,7 @@ def test_errors_are_problems_that_say_what_is_wrong(cluster):
         assert (response.error, response.json["status"]) == (kind, response.status)
         assert word in response.json["detail"]
     assert api.request("POST", "/v1/keys", headers={"Content-Length": str(2 << 20)}).error == "too-large"
-    assert api.node.metric('althing_operations_total{operation="create_key",outcome="malformed"}') == 3
+    api.node.until_metric('althing_operations_total{operation="create_key",outcome="malformed"}', lambda n: n == 3)
 
 
 def test_only_the_ports_of_the_api_serve_it(cluster):

@@ -72,4 +72,4 @@ def test_the_log_says_why_a_websocket_offers_no_login(server):
         )
         assert b" 101 " in proxy.recv(999)
     server.end(signal.SIGTERM)
-    assert "add it to web.trusted_proxies" in server.log
+    server.until_logged("add it to web.trusted_proxies")

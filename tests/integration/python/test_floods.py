@@ -187,7 +187,7 @@ def test_stanzas_that_arrive_with_the_bind_are_charged(tmp_path, limit, end):
         chats = [xmpp.chat(receiver.jid, text) for text in texts]
         with session(node, node.add_user("alice"), xmpp.bind2(), then=(*chats, end)).socket:
             assert [receiver.body() for _ in texts] == texts
-        assert node.metric(PAUSES)
+        node.until_metric(PAUSES)
 
 
 def test_the_contacts_of_a_gateway_do_not_disconnect_their_user(tmp_path):

@@ -82,7 +82,7 @@ def test_parallel_guesses_get_few_results_and_the_owner_still_logs_in(node):
         assert log_in(node, "127.0.9.2", owner, way) == "success", "from a known address"
 
     at_once(check, WAYS)
-    assert "login refused: too many wrong passwords" in node.log
+    node.until_logged("login refused: too many wrong passwords")
 
 
 def test_an_address_is_delayed_for_wrong_passwords_only_and_even_if_it_hangs_up(node):
@@ -107,7 +107,7 @@ def test_an_address_is_delayed_for_wrong_passwords_only_and_even_if_it_hangs_up(
     before = delayed(node)
     assert log_in(node, "2001:db8:0:1::1", new) == "success"
     assert delayed(node) == before
-    assert "login delayed: too many wrong passwords" in node.log
+    node.until_logged("login delayed: too many wrong passwords")
 
 
 def test_a_websocket_key_can_have_any_length(node):

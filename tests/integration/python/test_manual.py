@@ -65,4 +65,4 @@ def test_the_example_of_a_log_filter_selects_lines(own_node, run_async):
         await alice.log_out()
 
     run_async(conversation())
-    assert " DEBUG " in own_node.log
+    own_node.until_logged(" DEBUG ")

@@ -120,7 +120,8 @@ def waits_for(node, text):
 
 
 def ends_with(node, text):
-    assert node.process.wait(TIMEOUT_S) == 1 and text in node.log
+    assert node.process.wait(TIMEOUT_S) == 1
+    node.until_logged(text)
     node.end()
 
 
@@ -191,7 +192,8 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
     (node.directory / "password").write_text("an old one")
     node.spawn()
     waits_for(node, "Connection refused")
-    assert node.metric("althing_database_up") == 0 and "FAILED   connection" in run(node, "check", code=1)
+    node.until_metric("althing_database_up", lambda n: n == 0)
+    assert "FAILED   connection" in run(node, "check", code=1)
     postgres.start()
     waits_for(node, "refuses the login")
     use(node, url)
@@ -215,7 +217,8 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
 
     run_async(conversation())
     node.until_ready()
-    assert node.metric("althing_database_up") == 1 and node.metric("althing_database_changes_total") > 20
+    node.until_metric("althing_database_up", lambda n: n == 1)
+    node.until_metric("althing_database_changes_total", lambda n: n > 20)
     assert "ok: this server" in run(node, "check", "database")
 
 
@@ -296,7 +299,7 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
         node = nodes(f"postgresql://chat@{standby.address}:{PORT},{postgres.address}:{PORT}/{name}")
         node.start()
         until(lambda: node.metric("althing_database_durable") == 0)
-        assert "synchronous" in node.log
+        node.until_logged("synchronous")
         report = run(node, "check", "database")
         assert "standby     ok" in report and "warning  durability" in report
         receiver = node.add_user("receiver")
@@ -319,7 +322,7 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
             await finds_message(node, receiver, "after the failover")
 
         run_async(conversation())
-        assert node.metric("althing_database_lost_commits_total") == 1
+        node.until_metric("althing_database_lost_commits_total", lambda n: n == 1)
 
 
 def findings(node, verdict):
@@ -386,7 +389,7 @@ def test_clients_are_not_misled_after_a_restore_of_the_database(postgres, nodes,
     for node in members:
         use(node, postgres.chat_url(copy))
     server.start()
-    assert members[-1].metric("althing_database_lost_commits_total") == 1
+    members[-1].until_metric("althing_database_lost_commits_total", lambda n: n == 1)
     client, _ = change("new")
     answer = client.ask("get", f"<query xmlns='jabber:iq:roster' ver='{known}'/>")
     assert [item.get("jid") for item in answer[0]] == ["new@localhost"]

@@ -13,7 +13,7 @@ from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster, Node
 from harness.slix import SlixClient
-from harness.wait import TIMEOUT_S
+from harness.wait import TIMEOUT_S, until
 
 PROXY, PORT, TARGET = f"proxy.{DOMAIN}", 7777, "target@elsewhere.example/Phone"
 FILE = random.Random(65).randbytes(1_000_003)
@@ -101,7 +101,7 @@ def test_slixmpp_sends_a_file_at_the_configured_speed(node, run_async):
         before, began = metric(node, "bytes_total"), time.monotonic()
         await send_file(sender, receiver)
         assert time.monotonic() - began > 0.35
-        assert metric(node, "bytes_total") - before == len(FILE)
+        node.until_metric("althing_proxy65_bytes_total", lambda n: n - before == len(FILE))
 
     run_async(scenario())
 
@@ -186,7 +186,8 @@ def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, run_async
         while metric(node, 'connections_total{result="activated"}') < 2:
             await asyncio.sleep(0.02)
         assert await asyncio.gather(*(answer_to(node, b"") for _ in range(3))) == [b""] * 3
-        assert [metric(node, f'connections_total{{result="{name}"}}') for name in ("limit", "timeout")] == [1, 2]
+        node.until_metric('althing_proxy65_connections_total{result="limit"}', lambda n: n == 1)
+        node.until_metric('althing_proxy65_connections_total{result="timeout"}', lambda n: n == 2)
         for reader, writer in idle:
             assert await reader.read() == b""
             writer.close()
@@ -215,4 +216,4 @@ def test_a_transfer_works_whichever_nodes_have_the_users_and_the_connections(clu
             writer.close()
 
     run_async(scenario())
-    assert any("proxy65.host must lead to one node only" in node.log for node in cluster.nodes)
+    until(lambda: any("proxy65.host must lead to one node only" in node.log for node in cluster.nodes))

@@ -98,7 +98,7 @@ def test_a_phone_is_back_in_one_round_trip_on_another_node(cluster, transport):
     assert stream_error(phone) == "conflict"
     again.send(PRESENCE)
     assert again.body() == "while away"
-    assert second.metric(f'althing_logins_total{{mechanism="{mechanism}",result="success"}}') >= 1
+    second.until_metric(f'althing_logins_total{{mechanism="{mechanism}",result="success"}}', lambda n: n >= 1)
 
 
 def test_scram_has_the_hash_of_the_offer_in_sasl2_only(cluster):

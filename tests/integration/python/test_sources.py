@@ -356,7 +356,7 @@ def test_a_web_service_checks_passwords(node):
         node.service.answers[f"odd{number}"] = status, body
         jid = f"odd{number}@{WEB}"
         assert (attempt(node, jid, "pass-word"), failing_step(node, jid, "pass-word")) == (result, step)
-    assert node.metric('althing_source_failures_total{source="http"}') == 6
+    node.until_metric('althing_source_failures_total{source="http"}', lambda n: n == 6)
 
 
 def test_commands_know_users_before_their_first_login(node):

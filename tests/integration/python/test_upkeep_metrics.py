@@ -13,10 +13,10 @@ DEFERRALS = "althing_drain_deferrals_total"
 def test_only_a_complete_backup_is_recorded(own_node, tmp_path):
     with open("/dev/full", "wb") as full:
         assert subprocess.run(own_node.command("backup", "-"), stdout=full, stderr=subprocess.DEVNULL).returncode
-    assert own_node.metric(LAST_BACKUP) == 0
+    assert not own_node.metric(LAST_BACKUP)
     before = int(time.time())
     own_node.run("backup", tmp_path / "backup")
-    assert before <= own_node.metric(LAST_BACKUP) <= time.time()
+    own_node.until_metric(LAST_BACKUP, lambda stamp: before <= stamp <= time.time())
 
 
 def test_another_node_knows_the_backup_after_its_start(cluster, tmp_path):
@@ -29,11 +29,11 @@ def test_another_node_knows_the_backup_after_its_start(cluster, tmp_path):
 
 def test_a_drain_that_would_end_the_majority_is_counted(cluster):
     first, _, last = cluster.nodes
-    assert first.metric(DEFERRALS) == 0
+    assert not first.metric(DEFERRALS)
     last.end()
     until(lambda: first.metric("althing_cluster_replicas_may_fail") == 0)
     first.run("drain", "--timeout", 1, fails=True)
-    assert first.metric(DEFERRALS) > 0
+    first.until_metric(DEFERRALS, lambda n: n > 0)
 
 
 def test_the_memory_limit_is_between_the_used_memory_and_that_of_the_machine(own_node):

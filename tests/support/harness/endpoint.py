@@ -6,9 +6,10 @@ import http.client
 import secrets
 import socket
 import ssl
+from collections.abc import Callable
 from typing import NamedTuple
 
-from .wait import TIMEOUT_S
+from .wait import TIMEOUT_S, eventually
 
 DOMAIN = "localhost"
 
@@ -85,3 +86,7 @@ class Endpoint:
         values = self.samples(f"{series} ")
         assert values, f"{self.address} has no metric {series}"
         return values[0]
+
+    def until_metric(self, series: str, is_expected: Callable[[float], bool] = bool) -> None:
+        """Waits until a series exists and has the expected value, by default any but zero."""
+        eventually(lambda: self.samples(f"{series} "), lambda values: values and is_expected(values[0]), series)

@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from .certificates import Authority, server_names
 from .endpoint import DOMAIN, Account, Endpoint
-from .wait import TIMEOUT_S, until
+from .wait import TIMEOUT_S, eventually, until
 
 # The secret of all components of the tests.
 SECRET = "the tests know this secret"
@@ -120,6 +120,19 @@ class Node(Endpoint):
         path = self.directory / "log"
         return path.read_text(errors="replace") if path.exists() else ""
 
+    def until_logged(self, *parts: str) -> list[str]:
+        """Waits until a log line contains all of `parts`, and returns all such lines."""
+        matching = lambda: [line for line in self.log.splitlines() if all(part in line for part in parts)]
+        return until(matching, f"a log line with {parts}")
+
+    def members(self) -> list[Table]:
+        """The cluster members as this node sees them. Unlike `althing cluster status`, this starts no process."""
+        with socket.socket(socket.AF_UNIX) as admin, admin.makefile() as responses:
+            admin.settimeout(TIMEOUT_S)
+            admin.connect(f"{self.settings['node']['data_dir']}/admin.sock")
+            admin.sendall(b'{"request": "cluster_status.1"}\n')
+            return json.loads(responses.readline())["members"]
+
     def command(self, *words: object) -> list[str]:
         """The command line of `althing` with the configuration of this node."""
         return [binary(), *map(str, words), "--config", str(self.config_file)]
@@ -181,7 +194,9 @@ class Node(Endpoint):
         self.start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, Exception):
+            error.add_note(f"the end of the log:\n{self.log[-4000:]}")
         self.end()
 
 
@@ -207,12 +222,15 @@ class Cluster:
             node.configure()
 
     def start(self) -> None:
-        """Starts the nodes that do not run, and waits until all serve."""
+        """Starts the nodes that do not run, and waits until all are serving and see each other as up."""
         for node in self.nodes:
             if not node.process:
                 node.spawn()
         for node in self.nodes:
             node.until_ready()
+        count_up = lambda members: sum(member["state"] == "up" and member["connected"] for member in members)
+        for node in self.nodes:
+            eventually(node.members, lambda members: count_up(members) >= len(self.nodes), "all nodes are up")
 
     def end(self) -> None:
         """Ends the nodes that run."""
@@ -228,5 +246,7 @@ class Cluster:
         self.start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, Exception):
+            error.add_note(f"the end of the log:\n{self.log[-4000:]}")
         self.end()

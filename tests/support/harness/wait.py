@@ -18,3 +18,19 @@ def until(condition: Callable[[], Value | None], what: str = "the condition", ti
         assert waited_s < timeout_s, f"not within {timeout_s} s: {what}"
         time.sleep(min(0.02 + waited_s / 20, 0.2))
     return found
+
+
+def eventually(observe: Callable[[], Value], is_expected: Callable[[Value], object], what: str) -> Value:
+    """Polls `observe` until its value is the expected one, and returns that value. A failure shows the last value."""
+    last: list[Value] = []
+
+    def is_reached() -> object:
+        last[:] = [observe()]
+        return is_expected(last[0])
+
+    try:
+        until(is_reached, what)
+    except AssertionError as error:
+        error.add_note(f"last observed: {last}")
+        raise
+    return last[0]

@@ -143,16 +143,7 @@ impl From<Next> for Effects {
 /// modules for its sender: peers are trusted with stanzas from their own domain. Errors that they send do not count as errors of
 /// this server.
 fn from_peer(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
-    let effect = Effect::Route(stanza);
-    let span = effect.span(None);
-    let _in_span = span.enter();
-    let view = View { node, session: None, now: node.now() };
-    if !pipeline::filter(&node.modules, &effect, &view) {
-        node.metrics.dropped(Dropped::Filter);
-        return Next::NOTHING;
-    }
-    let Effect::Route(stanza) = effect else { return Next::NOTHING };
-    route(node, stanza, origin)
+    perform_for(node, Effect::Route(stanza), Some(origin))
 }
 
 /// Performs effects outside any session, and all effects that follow from them. If the future is dropped, the remaining effects
@@ -211,6 +202,10 @@ pub fn spawn_effects(node: &Arc<NodeContext>, effects: Effects) {
 }
 
 fn perform(node: &Arc<NodeContext>, effect: Effect) -> Next {
+    perform_for(node, effect, None)
+}
+
+fn perform_for(node: &Arc<NodeContext>, effect: Effect, peer: Option<Origin<'_>>) -> Next {
     let span = effect.span(None);
     let _in_span = span.enter();
     let view = View { node, session: None, now: node.now() };
@@ -219,6 +214,7 @@ fn perform(node: &Arc<NodeContext>, effect: Effect) -> Next {
         return Next::NOTHING;
     }
     match effect {
+        Effect::Route(stanza) if let Some(origin) = peer => return route(node, stanza, origin),
         Effect::Route(stanza) => {
             bounce::count_error(node, &stanza, None);
             return route(node, stanza, Origin::Elsewhere);

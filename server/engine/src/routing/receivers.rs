@@ -5,6 +5,7 @@
 //! Presence of strangers on other servers is dropped instead, and gets only a part of the mailbox. Presence of
 //! occupants is dropped too, beyond a limit of its own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use althing_base::metrics::{Delivery, Dropped, IncomingEvent};
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_base::runtime::wait;
+use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
@@ -43,6 +45,30 @@ impl Receiver {
             receivers.push(Receiver { jid: jid.clone(), route: *route })
         });
         receivers
+    }
+}
+
+/// Sessions, grouped by their node.
+#[derive(Default)]
+pub(super) struct Placement {
+    pub(super) here: Vec<BindIndex>,
+    pub(super) elsewhere: BTreeMap<NodeId, Vec<BindIndex>>,
+}
+
+impl Placement {
+    /// The wanted sessions of an account.
+    pub(super) fn of(node: &NodeContext, account: &BareJid, wants: impl Fn(&Route) -> bool) -> Self {
+        Placement::default().and(node, account, wants)
+    }
+
+    /// Adds those of another account.
+    pub(super) fn and(mut self, node: &NodeContext, user: &BareJid, wants: impl Fn(&Route) -> bool) -> Self {
+        node.routes.visit_account(user, &mut |_, route| match wants(route) {
+            true if route.node == node.node_id => self.here.push(route.index),
+            true => self.elsewhere.entry(route.node).or_default().push(route.index),
+            false => {}
+        });
+        self
     }
 }
 
@@ -193,12 +219,7 @@ pub fn when_started(node: &Arc<NodeContext>, to: FullJid, owner: BindIndex, acti
 
 /// Notifies the sessions of `account` on this node of an event. Returns the number of notified sessions.
 pub fn notify_account(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) -> u64 {
-    let mut here = Vec::new();
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.node == node.node_id {
-            here.push(route.index);
-        }
-    });
+    let here = Placement::of(node, account, |_| true).here;
     here.into_iter().filter(|index| notify(node, *index, event)).count() as u64
 }
 

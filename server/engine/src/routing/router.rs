@@ -11,8 +11,7 @@ use tracing::debug;
 
 use althing_base::metrics::{Delivery, Dropped};
 use althing_base::rules::copies::OtherReceivers;
-use althing_base::rules::delivery_rules;
-use althing_base::rules::delivery_rules::{Presence, Rule};
+use althing_base::rules::delivery_rules::{self, Rule};
 use althing_cluster::routes::BindIndex;
 use althing_cluster::task::AnswerIq;
 use althing_proto::jid::{BareJid, FullJid, Jid};
@@ -214,20 +213,12 @@ impl<'a> RoutingAttempt<'a> {
         stanza.from().is_some_and(|from| self.node.is_remote(from)).then_some(server.ack_guard)
     }
 
-    fn sessions_of(&self, account: &BareJid) -> Vec<Receiver> {
-        let mut sessions = Receiver::of_account(self.node, account);
-        sessions.retain(|session| Some(session.route.index) != self.excluded);
-        sessions
-    }
-
     fn to_account(&self, routable: Admitted, account: BareJid) -> Next {
         // IQs are handled for the account, whether or not a session is available.
         if matches!(routable.stanza.kind(), Kind::Iq(_)) {
             return self.for_receiver(routable.stanza, Pass::Account(account));
         }
-        let sessions = self.sessions_of(&account);
-        let there = Presence::Account { reachable: reachable(&sessions) };
-        self.apply_rule(routable, sessions, there, account)
+        self.apply_rule(routable, account)
     }
 
     fn to_resource(&self, routable: Admitted, full: &FullJid) -> Next {
@@ -263,22 +254,15 @@ impl<'a> RoutingAttempt<'a> {
             self.node.metrics.dropped(Dropped::Rule);
             return Next::NOTHING;
         }
-        let account = full.to_bare();
-        let sessions = self.sessions_of(&account);
-        let there = Presence::ResourceAbsent { reachable: reachable(&sessions) };
-        self.apply_rule(routable, sessions, there, account)
+        self.apply_rule(routable, full.to_bare())
     }
 
     /// Looks up the rule for the stanza and applies it.
-    fn apply_rule(
-        &self,
-        routable: Admitted,
-        sessions: Vec<Receiver>,
-        there: Presence,
-        account: BareJid,
-    ) -> Next {
+    fn apply_rule(&self, routable: Admitted, account: BareJid) -> Next {
         let (node, stanza) = (self.node, &routable.stanza);
-        let rule = delivery_rules::rule(stanza.kind(), there);
+        let mut sessions = Receiver::of_account(node, &account);
+        sessions.retain(|session| Some(session.route.index) != self.excluded);
+        let rule = waiting_messages::rule_for(stanza, reachable(&sessions));
         debug!(stop = "router.rules", ?rule);
         match rule {
             Rule::ToAccount => return self.for_receiver(routable.stanza, Pass::Account(account)),
@@ -325,69 +309,7 @@ impl<'a> RoutingAttempt<'a> {
         }
         message_entry::copies(&*self.node.routes, stanza, CopyDirection::Received, account, gets_it)
     }
-}
 
-/// The sessions of an account that a rule selects. `None` if the rule delivers to no session.
-pub(super) fn select_receivers(rule: Rule, mut sessions: Vec<Receiver>) -> Option<Vec<Receiver>> {
-    let least = delivery_rules::least_priority(rule, priorities(&sessions))?;
-    sessions.retain(|receiver| receiver.route.priority >= Some(least));
-    Some(sessions)
-}
-
-fn priorities(sessions: &[Receiver]) -> impl Iterator<Item = i8> {
-    sessions.iter().filter_map(|receiver| receiver.route.priority)
-}
-
-pub(super) fn reachable(sessions: &[Receiver]) -> bool {
-    delivery_rules::top_priority(priorities(sessions)).is_some()
-}
-
-fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Next {
-    debug!(stop = "router.remote");
-    let domain = stanza.to().map(|to| to.domain().as_str());
-    let config = node.config();
-    let mut components = config.components.external.iter();
-    Next::Effects(if components.any(|component| Some(component.domain.as_str()) == domain) {
-        bounce::detached(node, stanza)
-    } else {
-        bounce::remote(node, stanza)
-    })
-}
-
-/// The kind of address that a stanza is sent to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
-    /// A domain that is served here, with or without a resource.
-    Server,
-    /// An account of a domain that is served here.
-    Account(BareJid),
-    /// A resource of such an account.
-    Resource(FullJid),
-    /// Another server's domain, or an address in it.
-    Remote,
-}
-
-/// Classifies the recipient `to` of a stanza. `domains` are the domains served here. A stanza without a recipient is for the
-/// sender's own account (RFC 6120 §10.3).
-#[must_use]
-pub fn classify(to: Option<&Jid>, from: Option<&Jid>, domains: &[String]) -> Target {
-    let Some(to) = to else {
-        return match from {
-            Some(from) if from.node().is_some() => Target::Account(from.to_bare()),
-            _ => Target::Server,
-        };
-    };
-    if !domains.iter().any(|domain| domain == to.domain().as_str()) {
-        return Target::Remote;
-    }
-    match (to.node(), to.try_as_full()) {
-        (None, _) => Target::Server,
-        (Some(_), Ok(full)) => Target::Resource(full.clone()),
-        (Some(_), Err(bare)) => Target::Account(bare.clone()),
-    }
-}
-
-impl RoutingAttempt<'_> {
     /// Stores a message for those sessions of an account, or for the next one that connects. They receive it once it is
     /// committed. The sender is slowed down if they cannot keep up.
     fn store(&self, mut routable: Admitted, account: &BareJid, receivers: &[Receiver]) -> Next {
@@ -476,6 +398,66 @@ impl RoutingAttempt<'_> {
             join_all(pauses).await;
             Vec::new()
         }))
+    }
+}
+
+/// The sessions of an account that a rule selects. `None` if the rule delivers to no session.
+pub(super) fn select_receivers(rule: Rule, mut sessions: Vec<Receiver>) -> Option<Vec<Receiver>> {
+    let least = delivery_rules::least_priority(rule, priorities(&sessions))?;
+    sessions.retain(|receiver| receiver.route.priority >= Some(least));
+    Some(sessions)
+}
+
+fn priorities(sessions: &[Receiver]) -> impl Iterator<Item = i8> {
+    sessions.iter().filter_map(|receiver| receiver.route.priority)
+}
+
+pub(super) fn reachable(sessions: &[Receiver]) -> bool {
+    delivery_rules::top_priority(priorities(sessions)).is_some()
+}
+
+fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Next {
+    debug!(stop = "router.remote");
+    let domain = stanza.to().map(|to| to.domain().as_str());
+    let config = node.config();
+    let mut components = config.components.external.iter();
+    Next::Effects(if components.any(|component| Some(component.domain.as_str()) == domain) {
+        bounce::detached(node, stanza)
+    } else {
+        bounce::remote(node, stanza)
+    })
+}
+
+/// The kind of address that a stanza is sent to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    /// A domain that is served here, with or without a resource.
+    Server,
+    /// An account of a domain that is served here.
+    Account(BareJid),
+    /// A resource of such an account.
+    Resource(FullJid),
+    /// Another server's domain, or an address in it.
+    Remote,
+}
+
+/// Classifies the recipient `to` of a stanza. `domains` are the domains served here. A stanza without a recipient is for the
+/// sender's own account (RFC 6120 §10.3).
+#[must_use]
+pub fn classify(to: Option<&Jid>, from: Option<&Jid>, domains: &[String]) -> Target {
+    let Some(to) = to else {
+        return match from {
+            Some(from) if from.node().is_some() => Target::Account(from.to_bare()),
+            _ => Target::Server,
+        };
+    };
+    if !domains.iter().any(|domain| domain == to.domain().as_str()) {
+        return Target::Remote;
+    }
+    match (to.node(), to.try_as_full()) {
+        (None, _) => Target::Server,
+        (Some(_), Ok(full)) => Target::Resource(full.clone()),
+        (Some(_), Err(bare)) => Target::Account(bare.clone()),
     }
 }
 

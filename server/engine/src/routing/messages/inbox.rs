@@ -3,7 +3,6 @@
 //! Messages that are on their way to a session, or come from senders that the user blocks, are left out. Reading a message does
 //! not remove it.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
@@ -15,7 +14,6 @@ use minidom::Element;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use althing_base::rules::own_xml;
-use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, RouteError};
 use althing_cluster::task::{CountFetching, TaskReply};
 use althing_proto::jid::BareJid;
@@ -34,6 +32,7 @@ use super::stored_messages;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
+use crate::routing::receivers::Placement;
 use crate::session::state::{SenderFilter, SessionState};
 
 /// The maximum number of messages that are examined to find out whether one is pending.
@@ -347,16 +346,7 @@ pub async fn live(node: &NodeContext, account: &BareJid) -> Result<Vec<BindIndex
 /// Whether another session of the account has a client that fetches pending messages itself. If so, no session receives them
 /// automatically (XEP-0013 §2.2). A node that does not answer counts as having no such client.
 pub async fn has_fetching_client(node: &NodeContext, account: &BareJid, own: BindIndex) -> bool {
-    let mut here = Vec::new();
-    let mut elsewhere: BTreeMap<NodeId, Vec<BindIndex>> = BTreeMap::new();
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.index == own {
-        } else if route.node == node.node_id {
-            here.push(route.index);
-        } else {
-            elsewhere.entry(route.node).or_default().push(route.index);
-        }
-    });
+    let Placement { here, elsewhere } = Placement::of(node, account, |route| route.index != own);
     if count_fetching(node, &here) > 0 {
         return true;
     }

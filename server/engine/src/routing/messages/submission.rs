@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use althing_base::metrics::Direction;
-use althing_base::rules::delivery_rules::{self, Presence, Rule};
+use althing_base::rules::delivery_rules::Rule;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
@@ -24,6 +24,7 @@ use althing_storage::{
 
 use super::stored_messages::{self, Submitter};
 use super::turns::Sender;
+use super::waiting_messages::rule_for;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::{self, CopyDirection};
@@ -311,12 +312,7 @@ fn find_sessions(node: &NodeContext, stanza: &Stanza, to: &Jid) -> Result<Vec<Re
     if sessions.iter().any(|session| session.jid.as_str() == to.as_str()) {
         sessions.retain(|session| session.jid.as_str() == to.as_str());
     } else {
-        let reachable = router::reachable(&sessions);
-        let there = match to.is_bare() {
-            true => Presence::Account { reachable },
-            false => Presence::ResourceAbsent { reachable },
-        };
-        sessions = match delivery_rules::rule(stanza.kind(), there) {
+        sessions = match rule_for(stanza, router::reachable(&sessions)) {
             Rule::StoreForLater if stored_messages::is_stored_offline(node, stanza) => return Ok(Vec::new()),
             rule => router::select_receivers(rule, sessions).ok_or(SendError::Offline)?,
         };

@@ -1,6 +1,5 @@
 //! Messages that wait in the store for a session: which session gets them next, and how the sessions are told.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,8 @@ use crate::core::message_entry;
 use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::routing::nodes::account_events;
-use crate::routing::{Next, bounce, drive, receivers};
+use crate::routing::receivers::{self, Placement};
+use crate::routing::{Next, bounce, drive};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.
@@ -124,9 +124,14 @@ pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
 /// The delivery rule for a stanza if no session of the account is available.
 #[must_use]
 pub fn rule_without_sessions(stanza: &Stanza) -> Rule {
+    rule_for(stanza, false)
+}
+
+/// The delivery rule for a stanza to an account or an absent resource. The account is `reachable` if a session is available.
+pub(crate) fn rule_for(stanza: &Stanza, reachable: bool) -> Rule {
     let there = match stanza.to().is_some_and(|to| to.resource().is_some()) {
-        true => Presence::ResourceAbsent { reachable: false },
-        false => Presence::Account { reachable: false },
+        true => Presence::ResourceAbsent { reachable },
+        false => Presence::Account { reachable },
     };
     delivery_rules::rule(stanza.kind(), there)
 }
@@ -156,12 +161,7 @@ pub fn notify_available_now(node: &Arc<NodeContext>, account: &BareJid) {
 /// As [`notify_available_now`], and waits until the other nodes have notified their sessions, or until a timeout. Whatever is
 /// sent to these sessions afterwards, from any node, arrives after the notification.
 async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
-    let mut elsewhere = BTreeSet::new();
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.node != node.node_id && route.priority >= Some(0) {
-            elsewhere.insert(route.node);
-        }
-    });
+    let elsewhere = Placement::of(node, account, |route| route.priority >= Some(0)).elsewhere;
     notify_available_here(node, account);
     let task = || ClusterTask::from(DrainInbox { account: account.clone() });
     let notify = async |target| match node.links.ask(target, task(), NOTIFICATION_TIMEOUT).await {
@@ -169,18 +169,12 @@ async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
         Err(error) => debug!(jid = %account, %error, "whoever came is not known to be told"),
         Ok(_) => {}
     };
-    join_all(elsewhere.into_iter().map(notify)).await;
+    join_all(elsewhere.into_keys().map(notify)).await;
 }
 
 /// As [`notify_available_now`], but only for sessions of this node.
 pub fn notify_available_here(node: &Arc<NodeContext>, account: &BareJid) {
-    let mut here = Vec::new();
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.node == node.node_id && route.priority >= Some(0) {
-            here.push(route.index);
-        }
-    });
-    for index in here {
+    for index in Placement::of(node, account, |route| route.priority >= Some(0)).here {
         receivers::notify(node, index, &UserEvent::Drain);
     }
 }

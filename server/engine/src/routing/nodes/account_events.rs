@@ -2,7 +2,7 @@
 //!
 //! Sessions of this node are notified directly, the others by one task per node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ use althing_proto::xml::{Element, name};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
 use crate::routing::components::privileges;
-use crate::routing::receivers;
+use crate::routing::receivers::{self, Placement};
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,14 +41,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Notifies all sessions of `account` of an event. `routing/nodes/overflow.rs` handles full links.
 pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
     notify_components(node, account, event);
-    let (mut here, mut elsewhere) = (Vec::new(), BTreeSet::<NodeId>::new());
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.node == node.node_id {
-            here.push(route.index);
-        } else {
-            elsewhere.insert(route.node);
-        }
-    });
+    let Placement { here, elsewhere } = Placement::of(node, account, |_| true);
     for index in here {
         receivers::notify(node, index, event);
     }
@@ -59,7 +52,7 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
         Ok(task) => task,
         Err(problem) => return cannot_send(node, account, &problem),
     };
-    for target in elsewhere {
+    for target in elsewhere.into_keys() {
         node.routing().overflow.send_in_order(node, target, task.clone());
     }
 }

@@ -6,7 +6,6 @@
 //! There is no answer for accounts without an available session: RFC 6121 §4.3.2 leaves this to the server, and at a login it
 //! would be most of the traffic. If a client sends a probe itself, it gets an answer (`modules/presence/probe.rs`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,15 +18,14 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{CountShown, ProbeSessions, ShowPresence, TaskReply};
 use althing_proto::jid::{BareJid, FullJid, Jid};
-use althing_proto::ns;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{PresenceType, Stanza};
 
 use crate::core::context::NodeContext;
+use crate::routing::receivers::{self, Placement};
 use crate::routing::router::Origin;
-use crate::routing::{receivers, route, spawn_effects};
+use crate::routing::{route, spawn_effects};
 use crate::session::handle::SessionHandle;
+use crate::session::state::remote::presence;
 
 /// The maximum number of sessions in one task.
 const MAX_ASKED: usize = 16_384;
@@ -51,26 +49,20 @@ pub fn ask(
     from: &FullJid,
     asker: BindIndex,
     targets: &[BareJid],
-    mut here: Vec<BindIndex>,
+    here: Vec<BindIndex>,
 ) -> Vec<BindIndex> {
     debug!(stop = "delivery.probes", receivers = targets.len());
-    let mut elsewhere: BTreeMap<NodeId, Vec<BindIndex>> = BTreeMap::new();
+    let mut found = Placement { here, ..Placement::default() };
     for account in targets {
         if !node.serves(account.domain().as_str()) {
             // §4.3.1: a probe to another server comes from the bare JID.
-            let routed = route(node, probe(&from.to_bare(), account), Origin::Elsewhere);
-            spawn_effects(node, routed.into());
+            let probe = presence(PresenceType::Probe, &from.to_bare(), account);
+            spawn_effects(node, route(node, probe, Origin::Elsewhere).into());
             continue;
         }
-        node.routes.visit_account(account, &mut |_, route| {
-            if route.priority.is_none() || route.index == asker {
-            } else if route.node == node.node_id {
-                here.push(route.index);
-            } else {
-                elsewhere.entry(route.node).or_default().push(route.index);
-            }
-        });
+        found = found.and(node, account, |route| route.priority.is_some() && route.index != asker);
     }
+    let Placement { mut here, elsewhere } = found;
     for (target, sessions) in elsewhere {
         for sessions in sessions.chunks(MAX_ASKED) {
             let task = ProbeSessions { from: from.clone(), asker, sessions: sessions.to_vec() };
@@ -152,16 +144,7 @@ pub fn shown(node: &Arc<NodeContext>, session: &Arc<SessionHandle>, presences: V
 /// Whether any session of `account`, on any node, shows its presence to `to`. If a node does not answer, its sessions count as
 /// shown, so that no contact is reported as unavailable by mistake.
 pub async fn any_shown(node: &Arc<NodeContext>, account: &BareJid, to: &Jid) -> bool {
-    let mut here = Vec::new();
-    let mut elsewhere: BTreeMap<NodeId, Vec<BindIndex>> = BTreeMap::new();
-    node.routes.visit_account(account, &mut |_, route| {
-        if route.priority.is_none() {
-        } else if route.node == node.node_id {
-            here.push(route.index);
-        } else {
-            elsewhere.entry(route.node).or_default().push(route.index);
-        }
-    });
+    let Placement { here, elsewhere } = Placement::of(node, account, |route| route.priority.is_some());
     if count_shown(node, &here, to) > 0 {
         return true;
     }
@@ -182,13 +165,6 @@ pub fn count_shown(node: &NodeContext, sessions: &[BindIndex], to: &Jid) -> u64 
             shown.iter().filter(|(_, visible)| visible.as_ref().is_some_and(|visible| visible.may_see(to)));
         seen.count() as u64
     })
-}
-
-/// A probe between bare JIDs.
-fn probe(from: &BareJid, to: &BareJid) -> Stanza {
-    let kind = PresenceType::Probe;
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone().into()), Some(to.clone().into()), element)
 }
 
 /// Calls `then` with the presences of these sessions, each with its index in `sessions`. They cannot change in the meantime.

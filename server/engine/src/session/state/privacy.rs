@@ -8,12 +8,9 @@ use std::sync::Arc;
 use althing_base::rules::known_presences;
 use althing_base::rules::privacy_rules::{Decision, Rules};
 use althing_proto::jid::{BareJid, FullJid, Jid};
-use althing_proto::ns;
 use althing_proto::privacy::{BlockDelta, Kinds, Lists, PrivacyChanged};
 use althing_proto::roster::Subscription;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{PresenceType, Stanza};
 
 use super::SessionState;
 use crate::core::effect::{Effect, Hidden, SessionChange};
@@ -343,9 +340,7 @@ pub(crate) fn is_own(peer: &Jid, account: &BareJid) -> bool {
 /// A probe for the presence of an account. Only the session `from` gets the answer (RFC 6121 §4.3.1).
 #[must_use]
 pub fn probe(from: &FullJid, to: &BareJid) -> Stanza {
-    let kind = PresenceType::Probe;
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone().into()), Some(to.clone().into()), element)
+    super::remote::presence(PresenceType::Probe, from, to)
 }
 
 #[cfg(test)]

@@ -275,7 +275,7 @@ fn is_about_self(x: &Element) -> bool {
 }
 
 /// A presence without content.
-pub(super) fn presence(kind: PresenceType, from: &Jid, to: &Jid) -> Stanza {
+pub(crate) fn presence(kind: PresenceType, from: &Jid, to: &Jid) -> Stanza {
     let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
     Stanza::from_parts(Kind::Presence(kind), Some(from.clone()), Some(to.clone()), element)
 }

@@ -36,7 +36,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, group: routes }
             exp_annotations:
               summary: "a has no contact with the leader of the Raft group routes"
-              description: "This node is cut off and serves nobody, while the others continue. Check its network, its clock and its certificate (althing check-config)."
+              description: "This node is partitioned from the cluster and is not serving clients, while the others continue. Check its network, its clock and its certificate (althing check-config)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
               runbook: deploy/alerts/README.md#althingraftnodewithoutleader
 
@@ -54,7 +54,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "The Raft group routes of althing has two leaders"
-              description: "One leader is cut off, or the nodes are two clusters. Compare althing cluster status on both."
+              description: "One leader is partitioned, or the nodes have formed two clusters (split brain). Compare althing cluster status on both."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrafttwoleaders
               runbook: deploy/alerts/README.md#althingrafttwoleaders
 
@@ -73,8 +73,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing has lost the majority of its replicas"
-              description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
+              summary: "althing has lost quorum"
+              description: "The service is down because no node can reach a majority of the replicas. Start the missing ones."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
               runbook: deploy/alerts/README.md#althingraftquorumlost
 
@@ -94,8 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing stops if one more replica fails"
-              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              summary: "althing will lose quorum if one more replica fails"
+              description: "A replica has been down, drained or unreachable for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
@@ -115,8 +115,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing stops if one more replica fails"
-              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              summary: "althing will lose quorum if one more replica fails"
+              description: "A replica has been down, drained or unreachable for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
       - { eval_time: 19m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
@@ -125,8 +125,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing has lost the majority of its replicas"
-              description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
+              summary: "althing has lost quorum"
+              description: "The service is down because no node can reach a majority of the replicas. Start the missing ones."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
               runbook: deploy/alerts/README.md#althingraftquorumlost
 
@@ -160,8 +160,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing stops if one more replica fails"
-              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              summary: "althing will lose quorum if one more replica fails"
+              description: "A replica has been down, drained or unreachable for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
@@ -178,7 +178,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "The leader of the Raft group routes changed at least 4 times in 15 minutes"
-              description: "Heartbeats arrive too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
+              description: "Heartbeats are arriving too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftleaderflapping
               runbook: deploy/alerts/README.md#althingraftleaderflapping
 
@@ -197,7 +197,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: b, group: routes }
             exp_annotations:
               summary: "b is more than 10,000 entries behind in the Raft group routes"
-              description: "Wait if the lag shrinks. Otherwise the node's disk, CPU or link is too slow."
+              description: "Wait if the lag is shrinking. Otherwise the node's disk, CPU or link is too slow."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftfollowerlag
               runbook: deploy/alerts/README.md#althingraftfollowerlag
 
@@ -215,7 +215,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "1% of the commits in the Raft group routes take more than 0.5 s"
-              description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link of a majority: compare the panels 'Store time' and 'Link queues' of the replicas."
+              description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the panels 'Store time' and 'Link queues' of the replicas."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
               runbook: deploy/alerts/README.md#althingraftproposalslow
 
@@ -254,7 +254,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "No node of althing serves clients"
+              summary: "No node of althing is serving clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
               runbook: deploy/alerts/README.md#althingnobodyserves
@@ -272,7 +272,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "No node of althing serves clients"
+              summary: "No node of althing is serving clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
               runbook: deploy/alerts/README.md#althingnobodyserves
@@ -290,7 +290,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "No node of althing serves clients"
+              summary: "No node of althing is serving clients"
               description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
               runbook: deploy/alerts/README.md#althingnobodyserves
@@ -308,8 +308,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a does not serve clients"
-              description: "The node has no lease from the leader. It is cut off, has not joined within five minutes, or was drained or removed and still runs."
+              summary: "a is not serving clients"
+              description: "The node has no lease from the leader. It is partitioned, has not joined within five minutes, or was drained or removed and is still running."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodenotserving
               runbook: deploy/alerts/README.md#althingnodenotserving
 
@@ -342,7 +342,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "Nodes of althing failed at least twice in 30 minutes"
-              description: "Nodes crashed or were cut off, and their sessions ended. A node that stops in order does not count."
+              description: "Nodes crashed or were partitioned, and their sessions ended. Graceful shutdowns do not count."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesdown
               runbook: deploy/alerts/README.md#althingnodesdown
 
@@ -361,7 +361,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b }
             exp_annotations:
               summary: "a cannot connect to b"
-              description: "Both nodes run, but one cannot connect to the other; its log says why."
+              description: "Both nodes are running, but one cannot connect to the other; its log says why."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkdown
               runbook: deploy/alerts/README.md#althinglinkdown
 
@@ -378,7 +378,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
               summary: "a keeps reconnecting to b (lane tasks)"
-              description: "The connection breaks about once a minute. Nothing is lost, but stanzas are late."
+              description: "The connection breaks about once a minute. Nothing is lost, but stanzas are delayed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkflapping
               runbook: deploy/alerts/README.md#althinglinkflapping
 
@@ -394,8 +394,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
-              summary: "More than 8 MiB wait on a to be sent to b (lane tasks)"
-              description: "The peer is stuck or overloaded, or the network is full. At 16 MiB, senders get errors."
+              summary: "More than 8 MiB are queued on a for b (lane tasks)"
+              description: "The peer is stuck or overloaded, or the network is saturated. At 16 MiB, senders get errors."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkcongested
               runbook: deploy/alerts/README.md#althinglinkcongested
 
@@ -411,7 +411,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The nodes of althing refuse more than 1% of the tasks from other nodes"
+              summary: "The nodes of althing are rejecting more than 1% of the tasks from other nodes"
               description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
               runbook: deploy/alerts/README.md#althingtasksrefused
@@ -429,8 +429,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The route tables of the nodes of althing differ"
-              description: "A node does not apply the Raft log (AlthingRaftFollowerLag), or this is a bug."
+              summary: "Route tables differ between the nodes of althing"
+              description: "A node is not applying the Raft log (AlthingRaftFollowerLag), or this is a bug."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroutesdiffer
               runbook: deploy/alerts/README.md#althingroutesdiffer
 
@@ -446,8 +446,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: xmpp, namespace: chat }
             exp_annotations:
-              summary: "No node of xmpp answers Prometheus any more"
-              description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert ends after six hours."
+              summary: "Prometheus cannot scrape any node of xmpp"
+              description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert resolves after six hours."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingabsent
               runbook: deploy/alerts/README.md#althingabsent
 
@@ -463,8 +463,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "Prometheus has no metrics of Althing"
-              description: "No node has answered for 15 minutes. After an installation, check that the pods run, that Prometheus lists them as targets, and that the NetworkPolicy admits the namespace of Prometheus."
+              summary: "Prometheus has no Althing metrics"
+              description: "No node has responded for 15 minutes. After an installation, check that the pods are running, that Prometheus lists them as targets, and that the NetworkPolicy admits the Prometheus namespace."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnotscraped
               runbook: deploy/alerts/README.md#althingnotscraped
 
@@ -480,8 +480,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a does not answer Prometheus"
-              description: "The process is down or crashes while it starts, or the network to it has failed."
+              summary: "Prometheus cannot scrape a"
+              description: "The process is down, crashing on startup, or unreachable."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
               runbook: deploy/alerts/README.md#althingnodeunreachable
 
@@ -498,8 +498,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a does not answer Prometheus"
-              description: "The process is down or crashes while it starts, or the network to it has failed."
+              summary: "Prometheus cannot scrape a"
+              description: "The process is down, crashing on startup, or unreachable."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
               runbook: deploy/alerts/README.md#althingnodeunreachable
 
@@ -514,8 +514,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a does not answer Prometheus"
-              description: "The process is down or crashes while it starts, or the network to it has failed."
+              summary: "Prometheus cannot scrape a"
+              description: "The process is down, crashing on startup, or unreachable."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
               runbook: deploy/alerts/README.md#althingnodeunreachable
 
@@ -551,8 +551,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The nodes of althing have run different versions for an hour"
-              description: "An upgrade has stopped halfway. kubectl rollout status shows what it waits for."
+              summary: "The nodes of althing have been running different versions for an hour"
+              description: "An upgrade has stopped halfway. kubectl rollout status shows what it is waiting for."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingversionskew
               runbook: deploy/alerts/README.md#althingversionskew
 
@@ -568,7 +568,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a refused its new configuration and uses the old one"
+              summary: "a rejected its new configuration and is still using the old one"
               description: "The node still works, but a restart would fail. althing check-config and the log name the error."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingreloadfailed
               runbook: deploy/alerts/README.md#althingreloadfailed
@@ -622,8 +622,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "More than half of the logins to althing fail"
-              description: "Somebody guesses passwords, or a client keeps trying an old one. The log has the account and address of each attempt (login failed)."
+              summary: "More than half of the logins to althing are failing"
+              description: "Someone is guessing passwords, or a client keeps retrying an old one. The log has the account and address of each attempt (login failed)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsfail
               runbook: deploy/alerts/README.md#althingloginsfail
 
@@ -639,7 +639,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing cannot check logins"
-              description: "The store fails (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or a source of accounts fails (AlthingAccountSourceFails)."
+              description: "The store is failing (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or an account source is failing (AlthingAccountSourceFails)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsunavailable
               runbook: deploy/alerts/README.md#althingloginsunavailable
 
@@ -654,8 +654,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, source: ldap }
             exp_annotations:
-              summary: "A source of accounts (ldap) of althing fails"
-              description: "A directory, issuer or web service gives no usable answer. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
+              summary: "An account source (ldap) of althing is failing"
+              description: "A directory, token issuer or web service is not returning usable responses. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingaccountsourcefails
               runbook: deploy/alerts/README.md#althingaccountsourcefails
 
@@ -674,7 +674,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "1% of the logins to althing take more than 2.5 s"
-              description: "This ends by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
+              description: "This resolves by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
               runbook: deploy/alerts/README.md#althingsessionsetupslow
 
@@ -694,7 +694,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "10% of the messages of ordinary users on a wait more than 0.5 s"
+              summary: "10% of ordinary users' messages on a wait more than 0.5 s"
               description: "Even users who send one message at a time wait for the store. Run althing stats --top on each node."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmessagesslow
               runbook: deploy/alerts/README.md#althingmessagesslow
@@ -728,7 +728,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, reason: limit }
             exp_annotations:
-              summary: "a rejects connections (limit)"
+              summary: "a is rejecting connections (limit)"
               description: "New clients cannot connect, because a limit is reached or a PROXY header is missing."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsrejected
               runbook: deploy/alerts/README.md#althingconnectionsrejected
@@ -745,8 +745,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, reason: mailbox_full }
             exp_annotations:
-              summary: "a drops stanzas (mailbox_full)"
-              description: "Stanzas do not reach their receivers, because sessions cannot keep up or answers form a loop."
+              summary: "a is dropping stanzas (mailbox_full)"
+              description: "Stanzas are not reaching their recipients because sessions cannot keep up or responses are looping."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstanzasdropped
               runbook: deploy/alerts/README.md#althingstanzasdropped
 
@@ -761,8 +761,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "Mailboxes of sessions on a are full"
-              description: "Senders are told that the receiver cannot take more. One account is being flooded, or the node is short of CPU."
+              summary: "Session mailboxes on a are full"
+              description: "Senders are getting resource-constraint errors. One account is being flooded, or the node is short of CPU."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmailboxesfull
               runbook: deploy/alerts/README.md#althingmailboxesfull
 
@@ -779,7 +779,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
-              description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is full."
+              description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is saturated."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
               runbook: deploy/alerts/README.md#althingslowconsumers
 
@@ -800,8 +800,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "Stanzas on a keep waiting for their rooms"
-              description: "Users of this node enter rooms and see their messages late. After about a minute, a waiting stanza returns as an error."
+              summary: "Room stanzas are backing up on a"
+              description: "Room joins and messages are delayed for users on this node. After about a minute, queued stanzas bounce."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroomrequestswait
               runbook: deploy/alerts/README.md#althingroomrequestswait
 
@@ -818,7 +818,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The certificate for clients on a has less than 7 days left"
+              summary: "The client-facing certificate on a expires in less than 7 days"
               description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
               runbook: deploy/alerts/README.md#althingcertificateexpires
@@ -835,7 +835,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The certificate for other nodes on a has less than 14 days left"
+              summary: "The cluster certificate on a expires in less than 14 days"
               description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
               runbook: deploy/alerts/README.md#althingclustercertificateexpires
@@ -851,7 +851,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "Reads or writes of the store fail on a"
+              summary: "Store reads or writes are failing on a"
               description: "The disk has failed, data is damaged, or the store's queue is full; the log says which."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageerrors
               runbook: deploy/alerts/README.md#althingstorageerrors
@@ -870,7 +870,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a gets no answers from the store"
+              summary: "The store is not responding to a"
               description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
               runbook: deploy/alerts/README.md#althingstorageunavailable
@@ -887,7 +887,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The disk of a is nearly full"
-              description: "Less than storage.reserve_mib is free. Enlarge the volume; never delete files of the data directory."
+              description: "Less than storage.reserve_mib is free. Expand the volume; never delete files in the data directory."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefull
               runbook: deploy/alerts/README.md#althingstoragefull
       - { eval_time: 15m, alertname: AlthingStorageFull, exp_alerts: [] }
@@ -906,7 +906,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The disk of a will be full within a day"
-              description: "At the rate of the last six hours, the store will soon refuse new data. Enlarge the volume."
+              description: "At the rate of the last six hours, the store will soon refuse new data. Expand the volume."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefillsup
               runbook: deploy/alerts/README.md#althingstoragefillsup
 
@@ -925,7 +925,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "1% of the writes on a take more than 0.5 s"
-              description: "Most of the time of a write is the flush to the disk. Give the node a disk of its own, preferably one whose cache is protected against power loss."
+              description: "Write latency is mostly fsync time. Give the node a dedicated disk, preferably with power-loss protection."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageslow
               runbook: deploy/alerts/README.md#althingstorageslow
 
@@ -958,7 +958,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a lacks copies of uploaded files and does not catch up"
+              summary: "a is missing copies of uploaded files and is not catching up"
               description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
               runbook: deploy/alerts/README.md#althingfilecopiesmissing
@@ -974,7 +974,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "No running node of althing has some of the uploaded files"
+              summary: "Some uploaded files are not on any running node of althing"
               description: "These files cannot be downloaded, because only nodes that are down have them."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
               runbook: deploy/alerts/README.md#althingfilesunavailable
@@ -993,8 +993,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a uses more than 80% of its file descriptors"
-              description: "Each connection needs one. Raise the hard limit of open files (for containers, in the runtime), or add nodes."
+              summary: "a is using more than 80% of its file descriptors"
+              description: "Each connection needs one. Raise the hard limit on open files (for containers, in the runtime), or add nodes."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfiledescriptorsnearlimit
               runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
 
@@ -1067,8 +1067,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The disk of the database of althing is full"
-              description: "New messages, accounts and contacts are refused. Enlarge the disk of the database; never delete files of pg_wal."
+              summary: "The database disk of althing is full"
+              description: "New messages, accounts and contacts are refused. Expand the database disk; never delete files in pg_wal."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasefull
               runbook: deploy/alerts/README.md#althingdatabasefull
       - { eval_time: 15m, alertname: AlthingDatabaseFull, exp_alerts: [] }
@@ -1086,7 +1086,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
+              description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
               runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - eval_time: 1h
@@ -1095,7 +1095,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
+              description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
               runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - { eval_time: 70m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
@@ -1113,7 +1113,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "A crash or a failover of the database of althing can lose acknowledged data"
+              summary: "A database crash or failover could lose data that althing has acknowledged"
               description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
               runbook: deploy/alerts/README.md#althingdatabasenotdurable
@@ -1132,8 +1132,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "Transactions of a keep failing"
-              description: "Messages are late, and may end with an error. Usually locks time out. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
+              summary: "Database transactions on a keep failing"
+              description: "Messages are delayed and may bounce, usually because of lock timeouts. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseretries
               runbook: deploy/alerts/README.md#althingdatabaseretries
 
@@ -1149,7 +1149,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Events of althing have waited for a webhook for more than 5 minutes"
+              summary: "Webhook delivery from althing is more than 5 minutes behind"
               description: "Nothing is lost yet. althing webhook list names the webhook and its last error; without an error, the endpoint is too slow, or a replay is under way."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhooklag
               runbook: deploy/alerts/README.md#althingwebhooklag
@@ -1166,7 +1166,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Events of althing were deleted before a webhook got them"
+              summary: "Events of althing were deleted before a webhook received them"
               description: "An application has missed events; althing webhook list shows which one."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhookgap
               runbook: deploy/alerts/README.md#althingwebhookgap
@@ -1187,7 +1187,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              description: "The write connection breaks about once a minute or more often. Nothing is lost, but messages are delayed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
               runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
       - eval_time: 19m
@@ -1196,7 +1196,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              description: "The write connection breaks about once a minute or more often. Nothing is lost, but messages are delayed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
               runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
       - eval_time: 28m
@@ -1205,7 +1205,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              description: "The write connection breaks about once a minute or more often. Nothing is lost, but messages are delayed."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
               runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
 
@@ -1263,8 +1263,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a has waited for 10 minutes to be drained"
-              description: "The cluster cannot spare this node, usually because another replica is down or behind."
+              summary: "a has been waiting 10 minutes to be drained"
+              description: "Stopping this node would break quorum, usually because another replica is down or behind."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdrainwaits
               runbook: deploy/alerts/README.md#althingdrainwaits
 
@@ -1280,8 +1280,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "An outbox of althing for another server is more than 80% full"
-              description: "Messages to this server will soon return as errors. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
+              summary: "A federation outbox of althing is more than 80% full"
+              description: "Messages to a remote server will soon bounce. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxnearlyfull
               runbook: deploy/alerts/README.md#althingoutboxnearlyfull
 
@@ -1297,8 +1297,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Messages of althing wait for other servers, and none has been sent for 30 minutes"
-              description: "At least 100 messages wait, and no other server accepts anything. The cause is probably here: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
+              summary: "althing has messages queued for remote servers and has sent none for 30 minutes"
+              description: "At least 100 messages are queued, and no remote server is accepting any. The cause is probably local: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxesstuck
               runbook: deploy/alerts/README.md#althingoutboxesstuck
 
@@ -1349,7 +1349,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a uses more than 85% of its memory"
+              summary: "a is using more than 85% of its memory"
               description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit
               runbook: deploy/alerts/README.md#althingmemorynearlimit

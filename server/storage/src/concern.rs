@@ -19,6 +19,10 @@ pub trait Apply: Send + 'static {
     /// The result of the change.
     type Outcome: Outcome;
 
+    /// How much free space the change needs: [`SpaceLevel::Enough`] if it takes space permanently, [`SpaceLevel::Nothing`] if it
+    /// frees space and is accepted even on a full disk.
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Enough;
+
     /// Refuses a change that exceeds a limit. This is called before the change gets its position in the log, never when
     /// it is applied: replicas with different releases may have different limits, but must come to the same result.
     ///
@@ -28,10 +32,9 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
-    /// How much free space the change needs: [`SpaceLevel::Enough`] if it takes space permanently, [`SpaceLevel::Nothing`] if it
-    /// frees space and is accepted even on a full disk.
+    /// Overridden by changes whose need depends on their fields.
     fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Enough
+        Self::NEEDED_SPACE
     }
 
     /// Adds the keys that [`apply`](Self::apply) usually reads first, so that one round trip to PostgreSQL fetches them. Without

@@ -80,10 +80,7 @@ pub struct SetCredentials {
 
 impl Apply for SetCredentials {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = ACCOUNTS.of(&self.user);
@@ -107,10 +104,7 @@ pub struct SetDisabled {
 
 impl Apply for SetDisabled {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         if !rows.has_account(&self.user)? {

@@ -59,15 +59,12 @@ pub struct SwapAcmeRow {
 
 impl Apply for SwapAcmeRow {
     type Outcome = bool;
+    /// The rows are few and small, and a certificate has to be renewed on a nearly full disk too.
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("key", self.key.len(), MAX_KEY_BYTES)?;
         within("value", self.row.as_ref().map_or(0, |row| row.content.len()), MAX_CONTENT_BYTES)
-    }
-
-    /// The rows are few and small, and a certificate has to be renewed on a nearly full disk too.
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -28,13 +28,10 @@ pub struct NoteLogins {
 
 impl Apply for NoteLogins {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of owners", self.logins.len(), MAX_ACCOUNTS_AT_ONCE)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

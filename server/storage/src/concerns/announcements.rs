@@ -103,10 +103,7 @@ pub struct WithdrawAnnouncement {
 
 impl Apply for WithdrawAnnouncement {
     type Outcome = Vec<Withdrawal>;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Withdrawal>, Refusal> {
         let receivers_key = self.session.key(&RECEIVERS);

@@ -51,14 +51,11 @@ pub struct CreateApiKey {
 
 impl Apply for CreateApiKey {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         let texts = self.key.scopes.iter().chain(&self.key.domains).chain([&self.key.name]);
         within("key with its scopes and domains", texts.map(String::len).sum(), MAX_KEY_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -88,10 +85,7 @@ pub struct RemoveApiKey {
 
 impl Apply for RemoveApiKey {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         for (key, value) in rows.rows(&[KEYS.kind()])? {
@@ -115,10 +109,7 @@ pub struct NoteApiKeyUse {
 
 impl Apply for NoteApiKeyUse {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let Some(mut key) = rows.read::<ApiKey>(&row_key(self.id))? else { return Ok(()) };

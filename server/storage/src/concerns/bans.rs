@@ -53,14 +53,11 @@ pub struct PutBan {
 
 impl Apply for PutBan {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("key", self.ban.network.len(), MAX_NETWORK_BYTES)?;
         within("note", self.ban.reason.as_ref().map_or(0, String::len), MAX_BAN_REASON_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -90,10 +87,7 @@ pub struct RemoveBan {
 
 impl Apply for RemoveBan {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         Ok(rows.take(ban_key(&self.network))?)

@@ -59,14 +59,11 @@ pub struct ChangeBlockList {
 
 impl Apply for ChangeBlockList {
     type Outcome = u32;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("key", self.list.len(), MAX_BLOCK_LIST_NAME_BYTES)?;
         within("rows", self.added.len().max(self.removed.len()), MAX_BLOCK_LIST_CHANGES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
@@ -110,10 +107,7 @@ pub struct DeleteBlockList {
 
 impl Apply for DeleteBlockList {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let mut revisions: BlockListRevisions = rows.read(&revisions_key())?.unwrap_or_default();

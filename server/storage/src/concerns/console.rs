@@ -57,13 +57,10 @@ pub struct PutConsoleLogin {
 
 impl Apply for PutConsoleLogin {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("name", self.login.name.len(), MAX_NAME_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -102,10 +99,7 @@ pub struct RemoveConsoleLogins {
 
 impl Apply for RemoveConsoleLogins {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let found = rows.rows(&self.hash.as_ref().map_or_else(|| vec![LOGINS.kind()], row_key))?;

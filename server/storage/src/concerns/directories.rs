@@ -84,13 +84,10 @@ pub struct LinkAccount {
 
 impl Apply for LinkAccount {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("key", self.entry.len(), MAX_ENTRY_ID_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -133,10 +130,7 @@ pub struct MarkLeaver {
 
 impl Apply for MarkLeaver {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let MarkLeaver { user, now } = self;
@@ -298,6 +292,7 @@ pub struct ChangeDirectory {
 
 impl Apply for ChangeDirectory {
     type Outcome = u32;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         let size = match &self.change {
@@ -309,10 +304,6 @@ impl Apply for ChangeDirectory {
             }
         };
         within("value", size, MAX_CHANGE_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {

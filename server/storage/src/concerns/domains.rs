@@ -59,14 +59,11 @@ pub struct SwapDomain {
 
 impl Apply for SwapDomain {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         let texts = self.new.iter().flat_map(|new| new.addresses().into_iter().chain(&new.admins));
         within("domain", texts.map(String::len).sum(), MAX_DOMAIN_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -104,10 +104,7 @@ pub struct SwitchEvents {
 
 impl Apply for SwitchEvents {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let before = kinds_on(rows)?;
@@ -145,10 +142,7 @@ pub struct RecordAction {
 
 impl Apply for RecordAction {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         rows.cause = self.cause;
@@ -167,10 +161,7 @@ pub struct RecordFailedAction {
 
 impl Apply for RecordFailedAction {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let RecordAction { action, time, cause } = self.record;

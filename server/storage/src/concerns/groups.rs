@@ -192,10 +192,7 @@ pub struct DeleteGroup {
 
 impl Apply for DeleteGroup {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = group_key(&self.name);
@@ -273,10 +270,7 @@ pub struct UpdateGroupRosters {
 
 impl Apply for UpdateGroupRosters {
     type Outcome = GroupRostersUpdated;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupRostersUpdated, Refusal> {
         let UpdateGroupRosters { name, user, limits } = self;

@@ -380,13 +380,10 @@ pub struct ClaimInbox {
 
 impl Apply for ClaimInbox {
     type Outcome = DrainedRows;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.drain.live.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<DrainedRows, Refusal> {
@@ -429,13 +426,10 @@ pub struct ReleaseMessages {
 
 impl Apply for ReleaseMessages {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.messages.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
@@ -462,13 +456,10 @@ pub struct AcknowledgeMessages {
 
 impl Apply for AcknowledgeMessages {
     type Outcome = u32;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.messages.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -496,13 +487,10 @@ pub struct AcknowledgeEarlyMessages {
 
 impl Apply for AcknowledgeEarlyMessages {
     type Outcome = Vec<u32>;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.messages.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -535,13 +523,10 @@ pub struct MoveToInbox {
 
 impl Apply for MoveToInbox {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.inbox.sessions.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -581,13 +566,10 @@ pub struct PurgeInbox {
 
 impl Apply for PurgeInbox {
     type Outcome = Purged;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         check_ids(self.live.len())
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
@@ -627,10 +609,7 @@ pub struct RecordDevice {
 
 impl Apply for RecordDevice {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         change_totals(rows, self.user, |head| {

@@ -363,10 +363,7 @@ pub struct DeleteInvitation {
 
 impl Apply for DeleteInvitation {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         Ok(delete(rows, &self.hash)?)

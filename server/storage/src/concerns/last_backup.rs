@@ -20,10 +20,7 @@ pub struct RecordBackup {
 
 impl Apply for RecordBackup {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         Ok(rows.put(vec![LAST_BACKUP.kind()], &self.time)?)

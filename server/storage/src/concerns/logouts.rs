@@ -46,13 +46,10 @@ pub struct NoteLogouts {
 
 impl Apply for NoteLogouts {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of logouts", self.logouts.iter().map(Logout::size).sum(), MAX_LOGOUT_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

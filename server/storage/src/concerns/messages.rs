@@ -370,13 +370,10 @@ pub struct RetractMessage {
 
 impl Apply for RetractMessage {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("message", self.tombstone.len(), MAX_MESSAGE_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

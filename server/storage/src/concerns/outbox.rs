@@ -281,10 +281,7 @@ pub struct ClaimOutbox {
 
 impl Apply for ClaimOutbox {
     type Outcome = Option<u64>;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
         let head = read_head(rows, &self.pair)?;
@@ -312,14 +309,11 @@ pub struct SettleOutbox {
 
 impl Apply for SettleOutbox {
     type Outcome = Vec<OwnerOutcome>;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.numbers.len().max(self.errors.len()), MAX_PAGE)?;
         self.errors.iter().try_for_each(Apply::check)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {

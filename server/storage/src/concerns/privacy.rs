@@ -108,13 +108,10 @@ pub struct ChangePrivacy {
 
 impl Apply for ChangePrivacy {
     type Outcome = Result<PrivacyChanged, PrivacyError>;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("value", self.change.size(), PrivacyChange::MAX_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {

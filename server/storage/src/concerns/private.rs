@@ -136,10 +136,7 @@ pub struct DeletePrivate {
 
 impl Apply for DeletePrivate {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         Ok(rows.take(row_key(&self.user, &self.namespace, &self.key))?)

@@ -405,10 +405,7 @@ pub struct RetractItems {
 
 impl Apply for RetractItems {
     type Outcome = Vec<u32>;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<u32>, Refusal> {
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
@@ -469,10 +466,7 @@ pub struct DeletePubsubNode {
 
 impl Apply for DeletePubsubNode {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let found: Option<PubsubNode> = rows.read(&node_key(&self.owner, &self.node))?;

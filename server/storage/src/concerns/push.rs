@@ -211,13 +211,10 @@ pub struct OweRoomPush {
 impl Apply for OweRoomPush {
     /// Never `None`.
     type Outcome = Option<u64>;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.services.len(), MAX_PAGE)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
@@ -266,13 +263,10 @@ pub struct SettlePushes {
 
 impl Apply for SettlePushes {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.results.len(), MAX_PAGE)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

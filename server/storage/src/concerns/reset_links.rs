@@ -91,10 +91,7 @@ pub struct PutResetLink {
 
 impl Apply for PutResetLink {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let PutResetLink { hash, user, expires } = self;
@@ -121,10 +118,7 @@ pub struct UseResetLink {
 
 impl Apply for UseResetLink {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let UseResetLink { hash, presented, credentials } = self;

@@ -97,10 +97,7 @@ pub struct SweepMessages {
 
 impl Apply for SweepMessages {
     type Outcome = Swept;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Swept, Refusal> {
         Scope::of(rows, |rows| {

@@ -147,13 +147,10 @@ pub struct ForgetSends {
 
 impl Apply for ForgetSends {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.sends.len(), MAX_PAGE)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {

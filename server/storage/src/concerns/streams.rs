@@ -322,13 +322,10 @@ impl Apply for StoreStreamMessage {
 
 impl Apply for ChangeStreams {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.changes.len(), MAX_CHANGES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
@@ -358,10 +355,7 @@ pub struct MakeStreamSecret(pub [u8; 32]);
 
 impl Apply for MakeStreamSecret {
     type Outcome = [u8; 32];
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<[u8; 32], Refusal> {
         let known: Option<[u8; 32]> = rows.read(keys::STREAM_SECRET)?;

@@ -135,10 +135,7 @@ pub struct UseToken {
 
 impl Apply for UseToken {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = device_key(&self.user, &self.device);
@@ -175,10 +172,7 @@ pub struct DropTokens {
 
 impl Apply for DropTokens {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let keys = match &self.device {

@@ -287,10 +287,7 @@ pub struct EraseFromRoomTombstone {
 
 impl Apply for EraseFromRoomTombstone {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let key = TOMBSTONES.of(&self.room);

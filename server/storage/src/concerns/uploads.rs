@@ -172,13 +172,10 @@ pub struct DropUploads {
 
 impl Apply for DropUploads {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.ids.len(), MAX_UPLOADS)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

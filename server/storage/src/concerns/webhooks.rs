@@ -104,13 +104,10 @@ pub struct AddWebhook {
 
 impl Apply for AddWebhook {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn check(&self) -> Result<(), StorageError> {
         within("value", self.webhook.name.len() + self.webhook.url.len(), MAX_TEXT_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -143,10 +140,7 @@ pub struct RemoveWebhook {
 
 impl Apply for RemoveWebhook {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         rows.remove(row_key(&WEBHOOKS, self.id));
@@ -180,10 +174,7 @@ pub struct ChangeWebhook {
 
 impl Apply for ChangeWebhook {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = row_key(&WEBHOOKS, self.id);
@@ -220,10 +211,7 @@ pub struct ClaimWebhook {
 
 impl Apply for ClaimWebhook {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = row_key(&WEBHOOKS, self.id);
@@ -249,13 +237,10 @@ pub struct RecordWebhookProgress {
 
 impl Apply for RecordWebhookProgress {
     type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("value", self.progress.last_error.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

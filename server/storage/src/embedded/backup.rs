@@ -169,10 +169,7 @@ fn take(rows: &mut Tx<'_, '_>, (key, value): (&[u8], &[u8]), id: u64) -> Result<
 
 impl Apply for FinishRestore {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         if rows.read(keys::RESTORING)? == Some(self.id) {

@@ -46,10 +46,7 @@ pub struct DeleteAccount {
 
 impl Apply for DeleteAccount {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         Ok(delete(rows, self.user)?)
@@ -67,10 +64,7 @@ pub struct BeginDeletion {
 
 impl Apply for BeginDeletion {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         if !rows.has_account(&self.user)? {
@@ -92,10 +86,7 @@ pub struct ContinueDeletion {
 
 impl Apply for ContinueDeletion {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let user = self.user;

@@ -207,13 +207,10 @@ pub struct NumberEvents {
 
 impl Apply for NumberEvents {
     type Outcome = u32;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.keys.len(), MAX_NUMBERED_ROWS)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -307,10 +304,7 @@ impl ExpireEvents {
 
 impl Apply for ExpireEvents {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let mut log = EventLog::read(&*rows)?;

@@ -127,10 +127,7 @@ pub struct RecordUndelivered {
 
 impl Apply for RecordUndelivered {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let mut log = EventLog::read(&*rows)?;

@@ -53,10 +53,7 @@ pub struct CompleteKeys {
 
 impl Apply for CompleteKeys {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let account: Option<Account> = rows.read(&ACCOUNTS.of(&self.user))?;

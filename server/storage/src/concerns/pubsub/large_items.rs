@@ -91,10 +91,7 @@ pub struct DropItemParts {
 
 impl Apply for DropItemParts {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let document = PubsubItem::document(&self.node, &self.item);

@@ -119,10 +119,7 @@ pub struct TrimItems {
 
 impl Apply for TrimItems {
     type Outcome = u32;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
         let address = (&self.owner, self.node.as_str());

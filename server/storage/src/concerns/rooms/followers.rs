@@ -38,10 +38,7 @@ pub struct RecordRoomNotified {
 
 impl Apply for RecordRoomNotified {
     type Outcome = ();
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         let key = FOLLOWERS.of(&self.room);

@@ -153,10 +153,7 @@ pub struct RecordTokenLogin {
 
 impl Apply for RecordTokenLogin {
     type Outcome = bool;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Routes
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let RecordTokenLogin { user, agent, secret, count, invalidate, next, now } = self;
@@ -194,10 +191,7 @@ pub struct RevokeDevices {
 
 impl Apply for RevokeDevices {
     type Outcome = u32;
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
         let RevokeDevices { user, device, now } = self;

@@ -39,13 +39,10 @@ pub struct SettleUploadSlots {
 
 impl Apply for SettleUploadSlots {
     type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.uploaded.len() + self.missing.len(), MAX_UPLOADS)
-    }
-
-    fn needed_space(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

@@ -1,27 +1,20 @@
 //! Metrics of certificates that the server orders itself (RFC 8555).
 
-use prometheus::{IntGauge, Result};
+use prometheus::IntGauge;
 
-use super::MetricFactory;
+use super::factory::metrics;
 use super::labels::{AcmeOrder, Counters};
 
-/// Metrics of certificates that the server orders itself.
-#[derive(Debug, Clone)]
-pub struct AcmeMetrics {
-    orders: Counters<AcmeOrder>,
-    missing: IntGauge,
-    failing: IntGauge,
+metrics! {
+    /// Metrics of certificates that the server orders itself.
+    pub struct AcmeMetrics {
+        orders: Counters<AcmeOrder> = "althing_acme_orders_total",
+        missing: IntGauge = "althing_acme_names_missing",
+        failing: IntGauge = "althing_acme_names_failing",
+    }
 }
 
 impl AcmeMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(AcmeMetrics {
-            orders: make.by_label("althing_acme_orders_total")?,
-            missing: make.gauge("althing_acme_names_missing")?,
-            failing: make.gauge("althing_acme_names_failing")?,
-        })
-    }
-
     /// Counts an attempt of this node to get a certificate.
     pub fn order(&self, result: AcmeOrder) {
         self.orders.inc(result);

@@ -1,26 +1,17 @@
 //! Metrics of real-time block lists.
 
-use prometheus::{IntCounter, IntGauge, Result};
+use prometheus::{IntCounter, IntGauge};
 
-use super::MetricFactory;
+use super::factory::metrics;
 
-/// Metrics of real-time block lists. The table of metrics explains each.
-#[derive(Debug, Clone)]
-pub struct BlockListMetrics {
-    /// `althing_block_list_entries`.
-    pub entries: IntGauge,
-    /// `althing_block_list_failures_total`.
-    pub failures: IntCounter,
-    /// `althing_block_list_refusals_total`.
-    pub refusals: IntCounter,
-}
-
-impl BlockListMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(BlockListMetrics {
-            entries: make.gauge("althing_block_list_entries")?,
-            failures: make.counter("althing_block_list_failures_total")?,
-            refusals: make.counter("althing_block_list_refusals_total")?,
-        })
+metrics! {
+    /// Metrics of real-time block lists. The table of metrics explains each.
+    pub struct BlockListMetrics {
+        /// `althing_block_list_entries`.
+        pub entries: IntGauge = "althing_block_list_entries",
+        /// `althing_block_list_failures_total`.
+        pub failures: IntCounter = "althing_block_list_failures_total",
+        /// `althing_block_list_refusals_total`.
+        pub refusals: IntCounter = "althing_block_list_refusals_total",
     }
 }

@@ -6,25 +6,27 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Error, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, Result};
+use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, Result};
 
 use althing_cluster::cluster::{Cluster, GroupNumbers};
 use althing_cluster::link::LaneStatus;
 use althing_proto::time::Timestamp;
 
-use super::table::{CLUSTER_METRICS, Metric, MetricKind};
+use super::factory::{Factory, metrics, register};
 
-/// The metrics that are counted when events happen.
-#[derive(Debug, Clone)]
-pub struct ClusterMetrics {
-    proposals: IntCounterVec,
-    commands: IntCounterVec,
-    proposal_duration: HistogramVec,
-    suspensions: IntCounter,
-    nodes_down: IntCounter,
-    balance_closed: IntCounter,
-    balance_moved: IntCounter,
-    certificate_expiry: IntGauge,
+metrics! {
+    /// The metrics that are counted when events happen.
+    pub struct ClusterMetrics {
+        proposals: IntCounterVec = "althing_raft_proposals_total" with [["routes"], ["store"]],
+        commands: IntCounterVec = "althing_raft_commands_total" with [["routes"], ["store"]],
+        proposal_duration: HistogramVec = "althing_raft_proposal_duration_seconds"
+            with [["routes"], ["store"]],
+        suspensions: IntCounter = "althing_cluster_suspensions_total",
+        nodes_down: IntCounter = "althing_cluster_nodes_down_total",
+        balance_closed: IntCounter = "althing_cluster_balance_closed_total",
+        balance_moved: IntCounter = "althing_cluster_balance_moved_total",
+        certificate_expiry: IntGauge = "althing_cluster_certificate_expiry_timestamp_seconds",
+    }
 }
 
 impl ClusterMetrics {
@@ -33,35 +35,7 @@ impl ClusterMetrics {
     /// # Errors
     /// `registry` already has one of them.
     pub fn register(registry: &Registry) -> Result<Self> {
-        let row = row("althing_raft_proposal_duration_seconds")?;
-        let MetricKind::Histogram(buckets) = row.kind else {
-            return Err(Error::Msg("no histogram".to_owned()));
-        };
-        let opts = prometheus::HistogramOpts::new(row.name, row.help).buckets(buckets.to_vec());
-        let own = ClusterMetrics {
-            proposals: counters("althing_raft_proposals_total")?,
-            commands: counters("althing_raft_commands_total")?,
-            proposal_duration: HistogramVec::new(opts, row.labels)?,
-            suspensions: counter("althing_cluster_suspensions_total")?,
-            nodes_down: counter("althing_cluster_nodes_down_total")?,
-            balance_closed: counter("althing_cluster_balance_closed_total")?,
-            balance_moved: counter("althing_cluster_balance_moved_total")?,
-            certificate_expiry: gauge("althing_cluster_certificate_expiry_timestamp_seconds")?,
-        };
-        registry.register(Box::new(own.proposals.clone()))?;
-        registry.register(Box::new(own.commands.clone()))?;
-        registry.register(Box::new(own.proposal_duration.clone()))?;
-        registry.register(Box::new(own.suspensions.clone()))?;
-        registry.register(Box::new(own.nodes_down.clone()))?;
-        registry.register(Box::new(own.balance_closed.clone()))?;
-        registry.register(Box::new(own.balance_moved.clone()))?;
-        registry.register(Box::new(own.certificate_expiry.clone()))?;
-        for group in ["routes", "store"] {
-            own.proposals.with_label_values(&[group]);
-            own.commands.with_label_values(&[group]);
-            own.proposal_duration.with_label_values(&[group]);
-        }
-        Ok(own)
+        register(registry, "")
     }
 
     /// Counts a batch of commands that was answered.
@@ -97,39 +71,12 @@ impl ClusterMetrics {
     }
 }
 
-fn row(name: &str) -> Result<&'static Metric> {
-    let row = CLUSTER_METRICS.iter().find(|row| row.name == name);
-    row.ok_or_else(|| Error::Msg(format!("{name} is not in the table")))
-}
-
-fn opts(name: &str) -> Result<(prometheus::Opts, &'static [&'static str])> {
-    let row = row(name)?;
-    Ok((prometheus::Opts::new(row.name, row.help), row.labels))
-}
-
-fn counter(name: &str) -> Result<IntCounter> {
-    IntCounter::with_opts(opts(name)?.0)
-}
-
-fn gauge(name: &str) -> Result<IntGauge> {
-    IntGauge::with_opts(opts(name)?.0)
-}
-
-fn counters(name: &str) -> Result<IntCounterVec> {
-    let (opts, labels) = opts(name)?;
-    IntCounterVec::new(opts, labels)
-}
-
-fn gauges(name: &str) -> Result<IntGaugeVec> {
-    let (opts, labels) = opts(name)?;
-    IntGaugeVec::new(opts, labels)
-}
-
 /// Reads the metrics from the cluster at each scrape.
 pub struct ClusterCollector {
     cluster: Arc<Cluster>,
     /// Permits one scrape at a time.
     scraping: Mutex<()>,
+    factory: Factory,
     series: Series,
 }
 
@@ -158,41 +105,42 @@ impl ClusterCollector {
     /// # Errors
     /// A metric is not in the table.
     pub fn new(cluster: Arc<Cluster>) -> Result<Self> {
+        let mut factory = Factory::default();
         let series = Series {
             by_group: [
-                (gauges("althing_raft_is_leader")?, |group| group.is_leader.into()),
-                (gauges("althing_raft_has_leader")?, |group| group.leader.is_some().into()),
-                (gauges("althing_raft_term")?, |group| group.term),
-                (gauges("althing_raft_last_log_index")?, |group| group.last_log),
-                (gauges("althing_raft_applied_index")?, |group| group.applied),
-                (gauges("althing_raft_voters")?, |group| group.voters.len() as u64),
-                (gauges("althing_raft_learners")?, |group| group.learners.len() as u64),
-                (gauges("althing_raft_reads_waiting")?, |group| group.reads_waiting),
+                (factory.make("althing_raft_is_leader")?, |group| group.is_leader.into()),
+                (factory.make("althing_raft_has_leader")?, |group| group.leader.is_some().into()),
+                (factory.make("althing_raft_term")?, |group| group.term),
+                (factory.make("althing_raft_last_log_index")?, |group| group.last_log),
+                (factory.make("althing_raft_applied_index")?, |group| group.applied),
+                (factory.make("althing_raft_voters")?, |group| group.voters.len() as u64),
+                (factory.make("althing_raft_learners")?, |group| group.learners.len() as u64),
+                (factory.make("althing_raft_reads_waiting")?, |group| group.reads_waiting),
             ],
             group_counters: [
-                (counters("althing_raft_leader_changes_total")?, |group| group.leader_changes),
-                (counters("althing_raft_snapshot_failures_total")?, |group| group.snapshot_failures),
+                (factory.make("althing_raft_leader_changes_total")?, |group| group.leader_changes),
+                (factory.make("althing_raft_snapshot_failures_total")?, |group| group.snapshot_failures),
             ],
-            is_voter: gauges("althing_raft_is_voter")?,
-            serving: gauge("althing_cluster_serving")?,
-            remaining: prometheus::Gauge::with_opts(opts("althing_cluster_lease_remaining_seconds")?.0)?,
-            members: gauge("althing_cluster_members")?,
-            may_fail: gauge("althing_cluster_replicas_may_fail")?,
+            is_voter: factory.make("althing_raft_is_voter")?,
+            serving: factory.make("althing_cluster_serving")?,
+            remaining: factory.make("althing_cluster_lease_remaining_seconds")?,
+            members: factory.make("althing_cluster_members")?,
+            may_fail: factory.make("althing_cluster_replicas_may_fail")?,
             link_gauges: [
-                (gauges("althing_link_up")?, |lane| lane.version.is_some().into()),
-                (gauges("althing_link_waiting")?, |lane| lane.waiting as u64),
-                (gauges("althing_link_waiting_bytes")?, |lane| lane.waiting_bytes as u64),
+                (factory.make("althing_link_up")?, |lane| lane.version.is_some().into()),
+                (factory.make("althing_link_waiting")?, |lane| lane.waiting as u64),
+                (factory.make("althing_link_waiting_bytes")?, |lane| lane.waiting_bytes as u64),
             ],
             link_counters: [
-                (counters("althing_link_connects_total")?, |lane| lane.connects),
-                (counters("althing_link_resent_total")?, |lane| lane.resent),
+                (factory.make("althing_link_connects_total")?, |lane| lane.connects),
+                (factory.make("althing_link_resent_total")?, |lane| lane.resent),
             ],
-            sent: counters("althing_tasks_sent_total")?,
-            ran: counters("althing_tasks_run_total")?,
-            routes: gauge("althing_routes")?,
-            events: gauge("althing_route_events_waiting")?,
+            sent: factory.make("althing_tasks_sent_total")?,
+            ran: factory.make("althing_tasks_run_total")?,
+            routes: factory.make("althing_routes")?,
+            events: factory.make("althing_route_events_waiting")?,
         };
-        Ok(ClusterCollector { cluster, scraping: Mutex::new(()), series })
+        Ok(ClusterCollector { cluster, scraping: Mutex::new(()), factory, series })
     }
 
     fn read(&self) {
@@ -243,38 +191,16 @@ impl ClusterCollector {
             series.ran.with_label_values(&[kind, "refused"]).inc_by(count.refused);
         }
     }
-
-    fn collectors(&self) -> Vec<&dyn Collector> {
-        let series = &self.series;
-        let mut all: Vec<&dyn Collector> = Vec::new();
-        all.extend(series.by_group.iter().map(|(gauge, _)| gauge as &dyn Collector));
-        all.extend(series.link_gauges.iter().map(|(gauge, _)| gauge as &dyn Collector));
-        all.extend(series.link_counters.iter().map(|(counter, _)| counter as &dyn Collector));
-        all.extend(series.group_counters.iter().map(|(counter, _)| counter as &dyn Collector));
-        let others: [&dyn Collector; 8] = [
-            &series.serving,
-            &series.remaining,
-            &series.members,
-            &series.may_fail,
-            &series.sent,
-            &series.ran,
-            &series.routes,
-            &series.events,
-        ];
-        all.extend(others);
-        all.push(&series.is_voter);
-        all
-    }
 }
 
 impl Collector for ClusterCollector {
     fn desc(&self) -> Vec<&Desc> {
-        self.collectors().into_iter().flat_map(Collector::desc).collect()
+        self.factory.collectors.iter().flat_map(|collector| collector.desc()).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
         let _scraping = self.scraping.lock();
         self.read();
-        self.collectors().into_iter().flat_map(Collector::collect).collect()
+        self.factory.collectors.iter().flat_map(|collector| collector.collect()).collect()
     }
 }

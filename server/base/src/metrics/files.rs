@@ -1,29 +1,21 @@
 //! Metrics of uploaded files (XEP-0363).
 
-use prometheus::{IntGauge, Result};
+use prometheus::IntGauge;
 
-use super::MetricFactory;
+use super::factory::metrics;
 use super::labels::{Counters, Direction, FileRequest};
 
-/// Metrics of uploaded files.
-#[derive(Debug, Clone)]
-pub struct FileMetrics {
-    requests: Counters<FileRequest>,
-    bytes: Counters<Direction>,
-    missing: IntGauge,
-    unavailable: IntGauge,
+metrics! {
+    /// Metrics of uploaded files.
+    pub struct FileMetrics {
+        requests: Counters<FileRequest> = "althing_file_requests_total",
+        bytes: Counters<Direction> = "althing_file_bytes_total",
+        missing: IntGauge = "althing_file_copies_missing",
+        unavailable: IntGauge = "althing_files_unavailable",
+    }
 }
 
 impl FileMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(FileMetrics {
-            requests: make.by_label("althing_file_requests_total")?,
-            bytes: make.by_label("althing_file_bytes_total")?,
-            missing: make.gauge("althing_file_copies_missing")?,
-            unavailable: make.gauge("althing_files_unavailable")?,
-        })
-    }
-
     /// Counts an answer to an HTTP request for a file.
     pub fn request(&self, answer: FileRequest) {
         self.requests.inc(answer);

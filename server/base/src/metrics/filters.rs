@@ -3,28 +3,19 @@
 use std::time::Duration;
 
 use prometheus::core::Collector;
-use prometheus::{Histogram, IntCounterVec, Result};
+use prometheus::{Histogram, IntCounterVec};
 
-use super::MetricFactory;
+use super::factory::metrics;
 
-/// Metrics of filters. The names of the rules come from the configuration.
-#[derive(Debug, Clone)]
-pub struct FilterMetrics {
-    matches: IntCounterVec,
-    duration: Histogram,
+metrics! {
+    /// Metrics of filters. The names of the rules come from the configuration.
+    pub struct FilterMetrics {
+        matches: IntCounterVec = "althing_filter_matches_total" with [["", "outage"]],
+        duration: Histogram = "althing_filter_question_duration_seconds",
+    }
 }
 
 impl FilterMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        let metrics = FilterMetrics {
-            matches: make.counters("althing_filter_matches_total")?,
-            duration: make.histogram("althing_filter_question_duration_seconds")?,
-        };
-        // The metric is listed even without rules.
-        metrics.count("", "outage", 0);
-        Ok(metrics)
-    }
-
     /// Counts messages that a rule has matched. A count of 0 creates the series.
     pub fn count(&self, rule: &str, result: &'static str, messages: u64) {
         self.matches.with_label_values(&[rule, result]).inc_by(messages);

@@ -1,21 +1,18 @@
 //! Metrics of streams from other servers.
 
-use prometheus::Result;
-
-use super::MetricFactory;
+use super::factory::metrics;
 use super::labels::{Counters, IncomingEvent};
 
-/// Counts what happens on streams from other servers.
-#[derive(Debug, Clone)]
-pub struct IncomingMetrics(Counters<IncomingEvent>);
+metrics! {
+    /// Counts what happens on streams from other servers.
+    pub struct IncomingMetrics {
+        events: Counters<IncomingEvent> = "althing_s2s_incoming_total",
+    }
+}
 
 impl IncomingMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(IncomingMetrics(make.by_label("althing_s2s_incoming_total")?))
-    }
-
     /// Counts an event.
     pub fn count(&self, event: IncomingEvent) {
-        self.0.inc(event);
+        self.events.inc(event);
     }
 }

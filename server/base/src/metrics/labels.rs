@@ -4,7 +4,9 @@ use std::marker::PhantomData;
 
 use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stream::error::StreamCondition;
-use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Result};
+
+use super::factory::{Create, Factory};
 
 /// A label whose values are known at compile time.
 pub(super) trait Label: Copy + 'static {
@@ -426,6 +428,12 @@ pub(super) struct Counters<L> {
     label: PhantomData<L>,
 }
 
+impl<L: Label> Create for Counters<L> {
+    fn create(factory: &mut Factory, name: &str) -> Result<Self> {
+        Ok(Counters::new(&factory.make::<IntCounterVec>(name)?, &[]))
+    }
+}
+
 impl<L: Label> Counters<L> {
     pub(super) fn new(vec: &IntCounterVec, before: &[&str]) -> Self {
         let counter = |value: &L| vec.with_label_values(&with(before, value.word()));
@@ -457,12 +465,15 @@ pub(super) struct CounterMatrix<A, B> {
     label: PhantomData<A>,
 }
 
-impl<A: Label, B: Label> CounterMatrix<A, B> {
-    pub(super) fn new(vec: &IntCounterVec) -> Self {
-        let row = |value: &A| Counters::new(vec, &[value.word()]);
-        CounterMatrix { rows: A::ALL.iter().map(row).collect(), label: PhantomData }
+impl<A: Label, B: Label> Create for CounterMatrix<A, B> {
+    fn create(factory: &mut Factory, name: &str) -> Result<Self> {
+        let vec: IntCounterVec = factory.make(name)?;
+        let row = |value: &A| Counters::new(&vec, &[value.word()]);
+        Ok(CounterMatrix { rows: A::ALL.iter().map(row).collect(), label: PhantomData })
     }
+}
 
+impl<A: Label, B: Label> CounterMatrix<A, B> {
     /// Adds one.
     pub(super) fn inc(&self, first: A, second: B) {
         if let Some(row) = self.rows.get(first.index()) {
@@ -483,17 +494,40 @@ pub(super) struct Gauges<L> {
     label: PhantomData<L>,
 }
 
-impl<L: Label> Gauges<L> {
-    pub(super) fn new(vec: &IntGaugeVec) -> Self {
+impl<L: Label> Create for Gauges<L> {
+    fn create(factory: &mut Factory, name: &str) -> Result<Self> {
+        let vec: IntGaugeVec = factory.make(name)?;
         let gauge = |value: &L| vec.with_label_values(&[value.word()]);
-        Gauges { gauges: L::ALL.iter().map(gauge).collect(), label: PhantomData }
+        Ok(Gauges { gauges: L::ALL.iter().map(gauge).collect(), label: PhantomData })
     }
+}
 
+impl<L: Label> Gauges<L> {
     /// Adds `number`, which may be negative.
     pub(super) fn add(&self, value: L, number: i64) {
         if let Some(gauge) = self.gauges.get(value.index()) {
             gauge.add(number);
         }
+    }
+}
+
+/// One histogram for each label value.
+#[derive(Debug, Clone)]
+pub(super) struct Histograms<L>(Vec<Histogram>, PhantomData<L>);
+
+impl<L: Label> Create for Histograms<L> {
+    fn create(factory: &mut Factory, name: &str) -> Result<Self> {
+        let vec: HistogramVec = factory.make(name)?;
+        Ok(Histograms(
+            L::ALL.iter().map(|value| vec.with_label_values(&[value.word()])).collect(),
+            PhantomData,
+        ))
+    }
+}
+
+impl<L: Label> Histograms<L> {
+    pub(super) fn get(&self, value: L) -> Option<&Histogram> {
+        self.0.get(value.index())
     }
 }
 

@@ -8,6 +8,7 @@ mod block_lists;
 mod cluster;
 mod database;
 mod events;
+mod factory;
 mod files;
 mod filters;
 mod incoming;
@@ -27,11 +28,7 @@ mod turns;
 mod upkeep;
 mod webhooks;
 
-use prometheus::core::Collector;
-use prometheus::{
-    Error, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, Result,
-};
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, Result};
 
 use althing_proto::sasl::{Mechanism, SaslCondition};
 use althing_proto::stanza::{Kind, StanzaCondition};
@@ -43,6 +40,7 @@ pub use block_lists::BlockListMetrics;
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use database::DatabaseCollector;
 pub use events::EventMetrics;
+use factory::{metrics, register};
 pub use files::FileMetrics;
 pub use filters::FilterMetrics;
 pub use incoming::IncomingMetrics;
@@ -51,7 +49,7 @@ pub use labels::{
     IncomingEvent, Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload,
     Report, Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
-use labels::{CounterMatrix, Counters, Gauges, Label, Name};
+use labels::{CounterMatrix, Counters, Gauges, Histograms, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use operations::OperationMetrics;
@@ -70,82 +68,83 @@ pub use webhooks::WebhookMetrics;
 /// The label of logins with an unknown mechanism. With the name that the client has sent, each name would create a series.
 const NO_MECHANISM: &str = "other";
 
-/// The metrics of one node. All clones count into the same series. [`METRICS`] describes them.
-#[derive(Debug, Clone)]
-pub struct NodeMetrics {
-    sessions: IntGauge,
-    connections: Gauges<Listener>,
-    accepted: Counters<Listener>,
-    rejected: Counters<Rejection>,
-    config_hash: IntGauge,
-    reloads: Counters<Reload>,
-    last_reload: IntGauge,
-    web_answers: Counters<WebAnswer>,
-    bosh_sessions: IntGauge,
-    bosh_failures: IntCounter,
-    handshakes: Counters<Handshake>,
-    handshake_duration: Histogram,
-    certificate_expiry: IntGauge,
-    logins: IntCounterVec,
-    session_setup_duration: Histogram,
-    logins_slowed: Counters<Slowed>,
-    registrations: Counters<Registration>,
-    reports: Counters<Report>,
-    pushes: Counters<Pushed>,
-    stanzas: CounterMatrix<Direction, Name>,
-    deliveries: Counters<Delivery>,
-    dropped: Counters<Dropped>,
-    stanza_errors: Counters<StanzaCondition>,
-    stream_errors: Counters<StreamCondition>,
-    own_requests: Counters<OwnRequest>,
-    mailbox_full: IntCounter,
-    slow_consumers: IntCounter,
-    presence_superseded: IntCounter,
-    presence_waiting: IntGauge,
-    /// Metrics of streams with stream management (XEP-0198).
-    pub streams: StreamMetrics,
-    /// Metrics of the throttle for many logins at once.
-    pub turns: ThrottleMetrics,
-    /// Metrics of uploaded files.
-    pub files: FileMetrics,
-    /// Metrics of the proxy for file transfers.
-    pub proxy65: ProxyMetrics,
-    /// Metrics of real-time block lists.
-    pub block_lists: BlockListMetrics,
-    /// Metrics of certificates that the server orders itself.
-    pub acme: AcmeMetrics,
-    /// Metrics of sources of accounts.
-    pub sources: SourceMetrics,
-    /// Metrics of filters.
-    pub filters: FilterMetrics,
-    /// Operations of the API, the command line and ad-hoc commands.
-    pub operations: OperationMetrics,
-    /// Metrics of the event log.
-    pub events: EventMetrics,
-    /// Metrics of webhooks.
-    pub webhooks: WebhookMetrics,
-    /// Metrics of backups, drains and memory.
-    pub upkeep: UpkeepMetrics,
-    /// Metrics of chat rooms.
-    pub rooms: RoomMetrics,
-    /// Metrics of streams to and from other servers.
-    pub servers: ServerMetrics,
-    /// Events on streams from other servers.
-    pub incoming: IncomingMetrics,
-    /// Metrics of stored messages.
-    pub stored_messages: StoredMessageMetrics,
-    components: IntGauge,
-    component_handshakes: Counters<Attachment>,
-    component_stanzas: CounterMatrix<Direction, Name>,
-    component_inbox_full: IntCounter,
-    modules: Modules,
-    storage_queue: IntGauge,
-    storage_size: IntGauge,
-    storage_free: IntGauge,
-    storage_full: IntGauge,
-    storage_errors: IntCounter,
-    storage_unavailable: IntCounter,
-    storage_duration: Vec<Histogram>,
+metrics! {
+    /// The metrics of one node. All clones count into the same series. [`METRICS`] describes them.
+    pub struct NodeMetrics {
+        sessions: IntGauge = "althing_sessions",
+        connections: Gauges<Listener> = "althing_connections",
+        accepted: Counters<Listener> = "althing_connections_accepted_total",
+        rejected: Counters<Rejection> = "althing_connections_rejected_total",
+        config_hash: IntGauge = "althing_config_hash",
+        reloads: Counters<Reload> = "althing_config_reloads_total",
+        last_reload: IntGauge = "althing_config_last_reload_successful",
+        web_answers: Counters<WebAnswer> = "althing_web_requests_total",
+        bosh_sessions: IntGauge = "althing_bosh_sessions",
+        bosh_failures: IntCounter = "althing_bosh_sessions_failed_total",
+        handshakes: Counters<Handshake> = "althing_tls_handshakes_total",
+        handshake_duration: Histogram = "althing_tls_handshake_duration_seconds",
+        certificate_expiry: IntGauge = "althing_tls_certificate_expiry_timestamp_seconds",
+        logins: IntCounterVec = "althing_logins_total",
+        session_setup_duration: Histogram = "althing_session_setup_duration_seconds",
+        logins_slowed: Counters<Slowed> = "althing_logins_slowed_total",
+        registrations: Counters<Registration> = "althing_registrations_total",
+        reports: Counters<Report> = "althing_reports_total",
+        pushes: Counters<Pushed> = "althing_push_total",
+        stanzas: CounterMatrix<Direction, Name> = "althing_stanzas_total",
+        deliveries: Counters<Delivery> = "althing_delivery_total",
+        dropped: Counters<Dropped> = "althing_stanzas_dropped_total",
+        stanza_errors: Counters<StanzaCondition> = "althing_stanza_errors_total",
+        stream_errors: Counters<StreamCondition> = "althing_stream_errors_total",
+        own_requests: Counters<OwnRequest> = "althing_own_requests_total",
+        mailbox_full: IntCounter = "althing_mailbox_full_total",
+        slow_consumers: IntCounter = "althing_slow_consumers_total",
+        presence_superseded: IntCounter = "althing_presence_superseded_total",
+        presence_waiting: IntGauge = "althing_presence_waiting",
+        /// Metrics of streams with stream management (XEP-0198).
+        pub streams: StreamMetrics,
+        /// Metrics of the throttle for many logins at once.
+        pub turns: ThrottleMetrics,
+        /// Metrics of uploaded files.
+        pub files: FileMetrics,
+        /// Metrics of the proxy for file transfers.
+        pub proxy65: ProxyMetrics,
+        /// Metrics of real-time block lists.
+        pub block_lists: BlockListMetrics,
+        /// Metrics of certificates that the server orders itself.
+        pub acme: AcmeMetrics,
+        /// Metrics of sources of accounts.
+        pub sources: SourceMetrics,
+        /// Metrics of filters.
+        pub filters: FilterMetrics,
+        /// Operations of the API, the command line and ad-hoc commands.
+        pub operations: OperationMetrics,
+        /// Metrics of the event log.
+        pub events: EventMetrics,
+        /// Metrics of webhooks.
+        pub webhooks: WebhookMetrics,
+        /// Metrics of backups, drains and memory.
+        pub upkeep: UpkeepMetrics,
+        /// Metrics of chat rooms.
+        pub rooms: RoomMetrics,
+        /// Metrics of streams to and from other servers.
+        pub servers: ServerMetrics,
+        /// Events on streams from other servers.
+        pub incoming: IncomingMetrics,
+        /// Metrics of stored messages.
+        pub stored_messages: StoredMessageMetrics,
+        components: IntGauge = "althing_components",
+        component_handshakes: Counters<Attachment> = "althing_component_handshakes_total",
+        component_stanzas: CounterMatrix<Direction, Name> = "althing_component_stanzas_total",
+        component_inbox_full: IntCounter = "althing_component_inbox_full_total",
+        modules: Modules,
+        storage_queue: IntGauge = "althing_storage_queue_commands",
+        storage_size: IntGauge = "althing_storage_size_bytes",
+        storage_free: IntGauge = "althing_storage_free_bytes",
+        storage_full: IntGauge = "althing_storage_full",
+        storage_errors: IntCounter = "althing_storage_errors_total",
+        storage_unavailable: IntCounter = "althing_storage_unavailable_total",
+        storage_duration: Histograms<StoreOp> = "althing_storage_duration_seconds",
+    }
 }
 
 /// A gauge for the total of several queues.
@@ -176,79 +175,27 @@ impl NodeMetrics {
     ///
     /// `registry` already has one of them.
     pub fn register(registry: &Registry, node: &str) -> Result<Self> {
-        let make = MetricFactory(registry);
-        make.gauges("althing_build_info")?.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        make.gauges("althing_node_info")?.with_label_values(&[node]).set(1);
+        register::<IntGaugeVec>(registry, "althing_build_info")?
+            .with_label_values(&[env!("CARGO_PKG_VERSION")])
+            .set(1);
+        register::<IntGaugeVec>(registry, "althing_node_info")?.with_label_values(&[node]).set(1);
         #[cfg(target_os = "linux")]
         registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
-        process::register(&make)?;
-        Ok(NodeMetrics {
-            sessions: make.gauge("althing_sessions")?,
-            connections: Gauges::new(&make.gauges("althing_connections")?),
-            accepted: make.by_label("althing_connections_accepted_total")?,
-            rejected: make.by_label("althing_connections_rejected_total")?,
-            config_hash: make.gauge("althing_config_hash")?,
-            reloads: make.by_label("althing_config_reloads_total")?,
-            last_reload: make.gauge("althing_config_last_reload_successful")?,
-            web_answers: make.by_label("althing_web_requests_total")?,
-            bosh_sessions: make.gauge("althing_bosh_sessions")?,
-            bosh_failures: make.counter("althing_bosh_sessions_failed_total")?,
-            handshakes: make.by_label("althing_tls_handshakes_total")?,
-            handshake_duration: make.histogram("althing_tls_handshake_duration_seconds")?,
-            certificate_expiry: make.gauge("althing_tls_certificate_expiry_timestamp_seconds")?,
-            session_setup_duration: make.histogram("althing_session_setup_duration_seconds")?,
-            registrations: make.by_label("althing_registrations_total")?,
-            reports: make.by_label("althing_reports_total")?,
-            pushes: make.by_label("althing_push_total")?,
-            stanzas: CounterMatrix::new(&make.counters("althing_stanzas_total")?),
-            deliveries: make.by_label("althing_delivery_total")?,
-            dropped: make.by_label("althing_stanzas_dropped_total")?,
-            stream_errors: make.by_label("althing_stream_errors_total")?,
-            own_requests: make.by_label("althing_own_requests_total")?,
-            mailbox_full: make.counter("althing_mailbox_full_total")?,
-            slow_consumers: make.counter("althing_slow_consumers_total")?,
-            presence_superseded: make.counter("althing_presence_superseded_total")?,
-            presence_waiting: make.gauge("althing_presence_waiting")?,
-            streams: StreamMetrics::new(&make)?,
-            turns: ThrottleMetrics::new(&make)?,
-            files: FileMetrics::new(&make)?,
-            proxy65: ProxyMetrics::new(&make)?,
-            block_lists: BlockListMetrics::new(&make)?,
-            logins_slowed: make.by_label("althing_logins_slowed_total")?,
-            acme: AcmeMetrics::new(&make)?,
-            sources: SourceMetrics::new(&make)?,
-            filters: FilterMetrics::new(&make)?,
-            operations: OperationMetrics::new(&make)?,
-            events: EventMetrics::new(&make)?,
-            webhooks: WebhookMetrics::new(&make)?,
-            upkeep: UpkeepMetrics::new(&make)?,
-            rooms: RoomMetrics::new(&make)?,
-            servers: ServerMetrics::new(&make)?,
-            incoming: IncomingMetrics::new(&make)?,
-            stored_messages: StoredMessageMetrics::new(&make)?,
-            components: make.gauge("althing_components")?,
-            component_handshakes: make.by_label("althing_component_handshakes_total")?,
-            component_stanzas: CounterMatrix::new(&make.counters("althing_component_stanzas_total")?),
-            component_inbox_full: make.counter("althing_component_inbox_full_total")?,
-            modules: Modules::new(
-                make.counters("althing_module_handled_total")?,
-                (
-                    make.histogram_vec("althing_module_duration_seconds")?,
-                    make.histogram_vec("althing_module_computing_seconds")?,
-                ),
-                make.gauges("althing_module_queue")?,
-                make.counters("althing_module_dropped_total")?,
-            ),
-            storage_queue: make.gauge("althing_storage_queue_commands")?,
-            storage_size: make.gauge("althing_storage_size_bytes")?,
-            storage_free: make.gauge("althing_storage_free_bytes")?,
-            storage_full: make.gauge("althing_storage_full")?,
-            storage_errors: make.counter("althing_storage_errors_total")?,
-            storage_unavailable: make.counter("althing_storage_unavailable_total")?,
-            storage_duration: make.histograms::<StoreOp>("althing_storage_duration_seconds")?,
-            logins: make.logins()?,
-            stanza_errors: make.by_label("althing_stanza_errors_total")?,
-        })
+        process::register(registry)?;
+        let metrics: Self = register(registry, "")?;
+        // A rate needs a zero before the first login.
+        let names = Mechanism::ALL
+            .into_iter()
+            .chain([Mechanism::OAuthBearer, Mechanism::Anonymous])
+            .map(Mechanism::name);
+        let tokens = althing_proto::sasl::token::TokenMechanism::ALL.map(|mechanism| mechanism.name());
+        for mechanism in names.chain(tokens).chain([NO_MECHANISM]) {
+            for result in Login::ALL {
+                // This call only creates the series.
+                let _zero = metrics.logins.with_label_values(&[mechanism, result.word()]);
+            }
+        }
+        Ok(metrics)
     }
 
     /// Counts an accepted connection.
@@ -439,89 +386,6 @@ impl NodeMetrics {
     /// Counts a stanza that did not fit into the queue of a component.
     pub fn component_inbox_full(&self) {
         self.component_inbox_full.inc();
-    }
-}
-
-/// Registers metrics with the data of their rows in the table.
-struct MetricFactory<'a>(&'a Registry);
-
-impl MetricFactory<'_> {
-    fn row(name: &str) -> Result<&'static Metric> {
-        METRICS
-            .iter()
-            .find(|metric| metric.name == name)
-            .ok_or_else(|| Error::Msg(format!("{name} is not in the table of metrics")))
-    }
-
-    fn opts(name: &str) -> Result<(Opts, &'static [&'static str])> {
-        let row = Self::row(name)?;
-        Ok((Opts::new(row.name, row.help), row.labels))
-    }
-
-    fn add<C: Collector + Clone + 'static>(&self, collector: C) -> Result<C> {
-        self.0.register(Box::new(collector.clone()))?;
-        Ok(collector)
-    }
-
-    fn gauge(&self, name: &str) -> Result<IntGauge> {
-        self.add(IntGauge::with_opts(Self::opts(name)?.0)?)
-    }
-
-    fn gauges(&self, name: &str) -> Result<IntGaugeVec> {
-        let (opts, labels) = Self::opts(name)?;
-        self.add(IntGaugeVec::new(opts, labels)?)
-    }
-
-    fn counter(&self, name: &str) -> Result<IntCounter> {
-        self.add(IntCounter::with_opts(Self::opts(name)?.0)?)
-    }
-
-    fn counters(&self, name: &str) -> Result<IntCounterVec> {
-        let (opts, labels) = Self::opts(name)?;
-        self.add(IntCounterVec::new(opts, labels)?)
-    }
-
-    /// Creates all series of the logins at once, because a rate needs a zero before the first login.
-    fn logins(&self) -> Result<IntCounterVec> {
-        let vec = self.counters("althing_logins_total")?;
-        let names = Mechanism::ALL
-            .into_iter()
-            .chain([Mechanism::OAuthBearer, Mechanism::Anonymous])
-            .map(Mechanism::name);
-        let tokens = althing_proto::sasl::token::TokenMechanism::ALL.map(|mechanism| mechanism.name());
-        for mechanism in names.chain(tokens).chain([NO_MECHANISM]) {
-            for result in Login::ALL {
-                // This call only creates the series.
-                let _zero = vec.with_label_values(&[mechanism, result.word()]);
-            }
-        }
-        Ok(vec)
-    }
-
-    fn by_label<L: Label>(&self, name: &str) -> Result<Counters<L>> {
-        Ok(Counters::new(&self.counters(name)?, &[]))
-    }
-
-    fn histogram_opts(name: &str) -> Result<(HistogramOpts, &'static [&'static str])> {
-        let row = Self::row(name)?;
-        let MetricKind::Histogram(buckets) = row.kind else {
-            return Err(Error::Msg(format!("{name} is not a histogram")));
-        };
-        Ok((HistogramOpts::new(row.name, row.help).buckets(buckets.to_vec()), row.labels))
-    }
-
-    fn histogram(&self, name: &str) -> Result<Histogram> {
-        self.add(Histogram::with_opts(Self::histogram_opts(name)?.0)?)
-    }
-
-    fn histogram_vec(&self, name: &str) -> Result<HistogramVec> {
-        let (opts, labels) = Self::histogram_opts(name)?;
-        self.add(HistogramVec::new(opts, labels)?)
-    }
-
-    fn histograms<L: Label>(&self, name: &str) -> Result<Vec<Histogram>> {
-        let vec = self.histogram_vec(name)?;
-        Ok(L::ALL.iter().map(|value| vec.with_label_values(&[value.word()])).collect())
     }
 }
 

@@ -3,31 +3,24 @@
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::NodeMetrics;
+use super::factory::metrics;
 
 /// The running time of modules is measured in one of this number of stages, because reading the clock twice (about 50 ns) takes
 /// longer than most modules. It is a prime number, so that stages which alternate are all measured.
 pub const SAMPLED: u32 = 61;
 
-/// The series of all modules.
-#[derive(Debug, Clone)]
-pub(super) struct Modules {
-    handled: IntCounterVec,
-    duration: HistogramVec,
-    computing: HistogramVec,
-    queue: IntGaugeVec,
-    dropped: IntCounterVec,
+metrics! {
+    /// The series of all modules.
+    pub(super) struct Modules {
+        handled: IntCounterVec = "althing_module_handled_total",
+        duration: HistogramVec = "althing_module_duration_seconds",
+        computing: HistogramVec = "althing_module_computing_seconds",
+        queue: IntGaugeVec = "althing_module_queue",
+        dropped: IntCounterVec = "althing_module_dropped_total",
+    }
 }
 
 impl Modules {
-    pub(super) fn new(
-        handled: IntCounterVec,
-        (duration, computing): (HistogramVec, HistogramVec),
-        queue: IntGaugeVec,
-        dropped: IntCounterVec,
-    ) -> Self {
-        Modules { handled, duration, computing, queue, dropped }
-    }
-
     /// The series of the module `name`.
     pub(super) fn of(&self, name: &str) -> ModuleMetrics {
         ModuleMetrics(Some(Series {

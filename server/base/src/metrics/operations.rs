@@ -2,29 +2,19 @@
 
 use std::time::Duration;
 
-use prometheus::{HistogramVec, IntCounterVec, Result};
+use prometheus::{HistogramVec, IntCounterVec};
 
-use super::MetricFactory;
+use super::factory::metrics;
 
-/// Metrics of operations. An operation has series from its first call on.
-#[derive(Debug, Clone)]
-pub struct OperationMetrics {
-    calls: IntCounterVec,
-    duration: HistogramVec,
+metrics! {
+    /// Metrics of operations. An operation has series from its first call on.
+    pub struct OperationMetrics {
+        calls: IntCounterVec = "althing_operations_total" with [[Self::NO_OPERATION, "unauthorized"]],
+        duration: HistogramVec = "althing_operation_duration_seconds" with [["send_message"]],
+    }
 }
 
 impl OperationMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        let metrics = OperationMetrics {
-            calls: make.counters("althing_operations_total")?,
-            duration: make.histogram_vec("althing_operation_duration_seconds")?,
-        };
-        // Alerts need series that exist before the first event.
-        metrics.calls.with_label_values(&[Self::NO_OPERATION, "unauthorized"]);
-        metrics.duration.with_label_values(&["send_message"]);
-        Ok(metrics)
-    }
-
     /// The label of a request that was refused before its operation was known.
     pub const NO_OPERATION: &str = "none";
 

@@ -3,19 +3,19 @@
 
 use std::sync::OnceLock;
 
-use prometheus::{IntCounter, Result};
+use prometheus::{IntCounter, Registry, Result};
 
-use super::MetricFactory;
+use super::factory::find_row;
 
 static UNREADABLE: OnceLock<IntCounter> = OnceLock::new();
 static PANICS: OnceLock<IntCounter> = OnceLock::new();
 
 /// Adds the counters to the registry of a node. The first node of a process creates them.
-pub(super) fn register(make: &MetricFactory<'_>) -> Result<()> {
+pub(super) fn register(registry: &Registry) -> Result<()> {
     for (name, counter) in [("althing_unreadable_xml_total", &UNREADABLE), ("althing_panics_total", &PANICS)]
     {
-        let created = IntCounter::new(name, MetricFactory::row(name)?.help)?;
-        make.0.register(Box::new(counter.get_or_init(|| created).clone()))?;
+        let created = IntCounter::new(name, find_row(name)?.help)?;
+        registry.register(Box::new(counter.get_or_init(|| created).clone()))?;
     }
     Ok(())
 }

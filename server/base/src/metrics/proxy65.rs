@@ -1,27 +1,21 @@
 //! Metrics of the proxy for file transfers (XEP-0065).
 
-use prometheus::{IntCounter, IntGauge, Result};
+use prometheus::{IntCounter, IntGauge};
 
+use super::Waiting;
+use super::factory::metrics;
 use super::labels::{Counters, ProxyConnection};
-use super::{MetricFactory, Waiting};
 
-/// Metrics of the proxy for file transfers.
-#[derive(Debug, Clone)]
-pub struct ProxyMetrics {
-    connections: Counters<ProxyConnection>,
-    transfers: IntGauge,
-    bytes: IntCounter,
+metrics! {
+    /// Metrics of the proxy for file transfers.
+    pub struct ProxyMetrics {
+        connections: Counters<ProxyConnection> = "althing_proxy65_connections_total",
+        transfers: IntGauge = "althing_proxy65_transfers",
+        bytes: IntCounter = "althing_proxy65_bytes_total",
+    }
 }
 
 impl ProxyMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(ProxyMetrics {
-            connections: make.by_label("althing_proxy65_connections_total")?,
-            transfers: make.gauge("althing_proxy65_transfers")?,
-            bytes: make.counter("althing_proxy65_bytes_total")?,
-        })
-    }
-
     /// Counts the result of a connection.
     pub fn connection(&self, result: ProxyConnection) {
         self.connections.inc(result);

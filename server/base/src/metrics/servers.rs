@@ -1,52 +1,30 @@
 //! Metrics of streams to and from other servers. No label names a domain, because strangers choose domains.
 
-use prometheus::{Gauge, IntCounterVec, IntGauge, IntGaugeVec, Result};
+use prometheus::{Gauge, IntCounterVec, IntGauge, IntGaugeVec};
 
-use super::MetricFactory;
+use super::factory::metrics;
 
-/// Metrics of federation. The table of metrics explains each.
-#[derive(Debug, Clone)]
-pub struct ServerMetrics {
-    /// `althing_s2s_streams`.
-    pub streams: IntGaugeVec,
-    /// `althing_s2s_connection_attempts_total`.
-    pub attempts: IntCounterVec,
-    /// `althing_s2s_pairs`.
-    pub pairs: IntGauge,
-    /// `althing_s2s_outbox_messages`.
-    pub outbox_rows: IntGauge,
-    /// `althing_s2s_outbox_usage_ratio`.
-    pub outbox_usage: Gauge,
-    /// `althing_s2s_queued_bytes`.
-    pub queued_bytes: IntGauge,
-    outgoing_stanzas: IntCounterVec,
+metrics! {
+    /// Metrics of federation. The table of metrics explains each.
+    pub struct ServerMetrics {
+        /// `althing_s2s_streams`.
+        pub streams: IntGaugeVec = "althing_s2s_streams" with [["in"], ["out"]],
+        /// `althing_s2s_connection_attempts_total`.
+        pub attempts: IntCounterVec = "althing_s2s_connection_attempts_total"
+            with [["connected"], ["no_service"], ["forbidden"], ["unreachable"], ["timeout"], ["tls"], ["refused"]],
+        /// `althing_s2s_pairs`.
+        pub pairs: IntGauge = "althing_s2s_pairs",
+        /// `althing_s2s_outbox_messages`.
+        pub outbox_rows: IntGauge = "althing_s2s_outbox_messages",
+        /// `althing_s2s_outbox_usage_ratio`.
+        pub outbox_usage: Gauge = "althing_s2s_outbox_usage_ratio",
+        /// `althing_s2s_queued_bytes`.
+        pub queued_bytes: IntGauge = "althing_s2s_queued_bytes",
+        outgoing_stanzas: IntCounterVec = "althing_s2s_outgoing_stanzas_total" with [["sent"], ["failed"]],
+    }
 }
 
 impl ServerMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        let metrics = ServerMetrics {
-            streams: make.gauges("althing_s2s_streams")?,
-            attempts: make.counters("althing_s2s_connection_attempts_total")?,
-            pairs: make.gauge("althing_s2s_pairs")?,
-            outbox_rows: make.gauge("althing_s2s_outbox_messages")?,
-            outbox_usage: make
-                .add(Gauge::with_opts(MetricFactory::opts("althing_s2s_outbox_usage_ratio")?.0)?)?,
-            queued_bytes: make.gauge("althing_s2s_queued_bytes")?,
-            outgoing_stanzas: make.counters("althing_s2s_outgoing_stanzas_total")?,
-        };
-        // A series that begins at 0 has a rate from its first event on, and an idle server has data.
-        for direction in ["in", "out"] {
-            metrics.streams.with_label_values(&[direction]);
-        }
-        for outcome in ["connected", "no_service", "forbidden", "unreachable", "timeout", "tls", "refused"] {
-            metrics.attempts.with_label_values(&[outcome]);
-        }
-        for outcome in ["sent", "failed"] {
-            metrics.outgoing_stanzas.with_label_values(&[outcome]);
-        }
-        Ok(metrics)
-    }
-
     /// Counts stanzas that another server has confirmed.
     pub fn record_sent(&self, count: u64) {
         self.outgoing_stanzas.with_label_values(&["sent"]).inc_by(count);

@@ -2,7 +2,6 @@
 
 use althing_storage::{Meter, Work};
 
-use super::labels::Label as _;
 use super::{NodeMetrics, StoreOp};
 
 impl NodeMetrics {
@@ -29,7 +28,7 @@ impl Meter for NodeMetrics {
             Work::Read => StoreOp::Read,
             Work::Write => StoreOp::Write,
         };
-        if let Some(histogram) = self.storage_duration.get(op.index()) {
+        if let Some(histogram) = self.storage_duration.get(op) {
             histogram.observe(seconds);
         }
     }

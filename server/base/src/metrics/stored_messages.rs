@@ -2,32 +2,23 @@
 
 use std::time::Duration;
 
-use prometheus::{Histogram, HistogramTimer, IntCounter, Result};
+use prometheus::{Histogram, HistogramTimer, IntCounter};
 
-use super::MetricFactory;
-use super::labels::{AdmissionStage, Counters, Label, StoreResult};
+use super::factory::metrics;
+use super::labels::{AdmissionStage, Counters, Histograms, StoreResult};
 
-/// Counts messages that are stored, and those that their receivers have got.
-#[derive(Debug, Clone)]
-pub struct StoredMessageMetrics {
-    duration: Histogram,
-    wait: Histogram,
-    admission: Vec<Histogram>,
-    results: Counters<StoreResult>,
-    received: IntCounter,
+metrics! {
+    /// Counts messages that are stored, and those that their receivers have got.
+    pub struct StoredMessageMetrics {
+        duration: Histogram = "althing_keep_duration_seconds",
+        wait: Histogram = "althing_message_wait_seconds",
+        admission: Histograms<AdmissionStage> = "althing_admission_wait_seconds",
+        results: Counters<StoreResult> = "althing_keeps_total",
+        received: IntCounter = "althing_messages_settled_total",
+    }
 }
 
 impl StoredMessageMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(StoredMessageMetrics {
-            duration: make.histogram("althing_keep_duration_seconds")?,
-            wait: make.histogram("althing_message_wait_seconds")?,
-            admission: make.histograms::<AdmissionStage>("althing_admission_wait_seconds")?,
-            results: make.by_label("althing_keeps_total")?,
-            received: make.counter("althing_messages_settled_total")?,
-        })
-    }
-
     /// Counts the result of storing a message, `after` being the time since its arrival.
     pub fn record_result(&self, result: StoreResult, after: Duration) {
         self.results.inc(result);
@@ -45,7 +36,7 @@ impl StoredMessageMetrics {
     /// Starts to time a wait before routing. It is recorded when the timer is dropped.
     #[must_use]
     pub fn time_admission(&self, stage: AdmissionStage) -> Option<HistogramTimer> {
-        self.admission.get(stage.index()).map(Histogram::start_timer)
+        self.admission.get(stage).map(Histogram::start_timer)
     }
 
     /// The number of times that [`record_wait`](Self::record_wait) has recorded.

@@ -1,27 +1,21 @@
 //! Metrics of streams with stream management (XEP-0198).
 
-use prometheus::{IntGauge, Result};
+use prometheus::IntGauge;
 
+use super::Waiting;
+use super::factory::metrics;
 use super::labels::{Counters, Resumed};
-use super::{MetricFactory, Waiting};
 
-/// Metrics of streams with stream management (XEP-0198).
-#[derive(Debug, Clone)]
-pub struct StreamMetrics {
-    unacknowledged: IntGauge,
-    detached: IntGauge,
-    resumed: Counters<Resumed>,
+metrics! {
+    /// Metrics of streams with stream management (XEP-0198).
+    pub struct StreamMetrics {
+        unacknowledged: IntGauge = "althing_stanzas_unacknowledged",
+        detached: IntGauge = "althing_sessions_detached",
+        resumed: Counters<Resumed> = "althing_streams_resumed_total",
+    }
 }
 
 impl StreamMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(StreamMetrics {
-            unacknowledged: make.gauge("althing_stanzas_unacknowledged")?,
-            detached: make.gauge("althing_sessions_detached")?,
-            resumed: make.by_label("althing_streams_resumed_total")?,
-        })
-    }
-
     /// The gauge for stanzas that clients have not acknowledged.
     #[must_use]
     pub fn unacknowledged(&self) -> Waiting {

@@ -2,32 +2,24 @@
 
 use std::time::Duration;
 
-use prometheus::{Histogram, IntCounter, IntGauge, Result};
+use prometheus::{Histogram, IntCounter, IntGauge};
 
+use super::Waiting;
+use super::factory::metrics;
 use super::labels::{BindRefused, Counters};
-use super::{MetricFactory, Waiting};
 
-/// Metrics of the throttle that is used when many clients connect or disconnect at once, and of the rate limit of accounts.
-#[derive(Debug, Clone)]
-pub struct ThrottleMetrics {
-    waiting: IntGauge,
-    wait: Histogram,
-    binds_waiting: IntGauge,
-    binds_refused: Counters<BindRefused>,
-    account_pauses: IntCounter,
+metrics! {
+    /// Metrics of the throttle that is used when many clients connect or disconnect at once, and of the rate limit of accounts.
+    pub struct ThrottleMetrics {
+        waiting: IntGauge = "althing_turns_waiting",
+        wait: Histogram = "althing_turn_wait_seconds",
+        binds_waiting: IntGauge = "althing_binds_waiting",
+        binds_refused: Counters<BindRefused> = "althing_binds_refused_total",
+        account_pauses: IntCounter = "althing_account_pauses_total",
+    }
 }
 
 impl ThrottleMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(ThrottleMetrics {
-            waiting: make.gauge("althing_turns_waiting")?,
-            wait: make.histogram("althing_turn_wait_seconds")?,
-            binds_waiting: make.gauge("althing_binds_waiting")?,
-            binds_refused: make.by_label("althing_binds_refused_total")?,
-            account_pauses: make.counter("althing_account_pauses_total")?,
-        })
-    }
-
     /// Counts a task that starts to wait for the throttle of its arbiter.
     pub fn waits(&self) {
         self.waiting.inc();

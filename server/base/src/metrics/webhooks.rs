@@ -1,29 +1,19 @@
 //! Metrics of webhooks.
 
-use prometheus::{IntCounter, IntGauge, Result};
+use prometheus::{IntCounter, IntGauge};
 
-use super::MetricFactory;
+use super::factory::metrics;
 
-/// Metrics of the webhooks that this node holds.
-#[derive(Debug, Clone)]
-pub struct WebhookMetrics {
-    /// The age of the oldest event that waits, in seconds.
-    pub lag: IntGauge,
-    /// Events that endpoints have accepted.
-    pub events: IntCounter,
-    /// Requests that have failed.
-    pub failures: IntCounter,
-    /// Times that events were gone before their delivery.
-    pub gaps: IntCounter,
-}
-
-impl WebhookMetrics {
-    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
-        Ok(WebhookMetrics {
-            lag: make.gauge("althing_webhook_lag_seconds")?,
-            events: make.counter("althing_webhook_events_total")?,
-            failures: make.counter("althing_webhook_failures_total")?,
-            gaps: make.counter("althing_webhook_gaps_total")?,
-        })
+metrics! {
+    /// Metrics of the webhooks that this node holds.
+    pub struct WebhookMetrics {
+        /// The age of the oldest event that waits, in seconds.
+        pub lag: IntGauge = "althing_webhook_lag_seconds",
+        /// Events that endpoints have accepted.
+        pub events: IntCounter = "althing_webhook_events_total",
+        /// Requests that have failed.
+        pub failures: IntCounter = "althing_webhook_failures_total",
+        /// Times that events were gone before their delivery.
+        pub gaps: IntCounter = "althing_webhook_gaps_total",
     }
 }

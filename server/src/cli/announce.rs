@@ -36,26 +36,24 @@ struct Announced {
     sessions: u64,
 }
 
-pub(super) fn announce(args: AnnounceArgs) -> anyhow::Result<()> {
+pub(super) async fn announce(args: AnnounceArgs) -> anyhow::Result<()> {
     let AnnounceArgs { text, user, domain, node_options, format } = args;
     let text = match text {
         Some(text) => text,
         None => read_text()?,
     };
-    actix_rt::System::new().block_on(async {
-        let request = Request::Announce { text, user, domain };
-        let Answer::Reached(reached) = node_options.connect().await?.ask(&request).await? else {
-            bail!(OTHER_ANSWER)
-        };
-        format.print(&Announced { sessions: reached.sessions }, || {
-            format!("sent to {}", counted(reached.sessions))
-        })?;
-        match reached.unanswered {
-            0 => Ok(()),
-            1 => bail!("one node does not answer: its users may not have the message"),
-            nodes => bail!("{nodes} nodes do not answer: their users may not have the message"),
-        }
-    })
+    let request = Request::Announce { text, user, domain };
+    let Answer::Reached(reached) = node_options.connect().await?.ask(&request).await? else {
+        bail!(OTHER_ANSWER)
+    };
+    format.print(&Announced { sessions: reached.sessions }, || {
+        format!("sent to {}", counted(reached.sessions))
+    })?;
+    match reached.unanswered {
+        0 => Ok(()),
+        1 => bail!("one node does not answer: its users may not have the message"),
+        nodes => bail!("{nodes} nodes do not answer: their users may not have the message"),
+    }
 }
 
 /// Reads the message, but not more than fits into a request. The node refuses a message that is too long.

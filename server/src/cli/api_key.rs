@@ -12,7 +12,7 @@ use althing_node::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
 use althing_node::operations::values::Time;
 
 use super::NodeOptions;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::invite::parse_seconds;
 use super::table::table;
 
@@ -61,17 +61,15 @@ pub(super) struct ListArgs {
     format: Format,
 }
 
-pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            ApiKeyCommand::Create(args) => create(args).await,
-            ApiKeyCommand::List(args) => list(args).await,
-            ApiKeyCommand::Revoke(NameArgs { name, node_options }) => {
-                node_options.connect().await?.run::<RevokeKey>(json!({ "name": name })).await?;
-                Ok(print_line(format_args!("{name}: revoked"))?)
-            }
+pub(super) async fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
+    match command {
+        ApiKeyCommand::Create(args) => create(args).await,
+        ApiKeyCommand::List(args) => list(args).await,
+        ApiKeyCommand::Revoke(NameArgs { name, node_options }) => {
+            node_options.connect().await?.run::<RevokeKey>(json!({ "name": name })).await?;
+            Ok(print_line(format_args!("{name}: revoked"))?)
         }
-    })
+    }
 }
 
 async fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow::Result<()> {
@@ -83,7 +81,7 @@ async fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> 
 async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
     let keys = node_options.connect().await?.list::<ListKeys, _>(json!({})).await?;
     if format.json {
-        return keys.iter().try_for_each(|key| print_next(serde_json::to_string(key)?));
+        return print_json_lines(&keys);
     }
     let time = |time: Option<Time>| time.map_or_else(|| "never".to_owned(), |Time(time)| time.to_xep0082());
     let row = |key: Key| {

@@ -7,7 +7,7 @@ use althing_node::admin::bans::{BanAnswer, BanRequest, ListedBan};
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::backup::note;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::invite::parse_seconds;
 use super::session::counted;
 use super::table::table;
@@ -51,14 +51,12 @@ pub(super) struct ListArgs {
     format: Format,
 }
 
-pub(super) fn ban(command: BanCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            BanCommand::Add(args) => add(args).await,
-            BanCommand::Remove(args) => remove(args).await,
-            BanCommand::List(args) => list(args).await,
-        }
-    })
+pub(super) async fn ban(command: BanCommand) -> anyhow::Result<()> {
+    match command {
+        BanCommand::Add(args) => add(args).await,
+        BanCommand::Remove(args) => remove(args).await,
+        BanCommand::List(args) => list(args).await,
+    }
 }
 
 async fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnswer> {
@@ -101,7 +99,7 @@ fn note_unanswered(nodes: usize) {
 async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
     let BanAnswer::Bans { bans } = ask(&node_options, BanRequest::List).await? else { bail!(OTHER_ANSWER) };
     if format.json {
-        return bans.iter().try_for_each(|ban| print_next(serde_json::to_string(ban)?));
+        return print_json_lines(&bans);
     }
     let row = |ListedBan { network, since, until, reason }: ListedBan| {
         vec![network, since, until.unwrap_or_else(|| "-".to_owned()), reason.unwrap_or_default()]

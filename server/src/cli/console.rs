@@ -58,6 +58,11 @@ pub(super) fn print_next(lines: impl Display) -> anyhow::Result<()> {
     })
 }
 
+/// Writes each item as one line of JSON. The errors are those of [`print_next`].
+pub(super) fn print_json_lines(items: &[impl Serialize]) -> anyhow::Result<()> {
+    items.iter().try_for_each(|item| print_next(serde_json::to_string(item)?))
+}
+
 fn write(line: impl Display) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;

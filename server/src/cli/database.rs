@@ -27,23 +27,19 @@ pub(super) struct TakeOverArgs {
     force: bool,
 }
 
-pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
+pub(super) async fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     let DatabaseCommand::TakeOver(args) = command;
-    actix_rt::System::new().block_on(async {
-        let (mut node, mut progress) = (args.node_options.connect().await?, Progress::default());
-        let changed = loop {
-            match node.ask(&Request::DatabaseTakeOver { force: args.force }).await? {
-                Answer::Progress { waiting_for: Some(what) } => {
-                    progress.report(|| format!("waiting for {what}"))
-                }
-                Answer::Done { changed } => break changed,
-                _ => bail!(OTHER_ANSWER),
-            }
-        };
-        drop(progress);
-        Ok(print_line(match changed {
-            true => "the database is taken over: the nodes begin to serve",
-            false => "the database belongs to this server already",
-        })?)
-    })
+    let (mut node, mut progress) = (args.node_options.connect().await?, Progress::default());
+    let changed = loop {
+        match node.ask(&Request::DatabaseTakeOver { force: args.force }).await? {
+            Answer::Progress { waiting_for: Some(what) } => progress.report(|| format!("waiting for {what}")),
+            Answer::Done { changed } => break changed,
+            _ => bail!(OTHER_ANSWER),
+        }
+    };
+    drop(progress);
+    Ok(print_line(match changed {
+        true => "the database is taken over: the nodes begin to serve",
+        false => "the database belongs to this server already",
+    })?)
 }

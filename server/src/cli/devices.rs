@@ -11,7 +11,7 @@ use althing_proto::sasl::DeviceId;
 use super::OTHER_ANSWER;
 use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
-use super::console::{Format, print_next};
+use super::console::{Format, print_json_lines, print_next};
 use super::session::counted;
 use super::table::table;
 
@@ -68,9 +68,7 @@ pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow:
     };
     let list = list.with_context(|| format!("{jid}: no such account"))?;
     if format.json {
-        for device in &list.devices {
-            print_next(serde_json::to_string(device)?)?;
-        }
+        print_json_lines(&list.devices)?;
     } else {
         let head = ["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"];
         print_next(table(&head, list.devices.iter().map(row)).trim_end())?;

@@ -59,14 +59,12 @@ pub(super) struct AdoptArgs {
     node_options: NodeOptions,
 }
 
-pub(super) fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            DirectoryCommand::Status(args) => status(args, None).await,
-            DirectoryCommand::Sync(SyncArgs { status: args, force }) => status(args, Some(force)).await,
-            DirectoryCommand::Adopt(args) => adopt(args).await,
-        }
-    })
+pub(super) async fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
+    match command {
+        DirectoryCommand::Status(args) => status(args, None).await,
+        DirectoryCommand::Sync(SyncArgs { status: args, force }) => status(args, Some(force)).await,
+        DirectoryCommand::Adopt(args) => adopt(args).await,
+    }
 }
 
 /// Prints the state of the directories. With `force`, each has a round first.

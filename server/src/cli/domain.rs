@@ -8,7 +8,7 @@ use althing_node::operations::domains::{Domain, DomainState, ListDomains, PutDom
 
 use super::NodeOptions;
 use super::backup::note;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line};
 use super::table::table;
 
 #[derive(Debug, Subcommand)]
@@ -81,17 +81,15 @@ pub(super) struct RemoveArgs {
     format: Format,
 }
 
-pub(super) fn domain(command: DomainCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            DomainCommand::Add(settings) => {
-                put(ChangeArgs { settings, no_admins: false, reset_retention: false }, true).await
-            }
-            DomainCommand::Change(args) => put(args, false).await,
-            DomainCommand::List(args) => list(args).await,
-            DomainCommand::Remove(args) => remove(args).await,
+pub(super) async fn domain(command: DomainCommand) -> anyhow::Result<()> {
+    match command {
+        DomainCommand::Add(settings) => {
+            put(ChangeArgs { settings, no_admins: false, reset_retention: false }, true).await
         }
-    })
+        DomainCommand::Change(args) => put(args, false).await,
+        DomainCommand::List(args) => list(args).await,
+        DomainCommand::Remove(args) => remove(args).await,
+    }
 }
 
 async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
@@ -145,7 +143,7 @@ fn note_unanswered(nodes: usize) {
 async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
     let domains = node_options.connect().await?.list::<ListDomains, _>(json!({})).await?;
     if format.json {
-        return domains.iter().try_for_each(|domain| print_next(serde_json::to_string(domain)?));
+        return print_json_lines(&domains);
     }
     let head = ["DOMAIN", "STATE", "ROOMS", "PUBSUB", "UPLOAD", "RETENTION", "ADMINISTRATORS"];
     print_line(table(&head, domains.iter().map(row)).trim_end())?;

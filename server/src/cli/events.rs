@@ -8,7 +8,7 @@ use althing_node::operations::events::{EventKindState, ListEventKinds, ListEvent
 use althing_node::operations::values::Limit;
 
 use super::NodeOptions;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::table::table;
 
 /// How long each request of `--follow` waits for an event, in seconds.
@@ -64,19 +64,17 @@ struct KindsArgs {
     format: Format,
 }
 
-pub(super) fn events(mut args: EventsArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match args.command.take() {
-            Some(EventsCommand::Enable(args)) => {
-                switch(&args.node_options, json!({ "enable": args.kinds })).await
-            }
-            Some(EventsCommand::Disable(args)) => {
-                switch(&args.node_options, json!({ "disable": args.kinds })).await
-            }
-            Some(EventsCommand::Kinds(args)) => list_kinds(args).await,
-            None => print_events(args).await,
+pub(super) async fn events(mut args: EventsArgs) -> anyhow::Result<()> {
+    match args.command.take() {
+        Some(EventsCommand::Enable(args)) => {
+            switch(&args.node_options, json!({ "enable": args.kinds })).await
         }
-    })
+        Some(EventsCommand::Disable(args)) => {
+            switch(&args.node_options, json!({ "disable": args.kinds })).await
+        }
+        Some(EventsCommand::Kinds(args)) => list_kinds(args).await,
+        None => print_events(args).await,
+    }
 }
 
 async fn switch(node_options: &NodeOptions, input: Value) -> anyhow::Result<()> {
@@ -89,7 +87,7 @@ async fn switch(node_options: &NodeOptions, input: Value) -> anyhow::Result<()> 
 async fn list_kinds(KindsArgs { node_options, format }: KindsArgs) -> anyhow::Result<()> {
     let kinds = node_options.connect().await?.run::<ListEventKinds>(json!({})).await?.items;
     if format.json {
-        return kinds.iter().try_for_each(|kind| print_next(serde_json::to_string(kind)?));
+        return print_json_lines(&kinds);
     }
     let row = |kind: EventKindState| {
         vec![kind.name, if kind.enabled { "on" } else { "off" }.to_owned(), kind.description]

@@ -9,7 +9,7 @@ use althing_node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::backup::{Progress, note};
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::table::{Table, table};
 use super::{NodeOptions, OTHER_ANSWER};
 
@@ -69,17 +69,15 @@ struct ShownGroup<'a> {
     members: &'a [ListedMember],
 }
 
-pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            GroupCommand::Create(args) => create(args).await,
-            GroupCommand::Delete(args) => delete(args).await,
-            GroupCommand::Add(args) => set_members(args, true).await,
-            GroupCommand::Remove(args) => set_members(args, false).await,
-            GroupCommand::List(args) => list(args).await,
-            GroupCommand::Show(args) => show(args).await,
-        }
-    })
+pub(super) async fn group(command: GroupCommand) -> anyhow::Result<()> {
+    match command {
+        GroupCommand::Create(args) => create(args).await,
+        GroupCommand::Delete(args) => delete(args).await,
+        GroupCommand::Add(args) => set_members(args, true).await,
+        GroupCommand::Remove(args) => set_members(args, false).await,
+        GroupCommand::List(args) => list(args).await,
+        GroupCommand::Show(args) => show(args).await,
+    }
 }
 
 async fn ask(node: &mut AdminClient, action: GroupRequest) -> anyhow::Result<GroupAnswer> {
@@ -164,9 +162,7 @@ async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()>
             bail!(OTHER_ANSWER);
         };
         if format.json {
-            for group in &groups {
-                print_next(serde_json::to_string(group)?)?;
-            }
+            print_json_lines(&groups)?;
         } else {
             let rows = groups.iter().map(|group| vec![group.name.clone(), group.members.to_string()]);
             print_next(table.part(rows).trim_end())?;

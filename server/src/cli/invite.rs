@@ -14,7 +14,7 @@ use althing_node::admin::invitations::{
 };
 use althing_node::admin::protocol::{Answer, Request};
 
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line};
 use super::table::table;
 use super::{NodeOptions, OTHER_ANSWER};
 
@@ -72,24 +72,22 @@ enum InviteCommand {
     },
 }
 
-pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
+pub(super) async fn invite(args: InviteArgs) -> anyhow::Result<()> {
     let InviteArgs { command, user, contact, groups, domain, valid_for, node_options, format } = args;
-    actix_rt::System::new().block_on(async {
-        match command {
-            None => {
-                create(
-                    &node_options,
-                    format,
-                    InvitationOptions { user, domain, contact, groups, valid_s: valid_for },
-                )
-                .await
-            }
-            Some(InviteCommand::List { all, node_options, format }) => list(&node_options, format, all).await,
-            Some(InviteCommand::Revoke { invitation, node_options, format }) => {
-                revoke(&node_options, format, invitation).await
-            }
+    match command {
+        None => {
+            create(
+                &node_options,
+                format,
+                InvitationOptions { user, domain, contact, groups, valid_s: valid_for },
+            )
+            .await
         }
-    })
+        Some(InviteCommand::List { all, node_options, format }) => list(&node_options, format, all).await,
+        Some(InviteCommand::Revoke { invitation, node_options, format }) => {
+            revoke(&node_options, format, invitation).await
+        }
+    }
 }
 
 async fn ask(node: &mut AdminClient, invitations: InvitationRequest) -> anyhow::Result<InvitationAnswer> {
@@ -157,7 +155,7 @@ async fn list(node_options: &NodeOptions, format: Format, all: bool) -> anyhow::
     }
     found.sort_by(|one, other| one.created.cmp(&other.created));
     if format.json {
-        return found.iter().try_for_each(|invitation| print_next(serde_json::to_string(invitation)?));
+        return print_json_lines(&found);
     }
     if found.is_empty() {
         return Ok(print_line(if all { "no invitations" } else { "no open invitations" })?);

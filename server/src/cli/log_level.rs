@@ -27,16 +27,13 @@ struct Shown<'a> {
     filter: &'a str,
 }
 
-pub(super) fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let request = Request::LogFilter { filter: args.filter.clone() };
-        let Answer::LogFilter { filter } = args.node_options.connect_to_one().await?.ask(&request).await?
-        else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&Shown { filter: &filter }, || match &args.filter {
-            None => filter.clone(),
-            Some(_) => format!("{filter}: until the node restarts or reloads its configuration"),
-        })
+pub(super) async fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
+    let request = Request::LogFilter { filter: args.filter.clone() };
+    let Answer::LogFilter { filter } = args.node_options.connect_to_one().await?.ask(&request).await? else {
+        bail!(OTHER_ANSWER);
+    };
+    args.format.print(&Shown { filter: &filter }, || match &args.filter {
+        None => filter.clone(),
+        Some(_) => format!("{filter}: until the node restarts or reloads its configuration"),
     })
 }

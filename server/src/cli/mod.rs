@@ -255,29 +255,29 @@ impl Cli {
             Command::Dev(args) => return dev::dev(&args),
             Command::Check(args) => check::check(&args)?,
             Command::CheckConfig(args) => return check_config::check_config(&args),
-            Command::User(command) => user::user(&command)?,
-            Command::Invite(args) => invite::invite(args)?,
-            Command::Domain(command) => domain::domain(command)?,
-            Command::Group(command) => group::group(command)?,
-            Command::Ban(command) => ban::ban(command)?,
+            Command::User(command) => block_on(user::user(&command))?,
+            Command::Invite(args) => block_on(invite::invite(args))?,
+            Command::Domain(command) => block_on(domain::domain(command))?,
+            Command::Group(command) => block_on(group::group(command))?,
+            Command::Ban(command) => block_on(ban::ban(command))?,
             Command::Filter(command) => filter::filter(&command)?,
-            Command::Console(args) => web_console::console(&args)?,
-            Command::ApiKey(command) => api_key::api_key(command)?,
-            Command::Directory(command) => directory::directory(command)?,
-            Command::Events(args) => events::events(args)?,
-            Command::Webhook(command) => webhook::webhook(command)?,
-            Command::Cluster(command) => return cluster::cluster(&command),
-            Command::Database(command) => database::database(&command)?,
-            Command::Drain(args) => cluster::drain(&args)?,
-            Command::Route(args) => return route::route(&args),
-            Command::Session(command) => return session::session(command),
-            Command::Room(command) => room::room(command)?,
-            Command::Report(command) => report::report(command)?,
-            Command::Announce(args) => announce::announce(args)?,
-            Command::Stats(args) => stats::stats(&args)?,
-            Command::Servers(args) => servers::servers(&args)?,
-            Command::LogLevel(args) => log_level::log_level(&args)?,
-            Command::Reload(args) => return reload::reload(&args),
+            Command::Console(args) => block_on(web_console::console(&args))?,
+            Command::ApiKey(command) => block_on(api_key::api_key(command))?,
+            Command::Directory(command) => block_on(directory::directory(command))?,
+            Command::Events(args) => block_on(events::events(args))?,
+            Command::Webhook(command) => block_on(webhook::webhook(command))?,
+            Command::Cluster(command) => return block_on(cluster::cluster(&command)),
+            Command::Database(command) => block_on(database::database(&command))?,
+            Command::Drain(args) => block_on(cluster::drain(&args))?,
+            Command::Route(args) => block_on(route::route(&args))?,
+            Command::Session(command) => return block_on(session::session(command)),
+            Command::Room(command) => block_on(room::room(command))?,
+            Command::Report(command) => block_on(report::report(command))?,
+            Command::Announce(args) => block_on(announce::announce(args))?,
+            Command::Stats(args) => block_on(stats::stats(&args))?,
+            Command::Servers(args) => block_on(servers::servers(&args))?,
+            Command::LogLevel(args) => block_on(log_level::log_level(&args))?,
+            Command::Reload(args) => block_on(reload::reload(&args))?,
             Command::Backup(args) => backup::backup(&args)?,
             Command::Restore(args) => restore::restore(&args)?,
             Command::Import(args) => return moving::import(&args),
@@ -289,6 +289,11 @@ impl Cli {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Runs an asynchronous command.
+fn block_on<T>(command: impl Future<Output = T>) -> T {
+    actix_rt::System::new().block_on(Box::pin(command))
 }
 
 /// The completion script for `shell`.

@@ -1,7 +1,5 @@
 //! `althing reload`: tells a running node to read its configuration again.
 
-use std::process::ExitCode;
-
 use anyhow::bail;
 use clap::Args;
 
@@ -20,16 +18,12 @@ pub(super) struct ReloadArgs {
 }
 
 /// If the node refuses the configuration, this returns an error, and the exit code is 1.
-pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        let Answer::Reloaded(report) =
-            args.node_options.connect_to_one().await?.ask(&Request::Reload).await?
-        else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&report, || text(&report))?;
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
+    let Answer::Reloaded(report) = args.node_options.connect_to_one().await?.ask(&Request::Reload).await?
+    else {
+        bail!(OTHER_ANSWER);
+    };
+    args.format.print(&report, || text(&report))
 }
 
 /// The text of `check-config` and `reload` about domains that the certificate does not cover.

@@ -35,20 +35,18 @@ pub(super) enum ReportCommand {
     },
 }
 
-pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            ReportCommand::List { domain, node_options, format } => list(domain, &node_options, format).await,
-            ReportCommand::Close { ids, node_options } => {
-                let mut node = node_options.connect().await?;
-                for id in ids {
-                    node.run::<CloseReport>(json!({ "id": id })).await?;
-                    print_line(format_args!("{id}: closed"))?;
-                }
-                Ok(())
+pub(super) async fn report(command: ReportCommand) -> anyhow::Result<()> {
+    match command {
+        ReportCommand::List { domain, node_options, format } => list(domain, &node_options, format).await,
+        ReportCommand::Close { ids, node_options } => {
+            let mut node = node_options.connect().await?;
+            for id in ids {
+                node.run::<CloseReport>(json!({ "id": id })).await?;
+                print_line(format_args!("{id}: closed"))?;
             }
+            Ok(())
         }
-    })
+    }
 }
 
 async fn list(domain: Option<String>, node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {

@@ -171,32 +171,30 @@ fn parse_hat(text: &str) -> anyhow::Result<Hat> {
     Ok(Hat { uri: uri.to_owned(), title: title.to_owned() })
 }
 
-pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let (target, change) = match command {
-            RoomCommand::List { node_options, format } => return list(&node_options, format).await,
-            RoomCommand::Show(target) => return show(target).await,
-            RoomCommand::Purge { target, user, reason } => return purge(target, user, reason).await,
-            RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(&args).await,
-            RoomCommand::Create { target, owner, options } => {
-                (target, Change::Create { owner, options: options.read()? })
-            }
-            RoomCommand::Set { target, options } => {
-                let options = options.read()?;
-                ensure!(!options.is_empty(), "give OPTION=VALUE: `althing room show` lists the options");
-                (target, Change::Configure(options))
-            }
-            RoomCommand::Affiliate { target, user, affiliation, reason } => {
-                (target, Change::Affiliate { user, affiliation, reason })
-            }
-            RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
-            RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
-            RoomCommand::Destroy { target, alternative, reason } => {
-                (target, Change::Destroy { alternative, reason })
-            }
-        };
-        apply(target, change).await
-    })
+pub(super) async fn room(command: RoomCommand) -> anyhow::Result<()> {
+    let (target, change) = match command {
+        RoomCommand::List { node_options, format } => return list(&node_options, format).await,
+        RoomCommand::Show(target) => return show(target).await,
+        RoomCommand::Purge { target, user, reason } => return purge(target, user, reason).await,
+        RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(&args).await,
+        RoomCommand::Create { target, owner, options } => {
+            (target, Change::Create { owner, options: options.read()? })
+        }
+        RoomCommand::Set { target, options } => {
+            let options = options.read()?;
+            ensure!(!options.is_empty(), "give OPTION=VALUE: `althing room show` lists the options");
+            (target, Change::Configure(options))
+        }
+        RoomCommand::Affiliate { target, user, affiliation, reason } => {
+            (target, Change::Affiliate { user, affiliation, reason })
+        }
+        RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
+        RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
+        RoomCommand::Destroy { target, alternative, reason } => {
+            (target, Change::Destroy { alternative, reason })
+        }
+    };
+    apply(target, change).await
 }
 
 async fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {

@@ -1,10 +1,8 @@
 //! `althing route`: shows where the sessions of an address are, and why.
 
-use std::fmt::Write as _;
-use std::process::ExitCode;
-
 use anyhow::bail;
 use clap::Args;
+use std::fmt::Write as _;
 
 use althing_node::admin::protocol::{Answer, Request, RouteReport, SessionReport};
 use althing_proto::time::Timestamp;
@@ -24,15 +22,12 @@ pub(super) struct RouteArgs {
     format: Format,
 }
 
-pub(super) fn route(args: &RouteArgs) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        let request = Request::Route { jid: args.jid.clone() };
-        let Answer::Route(report) = args.node_options.connect().await?.ask(&request).await? else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&report, || text(&report))?;
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn route(args: &RouteArgs) -> anyhow::Result<()> {
+    let request = Request::Route { jid: args.jid.clone() };
+    let Answer::Route(report) = args.node_options.connect().await?.ask(&request).await? else {
+        bail!(OTHER_ANSWER);
+    };
+    args.format.print(&report, || text(&report))
 }
 
 /// The report as text.

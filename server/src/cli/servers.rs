@@ -21,14 +21,12 @@ pub(super) struct ServersArgs {
     format: Format,
 }
 
-pub(super) fn servers(args: &ServersArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let request = Request::Servers { domain: args.domain.clone() };
-        let Answer::Servers(report) = args.node_options.connect().await?.ask(&request).await? else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&report, || text(&report))
-    })
+pub(super) async fn servers(args: &ServersArgs) -> anyhow::Result<()> {
+    let request = Request::Servers { domain: args.domain.clone() };
+    let Answer::Servers(report) = args.node_options.connect().await?.ask(&request).await? else {
+        bail!(OTHER_ANSWER);
+    };
+    args.format.print(&report, || text(&report))
 }
 
 fn row(link: &Link) -> Vec<String> {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use althing_node::admin::protocol::{Answer, ListedSession, Request};
 
 use super::backup::note;
-use super::console::{Format, print_next};
+use super::console::{Format, print_json_lines, print_next};
 use super::table::Table;
 use super::{NodeOptions, OTHER_ANSWER};
 
@@ -47,14 +47,12 @@ pub(super) struct KickArgs {
     format: Format,
 }
 
-pub(super) fn session(command: SessionCommand) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            SessionCommand::List(args) => list(args).await?,
-            SessionCommand::Kick(args) => kick(args).await?,
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn session(command: SessionCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SessionCommand::List(args) => list(args).await?,
+        SessionCommand::Kick(args) => kick(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
@@ -72,9 +70,7 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
             bail!(OTHER_ANSWER);
         };
         if args.format.json {
-            for session in &sessions {
-                print_next(serde_json::to_string(session)?)?;
-            }
+            print_json_lines(&sessions)?;
         } else {
             print_next(table.part(sessions.iter().map(row)).trim_end())?;
         }

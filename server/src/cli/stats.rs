@@ -27,15 +27,13 @@ pub(super) struct StatsArgs {
     format: Format,
 }
 
-pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let request = if args.top { Request::TopAccounts } else { Request::Statistics };
-        match args.node_options.connect().await?.ask(&request).await? {
-            Answer::Statistics(report) => args.format.print(&report, || text(&report, args.all)),
-            Answer::TopAccounts(report) => args.format.print(&report, || top_text(&report)),
-            _ => bail!(OTHER_ANSWER),
-        }
-    })
+pub(super) async fn stats(args: &StatsArgs) -> anyhow::Result<()> {
+    let request = if args.top { Request::TopAccounts } else { Request::Statistics };
+    match args.node_options.connect().await?.ask(&request).await? {
+        Answer::Statistics(report) => args.format.print(&report, || text(&report, args.all)),
+        Answer::TopAccounts(report) => args.format.print(&report, || top_text(&report)),
+        _ => bail!(OTHER_ANSWER),
+    }
 }
 
 fn top_text(report: &TopAccountsReport) -> String {

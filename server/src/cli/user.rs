@@ -15,7 +15,7 @@ use althing_storage::PurgedSender;
 
 use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::session::counted;
 use super::table::{Table, table};
 
@@ -139,11 +139,7 @@ pub(super) struct Secret {
     password_stdin: bool,
 }
 
-pub(super) fn user(command: &UserCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(perform(command))
-}
-
-async fn perform(command: &UserCommand) -> anyhow::Result<()> {
+pub(super) async fn user(command: &UserCommand) -> anyhow::Result<()> {
     match command {
         UserCommand::Add(secret) => {
             let jid = &secret.account.jid;
@@ -238,9 +234,7 @@ async fn list(access: &mut AccountAccess, args: &UserListArgs) -> anyhow::Result
     for some in jids.chunks(USERS) {
         let users = access.details(some).await?;
         if is_json {
-            for user in &users {
-                print_next(serde_json::to_string(user)?)?;
-            }
+            print_json_lines(&users)?;
         } else if !users.is_empty() {
             print_next(table.part(users.iter().map(cells)).trim_end())?;
         }

@@ -21,13 +21,11 @@ pub(super) struct ConsoleArgs {
     node_options: NodeOptions,
 }
 
-pub(super) fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let mut node = args.node_options.connect().await?;
-        if args.end_sessions {
-            node.run::<EndConsoleSessions>(json!({})).await?;
-            return Ok(print_line("all sessions of the console have ended")?);
-        }
-        Ok(print_line(node.run::<CreateConsoleLink>(json!({ "read_only": args.read_only })).await?.url)?)
-    })
+pub(super) async fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
+    let mut node = args.node_options.connect().await?;
+    if args.end_sessions {
+        node.run::<EndConsoleSessions>(json!({})).await?;
+        return Ok(print_line("all sessions of the console have ended")?);
+    }
+    Ok(print_line(node.run::<CreateConsoleLink>(json!({ "read_only": args.read_only })).await?.url)?)
 }

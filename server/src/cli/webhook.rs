@@ -13,7 +13,7 @@ use althing_node::operations::webhooks::{
 use althing_storage::EventKind;
 
 use super::NodeOptions;
-use super::console::{Format, print_line, print_next};
+use super::console::{Format, print_json_lines, print_line, print_next};
 use super::table::table;
 
 #[derive(Debug, Subcommand)]
@@ -70,11 +70,7 @@ pub(super) struct NameArgs {
     node_options: NodeOptions,
 }
 
-pub(super) fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(Box::pin(perform(command)))
-}
-
-async fn perform(command: WebhookCommand) -> anyhow::Result<()> {
+pub(super) async fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
     let line = match command {
         WebhookCommand::Add { url, events, name, node_options } => {
             let input = json!({ "url": url, "events": events, "name": name });
@@ -116,7 +112,7 @@ fn moved(name: &str, WebhookPosition { cursor, previous }: &WebhookPosition) -> 
 
 fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()> {
     if format.json {
-        return webhooks.iter().try_for_each(|webhook| print_next(serde_json::to_string(webhook)?));
+        return print_json_lines(&webhooks);
     }
     let row = |webhook: WebhookStatus| {
         let is_all = webhook.events.len() == EventKind::ALL.len();

@@ -34,8 +34,8 @@ pub(super) enum CertCommand {
 
 pub(super) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
     match command {
-        CertCommand::Status(args) => status::status(args),
-        CertCommand::Renew(args) => status::renew(args),
+        CertCommand::Status(args) => super::block_on(status::status(args)),
+        CertCommand::Renew(args) => super::block_on(status::renew(args)),
         CertCommand::Dev(args) => dev::run(args).map(|()| ExitCode::SUCCESS),
         CertCommand::Cluster(args) => cluster::run(args).map(|()| ExitCode::SUCCESS),
     }

@@ -43,36 +43,31 @@ pub(in crate::cli) struct RenewArgs {
 }
 
 /// The exit code is 1 if a name has no valid certificate.
-pub(super) fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        let report = ask(&mut args.node_options.connect().await?, &Request::Certificates).await?;
-        args.format.print(&report, || text(&report))?;
-        Ok(exit_code(report.names.iter().all(|name| name.valid)))
-    })
+pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
+    let report = ask(&mut args.node_options.connect().await?, &Request::Certificates).await?;
+    args.format.print(&report, || text(&report))?;
+    Ok(exit_code(report.names.iter().all(|name| name.valid)))
 }
 
 /// The exit code is 1 if an order has failed or is not complete.
-pub(super) fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        let (mut node, began) = (args.node_options.connect().await?, Instant::now());
-        let mut report = ask(&mut node, &Request::RenewCertificates { name: args.name.clone() }).await?;
-        let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
-        let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);
-        let mut shown = String::new();
-        while began.elapsed().as_secs() < args.timeout {
-            let Some(open) = report.names.iter().filter(is_chosen).find(|name| name.ordering) else { break };
-            if shown != open.name {
-                shown.clone_from(&open.name);
-                note(format_args!("ordering a certificate for {shown}"));
-            }
-            sleep(POLL_INTERVAL).await;
-            report = ask(&mut node, &Request::Certificates).await?;
+pub(super) async fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
+    let (mut node, began) = (args.node_options.connect().await?, Instant::now());
+    let mut report = ask(&mut node, &Request::RenewCertificates { name: args.name.clone() }).await?;
+    let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
+    let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);
+    let mut shown = String::new();
+    while began.elapsed().as_secs() < args.timeout {
+        let Some(open) = report.names.iter().filter(is_chosen).find(|name| name.ordering) else { break };
+        if shown != open.name {
+            shown.clone_from(&open.name);
+            note(format_args!("ordering a certificate for {shown}"));
         }
-        args.format.print(&report, || text(&report))?;
-        let is_done =
-            report.names.iter().filter(is_chosen).all(|name| !name.ordering && name.error.is_none());
-        Ok(exit_code(is_done && report.problem.is_none()))
-    })
+        sleep(POLL_INTERVAL).await;
+        report = ask(&mut node, &Request::Certificates).await?;
+    }
+    args.format.print(&report, || text(&report))?;
+    let is_done = report.names.iter().filter(is_chosen).all(|name| !name.ordering && name.error.is_none());
+    Ok(exit_code(is_done && report.problem.is_none()))
 }
 
 fn exit_code(is_success: bool) -> ExitCode {

@@ -61,19 +61,17 @@ struct Check<'a> {
     shown: Vec<String>,
 }
 
-pub(super) fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let mut check = Check::new(args)?;
-        let mut signals = EndSignals::catch()?;
-        end_at_second_interrupt()?;
-        let outcome = Box::pin(check.repeat(&mut signals)).await.context("the chat check has failed");
-        let deleted = Box::pin(check.delete_account()).await;
-        if let (Err(_), Err(error)) = (&outcome, &deleted) {
-            note(format_args!("{error:#}"));
-        }
-        outcome.and(deleted)?;
-        Ok(print_line("users can log in and chat")?)
-    })
+pub(super) async fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
+    let mut check = Check::new(args)?;
+    let mut signals = EndSignals::catch()?;
+    end_at_second_interrupt()?;
+    let outcome = Box::pin(check.repeat(&mut signals)).await.context("the chat check has failed");
+    let deleted = Box::pin(check.delete_account()).await;
+    if let (Err(_), Err(error)) = (&outcome, &deleted) {
+        note(format_args!("{error:#}"));
+    }
+    outcome.and(deleted)?;
+    Ok(print_line("users can log in and chat")?)
 }
 
 impl<'a> Check<'a> {

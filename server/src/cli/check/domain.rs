@@ -34,31 +34,29 @@ struct Report<'a> {
 }
 
 /// Returns an error if a step has failed.
-pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        let mut client = args.node_options.connect().await?;
-        let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
-        for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
-            // The own records and certificates may explain a failure.
-            if !report.works && part != Part::Own {
-                continue;
-            }
-            let request = Request::DomainCheck { domain: args.domain.clone(), from: args.from.clone(), part };
-            let Answer::DomainCheck { steps } = client.ask(&request).await? else { bail!(OTHER_ANSWER) };
-            for step in steps {
-                if !args.format.json {
-                    print_line(line(&step))?;
-                }
-                report.works &= step.verdict != Verdict::Failed;
-                report.steps.push(step);
-            }
+pub(super) async fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
+    let mut client = args.node_options.connect().await?;
+    let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
+    for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
+        // The own records and certificates may explain a failure.
+        if !report.works && part != Part::Own {
+            continue;
         }
-        if report.works || args.format.json {
-            args.format.print(&report, || format!("stanzas pass to {} and back", args.domain))?;
+        let request = Request::DomainCheck { domain: args.domain.clone(), from: args.from.clone(), part };
+        let Answer::DomainCheck { steps } = client.ask(&request).await? else { bail!(OTHER_ANSWER) };
+        for step in steps {
+            if !args.format.json {
+                print_line(line(&step))?;
+            }
+            report.works &= step.verdict != Verdict::Failed;
+            report.steps.push(step);
         }
-        ensure!(report.works, "stanzas do not pass to {} and back", args.domain);
-        Ok(())
-    })
+    }
+    if report.works || args.format.json {
+        args.format.print(&report, || format!("stanzas pass to {} and back", args.domain))?;
+    }
+    ensure!(report.works, "stanzas do not pass to {} and back", args.domain);
+    Ok(())
 }
 
 fn line(step: &Step) -> String {

@@ -116,8 +116,8 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
         Some(CheckCommand::Upload(options)) => (options, Some(Part::Upload)),
         Some(CheckCommand::Calls(options)) => (options, Some(Part::Calls)),
         Some(CheckCommand::Servers(options)) => (options, Some(Part::Servers)),
-        Some(CheckCommand::Chat(args)) => return chat::check_chat(args),
-        Some(CheckCommand::Domain(args)) => return domain::check_domain(args),
+        Some(CheckCommand::Chat(args)) => return super::block_on(chat::check_chat(args)),
+        Some(CheckCommand::Domain(args)) => return super::block_on(domain::check_domain(args)),
     };
-    actix_rt::System::new().block_on(Box::pin(checklist::run(options, only)))
+    super::block_on(checklist::run(options, only))
 }

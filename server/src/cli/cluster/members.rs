@@ -127,14 +127,12 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
     })
 }
 
-pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(async {
-        if args.delay > 0 {
-            print_line(format_args!("waiting {} s for the load balancer", args.delay))?;
-            sleep(Duration::from_secs(args.delay.into())).await;
-        }
-        let mut node = args.waiting.node_options.connect_to_one().await?;
-        args.waiting.until_done(&mut node, &Request::Drain).await?;
-        Ok(print_line("the node is drained and can be stopped; it serves again after a restart")?)
-    })
+pub(in crate::cli) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
+    if args.delay > 0 {
+        print_line(format_args!("waiting {} s for the load balancer", args.delay))?;
+        sleep(Duration::from_secs(args.delay.into())).await;
+    }
+    let mut node = args.waiting.node_options.connect_to_one().await?;
+    args.waiting.until_done(&mut node, &Request::Drain).await?;
+    Ok(print_line("the node is drained and can be stopped; it serves again after a restart")?)
 }

@@ -31,15 +31,13 @@ pub(super) enum ClusterCommand {
     Recover(recover::RecoverArgs),
 }
 
-pub(super) fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
-    actix_rt::System::new().block_on(async {
-        match command {
-            ClusterCommand::Status(args) => return status::status(args).await,
-            ClusterCommand::Init(args) => init::init(args).await?,
-            ClusterCommand::Replicas(args) => members::replicas(args).await?,
-            ClusterCommand::Remove(args) => members::remove(args).await?,
-            ClusterCommand::Recover(args) => recover::recover(args).await?,
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        ClusterCommand::Status(args) => return status::status(args).await,
+        ClusterCommand::Init(args) => init::init(args).await?,
+        ClusterCommand::Replicas(args) => members::replicas(args).await?,
+        ClusterCommand::Remove(args) => members::remove(args).await?,
+        ClusterCommand::Recover(args) => recover::recover(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
 }

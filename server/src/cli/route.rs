@@ -1,8 +1,9 @@
 //! `althing route`: shows where the sessions of an address are, and why.
 
+use std::fmt::Write as _;
+
 use anyhow::bail;
 use clap::Args;
-use std::fmt::Write as _;
 
 use althing_node::admin::protocol::{Answer, Request, RouteReport, SessionReport};
 use althing_proto::time::Timestamp;

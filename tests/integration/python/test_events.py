@@ -309,12 +309,14 @@ def test_the_audit_log_has_changes_with_their_callers_and_no_secrets(cluster, ap
     assert [(one["operation"], one["role"], one["caller"], one["targets"]) for one in actions] == [
         ("put_user", "operator", operator, [ADMIN.jid]),
         ("put_user", "key", "shop", [ann.jid]),
+        ("put_user", "key", "shop", []),
         ("create_key", "operator", operator, ["second"]),
         ("put_user", "administrator", ADMIN.jid, [ann.jid]),
         ("reload", "operator", operator, []),
         ("switch_event_kinds", "operator", operator, ["-audit"]),
         ("switch_event_kinds", "operator", operator, ["+audit"]),
     ]
+    assert [one["outcome"] for one in actions] == ["ok", "ok", "invalid"] + ["ok"] * 5
     assert operator != "unknown" and actions[0]["node"] == "node-1"
     assert not any(secret in json.dumps(reader.events) for secret in (ADMIN.password, ann.password, key, "a text"))
 

@@ -50,8 +50,8 @@ impl<'a> Gate<'a> {
     pub(super) async fn finish(self, error: Option<&anyhow::Error>) {
         let outcome = match error.map(|error| error.downcast_ref::<StorageError>()) {
             None => self.success,
+            Some(None | Some(StorageError::Backup { .. })) => Outcome::Failed(ErrorKind::Conflict),
             Some(Some(error)) => Outcome::Failed(Error::from(error.clone()).kind),
-            Some(None) => Outcome::Failed(ErrorKind::Conflict),
         };
         self.record.finish(outcome).await;
     }

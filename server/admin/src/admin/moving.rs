@@ -130,14 +130,8 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
     let (outcomes, steps): (_, Vec<_>) = match command {
         Command::Import(import) => {
             let outcomes = run(node, import.clone()).await?;
-            (
-                outcomes,
-                import
-                    .entries
-                    .into_iter()
-                    .map(|entry| (entry.owner, ImportAction::Put(entry.data)))
-                    .collect(),
-            )
+            let entries = import.entries.into_iter();
+            (outcomes, entries.map(|entry| (entry.owner, ImportAction::Put(entry.data))).collect())
         }
         Command::UpdateImport(import) => {
             let outcomes = run(node, import.clone()).await?;

@@ -67,6 +67,7 @@ async fn show(visit: Visit) -> Answer {
             td { (text("caller")) " " small { (text("role")) } }
             td { code { (text("operation")) } }
             td { @for target in targets.filter_map(Value::as_str) { div { (target) } } }
+            td { (text("outcome")) }
             td { (text("node")) }
         }
     });
@@ -82,7 +83,7 @@ async fn show(visit: Visit) -> Answer {
                 }))
             }
             (ui::card("Changes", html! {
-                (listing(&["Time", "Who", "Operation", "Targets", "Node"], rows, "No changes have been recorded."))
+                (listing(&["Time", "Who", "Operation", "Targets", "Outcome", "Node"], rows, "No changes have been recorded."))
                 (more(visit, "/console/audit", &[], "end", older.as_deref()))
             }))
         },

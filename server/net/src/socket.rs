@@ -55,8 +55,16 @@ impl Socket {
     }
 }
 
-fn handshaking<T>() -> Poll<io::Result<T>> {
-    Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
+/// Calls a method of the stream inside a socket.
+macro_rules! delegate {
+    ($socket:ident.$method:ident($($argument:ident),+)) => {
+        match $socket.get_mut() {
+            Socket::Plain(tcp) => Pin::new(tcp).$method($($argument),+),
+            Socket::Tls(tls) => Pin::new(tls).$method($($argument),+),
+            Socket::Bosh(pipe) => Pin::new(pipe).$method($($argument),+),
+            Socket::Handshaking => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+        }
+    };
 }
 
 /// Configures an accepted socket: without Nagle's algorithm, which adds 20 ms to each TLS handshake, and with keepalive probes
@@ -98,41 +106,21 @@ pub async fn read_with(
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Socket::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
-            Socket::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
-            Socket::Bosh(pipe) => Pin::new(pipe).poll_read(cx, buf),
-            Socket::Handshaking => handshaking(),
-        }
+        delegate!(self.poll_read(cx, buf))
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Socket::Plain(tcp) => Pin::new(tcp).poll_write(cx, buf),
-            Socket::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
-            Socket::Bosh(pipe) => Pin::new(pipe).poll_write(cx, buf),
-            Socket::Handshaking => handshaking(),
-        }
+        delegate!(self.poll_write(cx, buf))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Socket::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            Socket::Tls(tls) => Pin::new(tls).poll_flush(cx),
-            Socket::Bosh(pipe) => Pin::new(pipe).poll_flush(cx),
-            Socket::Handshaking => handshaking(),
-        }
+        delegate!(self.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Socket::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Socket::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
-            Socket::Bosh(pipe) => Pin::new(pipe).poll_shutdown(cx),
-            Socket::Handshaking => handshaking(),
-        }
+        delegate!(self.poll_shutdown(cx))
     }
 }
 

@@ -102,17 +102,7 @@ impl Rules {
         if list.entries.is_empty() && list.items.is_empty() {
             return None;
         }
-        let mut rules = Rules {
-            keys: keys.clone(),
-            entries: HashSet::default(),
-            later: HashSet::default(),
-            forms: 0,
-            jids: HashMap::default(),
-            groups: HashMap::default(),
-            subscriptions: None,
-            any: RankedRules::new(),
-            by_group: needs_roster(list),
-        };
+        let mut rules = Rules { by_group: needs_roster(list), ..Rules::empty(keys) };
         rules.block(list.entries.iter().map(|entry| &entry.jid));
         for (rank, item) in (0..).zip(&list.items) {
             rules.add(rank, item);

@@ -168,6 +168,10 @@ async fn play_on_nodes(scripts: &[Script], nodes: &[TestNode], uses_postgres: bo
     // The administrator's account cannot be registered in-band.
     let admin = runner::administrator();
     add_user(&nodes[0].setup().data(), &admin.bare(DOMAIN), &admin.password).await?;
+    // The upload service attaches up to a second after its node is ready.
+    for node in nodes {
+        node.until_logged(&["component attached", "upload.localhost"]).await?;
+    }
     let has_database = nodes[0].metrics().await?.contains_key("althing_database_up");
     ensure!(has_database == uses_postgres, "the node uses the wrong store");
     let endpoints: Vec<Endpoint> = nodes.iter().map(TestNode::endpoint).collect();

@@ -231,6 +231,9 @@ class Cluster:
         count_up = lambda members: sum(member["state"] == "up" and member["connected"] for member in members)
         for node in self.nodes:
             eventually(node.members, lambda members: count_up(members) >= len(self.nodes), "all nodes are up")
+            # The upload service attaches up to a second after its node is ready.
+            if tomllib.loads(node.config_file.read_text()).get("upload", {}).get("enabled", True):
+                node.until_metric("althing_components")
 
     def end(self) -> None:
         """Ends the nodes that run."""

@@ -227,7 +227,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ),
     ("sessions", "number", "Number of sessions."),
     ("stop", "text", "Stage of stanza processing; see below."),
-    ("task", "text", "Kind of the task, as in `cluster/src/task.rs`."),
+    ("task", "text", "Name of a background task or periodic job, or type of a task between nodes."),
     ("to", "JID", "Recipient of the stanza."),
     ("total", "number", "Size of a snapshot in bytes."),
     ("tries", "number", "Number of failed attempts to deliver the stanza to another node."),

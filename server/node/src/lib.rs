@@ -1,5 +1,6 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
+mod background;
 pub mod cluster;
 pub mod drain;
 mod memory_limit;
@@ -23,10 +24,8 @@ use actix_rt::Arbiter;
 use anyhow::Context;
 use parking_lot::Mutex;
 use prometheus::Registry as MetricsRegistry;
-use tokio::task::JoinHandle;
 use tracing::info;
 
-use althing_admin::admins;
 use althing_admin::reload::warn_about_settings;
 use althing_base::config::{Backend, Config};
 use althing_base::metrics::{DatabaseCollector, Listener, NodeMetrics};
@@ -40,16 +39,16 @@ use althing_engine::core::priority::WorkPriority;
 use althing_engine::routing::servers::senders;
 use althing_engine::session::stream_management::stream_records;
 use althing_engine::session::{bans, handoff, last_logins, node_loss};
-use althing_modules::{anonymous, proxy65, rooms, upload};
 use althing_net::listener;
 use althing_services::certificates::renewal;
-use althing_services::{directory, domains, retention, webhooks};
+use althing_services::{directory, domains};
 use althing_storage::StorageError;
 
 use admin::http::ProbeServer;
 use admin::members::Members;
 use admin::port::AdminPort;
 use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
+use background::TaskGroup;
 use database::Database;
 use drain::{Drain, DrainStage};
 use identity::Identity;
@@ -77,11 +76,11 @@ pub struct Node {
     database: Option<Arc<Database>>,
     arbiters: Mutex<Vec<Arbiter>>,
     /// The tasks that accept connections.
-    listeners: Vec<JoinHandle<()>>,
+    listeners: TaskGroup,
     /// The tasks that end with the service of the node.
-    tasks: Vec<JoinHandle<()>>,
+    tasks: TaskGroup,
     /// The task that shows the probes that the process is alive, also after it is drained.
-    ticks: JoinHandle<()>,
+    ticks: TaskGroup,
     drain: Drain,
     /// `None` if the source of the configuration is not known.
     reloader: Option<Arc<Reloader>>,
@@ -115,7 +114,6 @@ impl Node {
             .with_context(|| format!("listen.http: cannot listen on {}", config.listen.http))?;
         let metrics_registry = registry.clone();
         let http = admin::serve(http_listener, &config.http, registry, Arc::clone(&health))?;
-        let mut tasks = Vec::new();
 
         warn_about_settings(&config);
         let copies = acme::Copies::load(&config);
@@ -149,9 +147,10 @@ impl Node {
         context.offer(Clone::clone(&*context.stream_config()));
         domains::expect_read(&context);
         executor.set_node(&context);
-        tasks.push(actix_rt::spawn(missing_keys::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(node_loss::watch(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(handoff::watch(Arc::clone(&context))));
+        let [mut tasks, mut listeners, mut ticks] = [(); 3].map(|()| TaskGroup::new(&context));
+        tasks.restarting("scram_keys", missing_keys::run);
+        tasks.critical("lease_loss", node_loss::watch);
+        tasks.restarting("orphaned_routes", handoff::watch);
         health.add_condition("storage", {
             let storage = context.storage.clone();
             move || match storage.engine.failure() {
@@ -162,7 +161,7 @@ impl Node {
         });
         if let Some(database) = &database {
             metrics_registry.register(Box::new(DatabaseCollector::new(database.engine())?))?;
-            tasks.push(start_database(database, &context, &health));
+            start_database(database, &context, &health, &mut tasks);
         }
 
         if let Some(part) = &part {
@@ -171,22 +170,21 @@ impl Node {
                 move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
             });
             part.cluster.set_replica_data(Arc::new(cluster::Files(Arc::downgrade(&context))));
-            let (cluster, counts) = (&part.cluster, part.metrics.clone());
-            tasks.push(actix_rt::spawn(cluster::follow(Arc::clone(&context), Arc::clone(cluster))));
-            let served = Arc::clone(&context);
-            let serves = move || log_serving(&served);
-            tasks.push(actix_rt::spawn(cluster::follow_standing(Arc::clone(cluster), counts, serves)));
-            tasks.push(actix_rt::spawn(cluster::log_changes(Arc::clone(cluster))));
-            let balance =
-                cluster::balance::run(Arc::clone(&context), Arc::clone(cluster), part.metrics.clone());
-            tasks.push(actix_rt::spawn(balance));
-            tasks.push(actix_rt::spawn(cluster::log_waiting(Arc::clone(cluster))));
-            let (node, certificate) = (Arc::clone(&context), part.certificate.clone());
-            tasks.push(actix_rt::spawn(renewal::follow_node_certificate(
-                node,
-                certificate,
-                part.metrics.clone(),
-            )));
+            tasks.critical("route_events", |node| cluster::follow(node, Arc::clone(&part.cluster)));
+            let [lease, changes, waiting, balance] = [(); 4].map(|()| Arc::clone(&part.cluster));
+            let [pauses, moves, expiry] = [(); 3].map(|()| part.metrics.clone());
+            tasks.restarting("lease_log", move |node| {
+                cluster::follow_standing(lease.clone(), pauses.clone(), move || log_serving(&node))
+            });
+            tasks.restarting("cluster_log", move |_| cluster::log_changes(changes.clone()));
+            tasks.restarting("balance", move |node| {
+                cluster::balance::run(node, balance.clone(), moves.clone())
+            });
+            tasks.restarting("startup_log", move |_| cluster::log_waiting(waiting.clone()));
+            let certificate = part.certificate.clone();
+            tasks.restarting("node_certificate", move |node| {
+                renewal::follow_node_certificate(node, certificate.clone(), expiry.clone())
+            });
         }
         let arbiters = start_workers(&context.config());
         let spread = Workers::new(arbiters.iter().map(Arbiter::handle));
@@ -203,7 +201,7 @@ impl Node {
         // A former single server has no store until `althing cluster init`, which needs the admin socket.
         let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
         if awaits_init || !is_learned_soon(&mut learning, database.as_deref()).await {
-            tasks.push(actix_rt::spawn(learning));
+            tasks.critical("stream_secret", |_| learning);
         } else {
             // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
             let reads = async {
@@ -213,9 +211,9 @@ impl Node {
             };
             let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(reads)).await;
         }
-        tasks.push(start_domains(&context, &health));
-        tasks.push(actix_rt::spawn(bans::follow(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(last_logins::run(Arc::clone(&context))));
+        start_domains(&context, &health, &mut tasks);
+        tasks.restarting("bans", bans::follow);
+        tasks.restarting("last_logins", last_logins::run);
         let drain = Drain::default();
         let members = Members {
             cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)),
@@ -223,7 +221,6 @@ impl Node {
             drain: drain.clone(),
         };
         let operations = operations_of(&context, members).publish();
-        let mut listeners = Vec::new();
         let for_servers = |addresses: &[SocketAddr]| {
             if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
         };
@@ -248,50 +245,27 @@ impl Node {
                     let cure = if kind == Listener::Acme { acme::LISTEN_CURE } else { "" };
                     format!("{key}: cannot listen on {address}{cure}")
                 })?;
-                listeners.push(actix_rt::spawn(listener::accept(
-                    Arc::clone(&context),
-                    listener,
-                    kind,
-                    spread.clone(),
-                )));
+                listeners.critical(key, |node| listener::accept(node, listener, kind, spread.clone()));
             }
         }
-        let looking = Arc::clone(&context);
-        tasks.push(actix_rt::spawn(async move { admins::warn_missing_admins(&looking).await }));
-        let ticks = actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context)));
-        tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(renewal::follow_client_certificate(
-            Arc::clone(&context),
-            Arc::clone(&health),
-        )));
+        ticks.critical("liveness", |node| ticks::tick(Arc::clone(&health), node));
+        let probed = Arc::clone(&health);
+        tasks.restarting("certificate", move |node| renewal::follow_client_certificate(node, probed.clone()));
         if config.acme.enabled {
-            tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
+            let (health, mut loaded) = (Arc::clone(&health), Some(copies));
+            tasks.restarting("acme", move |node| {
+                let copies = loaded.take().unwrap_or_else(|| acme::Copies::load(&node.config()));
+                acme::run(node, Arc::clone(&health), copies)
+            });
         }
-        tasks.push(with_domains(&context, |node| retention::run(node, althing_base::runtime::clock::now)));
-        tasks.push(actix_rt::spawn(backup::last::follow(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(directory::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(history::run(Arc::clone(&context))));
-        tasks.push(with_domains(&context, events::run));
-        tasks.push(with_domains(&context, webhooks::supervise));
-        tasks.push(with_domains(&context, senders::supervise));
-        tasks.push(actix_rt::spawn(althing_engine::routing::servers::checks::run(Arc::clone(&context))));
-        tasks.push(with_domains(&context, rooms::supervise));
-        tasks.push(with_domains(&context, althing_modules::push::supervise));
-        tasks.push(actix_rt::spawn(althing_modules::block_lists::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(althing_engine::session::announcements::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(althing_engine::session::sleepers::keep_budget(Arc::clone(&context))));
-        tasks.push(with_domains(&context, althing_engine::session::sleepers::wake_ended));
-        tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(proxy65::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        tasks.start_housekeeping();
         let reloader = source
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
             .map(Arc::new);
         let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
         let admin = open_admin(&operations, reloader.clone(), admin_tls)?;
         // Last, so that the earlier release can still open the store after a failed start.
-        tasks.push(actix_rt::spawn(storage_format::switch_after_upgrade(Arc::clone(&context))));
+        tasks.restarting("storage_format", storage_format::switch_after_upgrade);
         health.set_started();
         health.set_listening(true);
         if part.is_none() && database.is_none() {
@@ -329,20 +303,11 @@ impl Node {
         }
     }
 
-    /// Returns the reason if this process can never serve again: its store has failed or belongs to another server now, or it cannot
-    /// take part in its cluster any more.
+    /// Returns the reason if this process can never serve again: its store has failed or belongs to another server now, it cannot
+    /// take part in its cluster any more, or a critical task has panicked.
     pub async fn failed(&self) -> String {
-        let out_of_cluster = async {
-            if let Some(cluster) = &self.cluster {
-                let mut failure = cluster.failure();
-                if let Ok(reason) = failure.wait_for(Option::is_some).await
-                    && let Some(reason) = reason.clone()
-                {
-                    return reason;
-                }
-            }
-            std::future::pending().await
-        };
+        let mut failure = self.context.links.supervisor().failure();
+        let reported = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
         let replaced = async {
             match &self.database {
                 Some(database) => database.replaced().await,
@@ -350,7 +315,7 @@ impl Node {
             }
         };
         tokio::select! {
-            reason = out_of_cluster => reason,
+            Some(reason) = reported => reason,
             reason = replaced => reason,
             reason = stop::store_failure(&self.context) => reason,
         }
@@ -384,12 +349,12 @@ impl Node {
         // First, so that a login in progress either sees this flag or is in the list of sessions.
         self.context.stopping.send_replace(true);
         self.health.set_draining();
-        self.listeners.iter().for_each(JoinHandle::abort);
+        self.listeners.abort();
     }
 
     /// Transfers or ends the sessions, and ends all other work for clients.
     async fn end_service(&self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
+        self.tasks.abort();
         let ended = async {
             stop::end_sessions(&self.context).await;
             self.context.records.close(&self.context).await;
@@ -426,9 +391,13 @@ fn start_workers(config: &Config) -> Vec<Arbiter> {
 }
 
 /// Makes readiness depend on the database, and starts its task. A node of a cluster prepares it when it has found the cluster.
-fn start_database(database: &Arc<Database>, context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> {
-    let (database, context) = (Arc::clone(database), Arc::clone(context));
-    let (probed, node) = (Arc::clone(&database), Arc::downgrade(&context));
+fn start_database(
+    database: &Arc<Database>,
+    context: &Arc<NodeContext>,
+    health: &Health,
+    tasks: &mut TaskGroup,
+) {
+    let (probed, database, node) = (Arc::clone(database), Arc::clone(database), Arc::downgrade(context));
     health.add_condition("database", move || match probed.problem() {
         Some(problem) => Err(problem),
         // The start has not waited for it if the database was away.
@@ -437,17 +406,17 @@ fn start_database(database: &Arc<Database>, context: &Arc<NodeContext>, health: 
         }
         None => Ok(()),
     });
-    actix_rt::spawn(async move {
+    tasks.critical("database", |context| async move {
         if !context.config().cluster.enabled {
             database.prepare_single().await;
             log_serving(&context);
         }
         database.follow_losses(&context).await;
-    })
+    });
 }
 
 /// Makes readiness depend on the first read of the added domains, and starts the task that reads them.
-fn start_domains(context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> {
+fn start_domains(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGroup) {
     let node = Arc::downgrade(context);
     health.add_condition("domains", move || match node.upgrade() {
         // Without a lease, another condition names the cause.
@@ -456,19 +425,7 @@ fn start_domains(context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> 
         }
         _ => Ok(()),
     });
-    actix_rt::spawn(domains::follow(Arc::clone(context)))
-}
-
-/// Starts a task that must know which domains are this server's, as soon as the node has read them.
-fn with_domains<F: Future<Output = ()> + 'static>(
-    context: &Arc<NodeContext>,
-    task: impl FnOnce(Arc<NodeContext>) -> F + 'static,
-) -> JoinHandle<()> {
-    let node = Arc::clone(context);
-    actix_rt::spawn(async move {
-        domains::known(&node).await;
-        task(node).await;
-    })
+    tasks.restarting("domains", domains::follow);
 }
 
 /// Waits for the secret of message ids, unless the database cannot be used: commands then need the admin socket.
@@ -515,7 +472,11 @@ fn open_admin(
     admin::recovery::record(operations);
     let backend = NodeAdmin::new(Arc::clone(&context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
-    let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend))?;
-    let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, context.metrics.clone()));
+    let socket = AdminSocket::open_supervised(
+        &config.node.data_dir,
+        Arc::clone(&backend),
+        context.links.supervisor(),
+    )?;
+    let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, &context));
     Ok(Some(AdminListeners { _socket: socket, _port: port.transpose()? }))
 }

@@ -4,9 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::warn;
-
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 
 use super::admin::Health;
 use super::memory_limit;
@@ -34,21 +33,11 @@ pub(super) async fn tick(health: Arc<Health>, context: Arc<NodeContext>) {
 
 /// Checks the free disk space, so that the store refuses new data if the disk is nearly full.
 pub(super) async fn watch_free_space(context: Arc<NodeContext>) {
-    let mut interval = tokio::time::interval(FREE_SPACE_INTERVAL);
-    let mut has_warned = false;
-    loop {
-        interval.tick().await;
-        match context.storage.engine.free_space().await {
-            Ok(Some(space)) => {
-                has_warned = false;
-                context.metrics.storage_free_space(space.free, space.is_low);
-            }
-            Ok(None) => return,
-            Err(error) => {
-                if !std::mem::replace(&mut has_warned, true) {
-                    warn!(%error, "cannot determine the free disk space");
-                }
-            }
+    let round = async || {
+        if let Some(space) = context.storage.engine.free_space().await? {
+            context.metrics.storage_free_space(space.free, space.is_low);
         }
-    }
+        Ok(Next::Interval)
+    };
+    Job::new("disk_space", FREE_SPACE_INTERVAL, Scope::EveryNode).run(&context, round).await;
 }

@@ -8,10 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use althing_base::metrics::Dropped;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_modules::invitations;
 use althing_proto::time::Timestamp;
 use althing_storage::{FindDue, FindOldSends, ForgetSends, Query, StorageError, Swept};
@@ -42,49 +43,32 @@ struct Round {
 
 /// Runs until it is dropped. `now` reads the clock.
 pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
-    tokio::join!(delete_messages(&node, &now), delete_other_rows(&node, &now));
+    let job = |name| Job::cleanup(name, MAX_ROUND_INTERVAL, Scope::OneNode);
+    let messages = Job::cleanup("message_expiry", MIN_ROUND_INTERVAL, Scope::OneNode);
+    let invitations = async || Ok(invitations::delete_old(&node, now()).await.map(|_| Next::Interval)?);
+    tokio::join!(
+        messages.run(&node, async || delete_messages(&node, now()).await),
+        job("account_deletions").run(&node, async || finish_deletions(&node).await),
+        job("invitation_expiry").run(&node, invitations),
+        job("idempotency_keys").run(&node, async || forget_sends(&node, now()).await),
+    );
 }
 
-async fn delete_messages(node: &NodeContext, now: impl Fn() -> Timestamp) {
-    let mut next = Instant::now() + MIN_ROUND_INTERVAL;
-    loop {
-        sleep_until(next).await;
-        let began = Instant::now();
-        next = match round(node, now()).await {
-            Ok(Round { inbox, archive, pages }) => {
-                if inbox + archive > 0 {
-                    tracing::info!(expired = inbox, deleted = archive, "old messages were deleted");
-                }
-                began + (INTERVAL_PER_PAGE * pages).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL)
-            }
-            Err(error) => {
-                tracing::warn!(%error, "deleting old messages was cut off: it will be tried again");
-                Instant::now() + MIN_ROUND_INTERVAL
-            }
-        };
+async fn delete_messages(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
+    let began = Instant::now();
+    let Round { inbox, archive, pages } = round(node, now).await?;
+    if inbox + archive > 0 {
+        tracing::info!(expired = inbox, deleted = archive, "old messages were deleted");
     }
-}
-
-async fn delete_other_rows(node: &NodeContext, now: impl Fn() -> Timestamp) {
-    loop {
-        sleep(MAX_ROUND_INTERVAL).await;
-        if is_responsible(node) {
-            finish_deletions(node).await;
-            if let Err(error) = invitations::delete_old(node, now()).await {
-                tracing::warn!(%error, "deleting old invitations was cut off: it will be tried again");
-            }
-            if let Err(error) = forget_sends(node, now()).await {
-                tracing::warn!(%error, "deleting old idempotency keys was cut off: it will be tried again");
-            }
-        }
-    }
+    let interval = (INTERVAL_PER_PAGE * pages).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL);
+    Ok(Next::After(interval.saturating_sub(began.elapsed())))
 }
 
 /// Deletes the records of sends that can no longer be repeated.
-async fn forget_sends(node: &NodeContext, now: Timestamp) -> Result<(), StorageError> {
+async fn forget_sends(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
     let before = Timestamp::from_millis(now.as_millis().saturating_sub(SEND_RETENTION.as_secs() * 1_000));
     let mut query = FindOldSends { before, after: None };
-    while is_responsible(node) && node.storage.engine.has_version(Query::from(query.clone()).since()) {
+    while node.storage.engine.has_version(Query::from(query.clone()).since()) {
         let old = node.storage.ask(query.clone()).await?;
         for sends in old.chunks(SENDS_PER_CHANGE) {
             node.storage.run(ForgetSends { sends: sends.to_vec() }).await?;
@@ -92,12 +76,7 @@ async fn forget_sends(node: &NodeContext, now: Timestamp) -> Result<(), StorageE
         let Some(last) = old.last() else { break };
         query.after = Some(*last);
     }
-    Ok(())
-}
-
-/// Whether this node does the periodic work that one node does for the cluster.
-pub(crate) fn is_responsible(node: &NodeContext) -> bool {
-    node.lease.holds() && node.routes.first_up() == Some(node.node_id)
+    Ok(Next::Interval)
 }
 
 /// One round through all accounts, with the current configuration.
@@ -107,7 +86,7 @@ async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError
     for domain in domains {
         let mut after = None;
         loop {
-            if !is_responsible(node) {
+            if !Scope::OneNode.includes(node) {
                 return Ok(all);
             }
             let rules = node.config().sweep_rules(&domain, now);
@@ -119,7 +98,7 @@ async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError
                 all.inbox += u64::from(swept.inbox);
                 all.archive += u64::from(swept.archive);
                 (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
-                is_responsible(node)
+                Scope::OneNode.includes(node)
             };
             node.storage.sweep_accounts(due.users, rules, Some(deadline), count).await?;
             all.pages += 1;
@@ -134,13 +113,11 @@ async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError
 }
 
 /// Completes the deletions of accounts whose node has failed meanwhile.
-async fn finish_deletions(node: &NodeContext) {
-    match node.storage.finish_deletions().await {
-        Ok(users) => {
-            users.iter().for_each(|user| tracing::info!(jid = %user, "an interrupted deletion was completed"))
-        }
-        Err(error) => tracing::warn!(%error, "deleting accounts was cut off: it will be tried again"),
+async fn finish_deletions(node: &NodeContext) -> anyhow::Result<Next> {
+    for user in node.storage.finish_deletions().await? {
+        tracing::info!(jid = %user, "an interrupted deletion was completed");
     }
+    Ok(Next::Interval)
 }
 
 #[cfg(test)]

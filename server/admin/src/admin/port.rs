@@ -12,6 +12,7 @@ use tracing::{Instrument, debug, info, info_span, warn};
 
 use althing_base::metrics::{Handshake, NodeMetrics};
 use althing_base::runtime::connections::Connections;
+use althing_engine::core::context::NodeContext;
 use althing_net::listener;
 
 use super::backend::AdminBackend;
@@ -50,14 +51,15 @@ impl AdminPort {
         addresses: &[SocketAddr],
         tls: AdminTls,
         backend: Arc<dyn AdminBackend>,
-        metrics: NodeMetrics,
+        node: &NodeContext,
     ) -> anyhow::Result<Self> {
+        let (metrics, supervisor) = (node.metrics.clone(), node.links.supervisor());
         let service = Arc::new(Service { tls, backend, metrics, connections: Arc::default() });
         let mut accepting = JoinSet::new();
         for address in addresses {
             let listener = listener::bind(*address, addresses)
                 .with_context(|| format!("listen.admin: cannot listen on {address}"))?;
-            accepting.spawn(accept(listener, Arc::clone(&service)));
+            accepting.spawn(supervisor.critical("admin_port", accept(listener, Arc::clone(&service))));
         }
         Ok(AdminPort { _accepting: accepting })
     }

@@ -20,6 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{Instrument, info_span};
 
+use althing_cluster::supervisor::Supervisor;
+
 use super::backend::AdminBackend;
 use super::client::Transport;
 use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
@@ -47,9 +49,19 @@ impl AdminSocket {
     /// # Errors
     /// The path is too long for a socket, another node answers on it, or the system reports an error.
     pub fn open(dir: &Path, backend: Arc<dyn AdminBackend>) -> anyhow::Result<Self> {
+        Self::open_supervised(dir, backend, &Supervisor::default())
+    }
+
+    /// As [`open`](Self::open), and reports a panic of the listener to `supervisor`.
+    pub fn open_supervised(
+        dir: &Path,
+        backend: Arc<dyn AdminBackend>,
+        supervisor: &Supervisor,
+    ) -> anyhow::Result<Self> {
         let path = dir.join(SOCKET);
         let listener = bind(&path).with_context(|| format!("the admin socket {}", path.display()))?;
-        Ok(AdminSocket { path, accepting: tokio::task::spawn_local(accept(listener, backend)) })
+        let task = supervisor.critical("admin_socket", accept(listener, backend));
+        Ok(AdminSocket { path, accepting: tokio::task::spawn_local(task) })
     }
 
     /// The socket's file.

@@ -21,6 +21,7 @@ use althing_cluster::lease::Lease;
 use althing_cluster::link::Links;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, NodeState, Routes};
+use althing_cluster::supervisor::restarting;
 use althing_proto::jid::Jid;
 use althing_proto::privacy::SessionKey;
 use althing_proto::time::Timestamp;
@@ -124,6 +125,21 @@ impl NodeContext {
     pub fn nodes_up(&self) -> Vec<NodeId> {
         let is_up = |peer: &NodeId| matches!(self.routes.node_state(*peer), Some(NodeState::Up(_)));
         std::iter::once(self.node_id).chain(self.links.peers().into_iter().filter(is_up)).collect()
+    }
+
+    /// Spawns a task on [`runtime`](Self::runtime) whose panic stops the node.
+    pub fn spawn_critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(self.links.supervisor().critical(name, task));
+    }
+
+    /// Wraps a task that restarts after a panic. Each call of `start` gets this context.
+    pub fn restarting<F: Future<Output = ()>, S: FnMut(Arc<Self>) -> F>(
+        self: &Arc<Self>,
+        name: &'static str,
+        mut start: S,
+    ) -> impl Future<Output = ()> + use<F, S> {
+        let node = Arc::clone(self);
+        restarting(name, move || start(Arc::clone(&node)))
     }
 
     /// Whether this server serves `domain`.

@@ -75,7 +75,7 @@ pub(crate) fn check(
     let checks = if is_detached { &mut state.sleeping } else { &mut state.waiting };
     checks.entry(user.clone()).or_default().push(waiter);
     if !std::mem::replace(&mut state.is_running, true) {
-        node.runtime.spawn(run(Arc::clone(node)));
+        node.spawn_critical("inbox_checks", run(Arc::clone(node)));
     }
     mailbox
 }

@@ -104,7 +104,7 @@ impl Logouts {
             }
         };
         if begin {
-            tokio::spawn(write(Arc::clone(node)));
+            tokio::spawn(node.restarting("logouts", write));
         }
         async move {
             // An error means that the logout was discarded.

@@ -85,7 +85,8 @@ fn schedule(node: &Arc<NodeContext>, room: &BareJid, add: impl FnOnce(&mut Round
     let mut next = node.state::<Rounds>().next.lock();
     let round = next.entry(room.clone());
     if matches!(round, Entry::Vacant(_)) {
-        tokio::spawn(run(Arc::clone(node), room.clone()));
+        let room = room.clone();
+        tokio::spawn(node.restarting("room_push", move |node| run(node, room.clone())));
     }
     add(round.or_default().get_or_insert_default());
 }

@@ -23,6 +23,7 @@ use althing_base::tls::ServedCertificate;
 use althing_base::tls::certificate::read_chain;
 use althing_cluster::node_id::NodeId;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 
 use crate::certificates::publish_certificate;
 use crate::health::Health;
@@ -33,9 +34,6 @@ use schedule::NameRow;
 
 /// Interval between two reads of the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of rounds in a row that fail before this is logged. A few fail whenever a cluster starts or elects a leader.
-const QUIET_FAILURES: u32 = 5;
 
 /// The end of the error if `acme.listen` cannot be bound.
 pub const LISTEN_CURE: &str = " (port 80 needs CAP_NET_BIND_SERVICE; if a web server has it, set another port here, and let \
@@ -54,25 +52,14 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
 
 /// Keeps the certificates of this node current, and orders them while it is the first node. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Copies) {
-    let mut manager =
-        CertificateManager { node, health, copies, rows: Rows::default(), unused: BTreeSet::new() };
-    let mut failures = 0_u32;
-    loop {
-        match Box::pin(manager.round()).await {
-            Ok(true) => {
-                failures = 0;
-                continue;
-            }
-            Ok(false) | Err(RowError::Changed) => failures = 0,
-            Err(error) => {
-                failures = failures.saturating_add(1);
-                if failures == QUIET_FAILURES {
-                    warn!(%error, "certificates cannot be read or ordered: this node serves those that it has");
-                }
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let (rows, unused) = (Rows::default(), BTreeSet::new());
+    let mut manager = CertificateManager { node: Arc::clone(&node), health, copies, rows, unused };
+    let round = async || match Box::pin(manager.round()).await {
+        Ok(true) => Ok(Next::After(Duration::ZERO)),
+        Ok(false) | Err(RowError::Changed) => Ok(Next::Interval),
+        Err(error) => Err(error.into()),
+    };
+    Job::new("acme", POLL_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }
 
 struct CertificateManager {
@@ -105,7 +92,7 @@ impl CertificateManager {
         let authority = self.rows.authority(acme);
         let failing = names.iter().filter(|name| self.rows.name(name, acme).error(&authority, now).is_some());
         self.node.metrics.acme.set_failing(failing.count());
-        if !self.node.lease.holds() || self.node.routes.first_up() != Some(self.node.node_id) {
+        if !Scope::OneNode.includes(&self.node) {
             return Ok(false);
         }
         // The first node changes whenever a cluster starts. Taking over from a node that works would cost a second order.

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::debug;
-
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{GetLastBackup, RecordBackup, StorageError};
 
 /// Interval at which a node looks for backups that were made through other nodes.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay before a failed read is repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Records that a backup is complete now.
 pub async fn record(node: &NodeContext) -> Result<(), StorageError> {
@@ -25,19 +22,14 @@ pub async fn record(node: &NodeContext) -> Result<(), StorageError> {
 /// Keeps the metric up to date. Never returns.
 pub async fn follow(node: Arc<NodeContext>) {
     let version = althing_storage::Query::from(GetLastBackup).since();
-    loop {
-        let mut delay = RETRY_DELAY;
-        if node.lease.holds() && node.storage.engine.has_version(version) {
-            match node.storage.ask(GetLastBackup).await {
-                Ok(time) => {
-                    show(&node, time);
-                    delay = READ_INTERVAL;
-                }
-                Err(error) => debug!(%error, "the time of the last backup cannot be read now"),
-            }
+    let round = async || {
+        if !node.lease.holds() || !node.storage.engine.has_version(version) {
+            return Ok(Next::NotReady);
         }
-        tokio::time::sleep(delay).await;
-    }
+        show(&node, node.storage.ask(GetLastBackup).await?);
+        Ok(Next::Interval)
+    };
+    Job::new("last_backup", READ_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }
 
 fn show(node: &NodeContext, time: Option<Timestamp>) {

@@ -97,7 +97,8 @@ async fn repeat(mut check: impl FnMut() + Send + 'static) {
         });
         match checked.await {
             Ok(again) => check = again,
-            Err(error) => return warn!(%error, "certificate files are not watched any more"),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_runtime_stops) => return,
         }
     }
 }

@@ -24,17 +24,17 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use althing_base::config::{LdapSource, LdapSync};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{
     ChangeDirectory, DirectoryChange, DirectoryState, GetDirectoryState, StorageError, SyncCounts,
 };
 
-use crate::retention::is_responsible;
 use round::Round;
 
 /// Interval at which a node reads the state of the directories.
@@ -50,23 +50,19 @@ pub struct NewRequests(pub Notify);
 
 /// Runs until it is dropped. It does not use the store unless a directory is synchronized.
 pub async fn run(node: Arc<NodeContext>) {
-    let follow = async {
-        loop {
-            read_states(&node).await;
-            sleep(READ_INTERVAL).await;
-        }
-    };
-    tokio::join!(follow, Box::pin(make_rounds(&node)));
+    let read = async || Ok(read_states(&node).await.map(|()| Next::Interval)?);
+    let synchronize = async || make_rounds(&node).await;
+    tokio::join!(
+        Job::new("directory_admins", READ_INTERVAL, Scope::EveryNode).run(&node, read),
+        Job::new("directory_sync", Duration::ZERO, Scope::OneNode).run(&node, synchronize),
+    );
 }
 
 /// Updates this node's copy of the administrators, and the metric. If the store does not answer, both stay as they are.
-pub async fn read_states(node: &NodeContext) {
+pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
     let (config, mut admins, mut failing) = (Arc::clone(&node.config()), Vec::new(), 0);
     for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
-        let state = match node.storage.ask(GetDirectoryState { domain: source.domain.clone() }).await {
-            Ok(state) => *state,
-            Err(error) => return debug!(%error, "the state of a directory cannot be read now"),
-        };
+        let state = *node.storage.ask(GetDirectoryState { domain: source.domain.clone() }).await?;
         failing += i64::from(state.report.is_some_and(|report| report.failure.is_some()));
         if settings.admin_group.is_some() {
             admins.extend(state.admins);
@@ -74,31 +70,20 @@ pub async fn read_states(node: &NodeContext) {
     }
     node.state::<DirectoryAdmins>().set(admins);
     node.metrics.sources.failed_syncs.set(failing);
+    Ok(())
 }
 
-async fn make_rounds(node: &Arc<NodeContext>) {
-    loop {
-        let _requested = timeout(READ_INTERVAL, node.state::<NewRequests>().0.notified()).await;
-        let config = Arc::clone(&node.config());
-        for (source, settings) in config.sources.synchronized() {
-            if !is_responsible(node) || !node.storage.has_directories() {
-                break;
-            }
-            tokio::select! {
-                result = Box::pin(make_due_round(node, source, settings)) => if let Err(error) = result {
-                    warn!(domain = source.domain, %error, "storage could not answer: a directory is not synchronized");
-                    sleep(STORE_RETRY_DELAY).await;
-                },
-                () = end_of_responsibility(node) => {}
-            }
+/// Waits for the interval itself, because a request cuts it short.
+async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
+    let _requested = timeout(READ_INTERVAL, node.state::<NewRequests>().0.notified()).await;
+    let (config, mut result) = (Arc::clone(&node.config()), Ok(Next::Interval));
+    for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
+        if let Err(error) = Box::pin(make_due_round(node, source, settings)).await {
+            result = Err(anyhow::Error::new(error).context(source.domain.clone()));
+            sleep(STORE_RETRY_DELAY).await;
         }
     }
-}
-
-async fn end_of_responsibility(node: &NodeContext) {
-    while is_responsible(node) {
-        sleep(READ_INTERVAL).await;
-    }
+    result
 }
 
 async fn make_due_round(
@@ -125,8 +110,7 @@ async fn make_due_round(
     }
     let change = DirectoryChange::Report(Box::new(report));
     node.storage.run(ChangeDirectory { domain: domain.to_owned(), change }).await?;
-    read_states(node).await;
-    Ok(())
+    read_states(node).await
 }
 
 fn is_due(state: &DirectoryState, interval: Duration, now: Timestamp) -> bool {

@@ -4,18 +4,18 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
-use althing_storage::{ExpireEvents, FindNewEvents, NewEvents, NumberEvents, StorageError};
+use althing_storage::{ExpireEvents, FindNewEvents, NewEvents, NumberEvents};
 
 use super::undelivered;
-use crate::retention::is_responsible;
 
 /// The pause between two rounds while a kind is on. All events of this time share one commit.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause while all kinds are off, on the other nodes, and after a failure.
+/// The pause while all kinds are off.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a deletion that has left no old events.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,30 +25,31 @@ const DAY_S: u64 = 24 * 3_600;
 
 /// Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
-    let has_watched = Cell::new(false);
-    tokio::join!(maintain(&node, &has_watched), check_deliveries(&node, &has_watched));
-}
-
-async fn maintain(node: &NodeContext, has_watched: &Cell<bool>) {
-    let (mut pause, mut next_expiry) = (IDLE_INTERVAL, Instant::now());
-    loop {
-        sleep(pause).await;
-        pause = if is_responsible(node) && node.storage.has_events() {
-            Box::pin(round(node, has_watched, &mut next_expiry)).await.unwrap_or_else(report)
-        } else {
-            has_watched.set(false);
+    let (has_watched, mut next_expiry) = (Cell::new(false), Instant::now());
+    let maintain = async || round(&node, &has_watched, &mut next_expiry).await;
+    let check = async || check_deliveries(&node, has_watched.get()).await;
+    // Only the node that maintains the log reports its size.
+    let clear_size = async || {
+        if !Scope::OneNode.includes(&node) {
             node.metrics.events.bytes.set(0);
-            IDLE_INTERVAL
-        };
-    }
+        }
+        Ok(Next::Interval)
+    };
+    tokio::join!(
+        Job::new("event_log", ROUND_INTERVAL, Scope::OneNode).run(&node, maintain),
+        Job::new("undelivered_events", DELIVERY_CHECK_INTERVAL, Scope::OneNode).run(&node, check),
+        Job::new("event_log_size", IDLE_INTERVAL, Scope::EveryNode).run(&node, clear_size),
+    );
 }
 
-/// Returns the pause until the next round.
 async fn round(
     node: &NodeContext,
     has_watched: &Cell<bool>,
     next_expiry: &mut Instant,
-) -> Result<Duration, StorageError> {
+) -> anyhow::Result<Next> {
+    if !node.storage.has_events() {
+        return Ok(Next::NotReady);
+    }
     let NewEvents { keys, mut has_more, kinds, log } = node.storage.ask(FindNewEvents).await?;
     has_watched.set(!log.watched.is_empty());
     node.metrics.events.bytes.set(i64::try_from(log.main.bytes + log.audit.bytes).unwrap_or(i64::MAX));
@@ -68,7 +69,7 @@ async fn round(
         }
     }
     let pause = if kinds.is_empty() { IDLE_INTERVAL } else { ROUND_INTERVAL };
-    Ok(if has_more { Duration::ZERO } else { pause })
+    Ok(Next::After(if has_more { Duration::ZERO } else { pause }))
 }
 
 fn expiry(node: &NodeContext) -> ExpireEvents {
@@ -84,29 +85,11 @@ fn seconds_ago(node: &NodeContext, seconds: u64) -> Timestamp {
     Timestamp::from_millis(node.now().as_millis().saturating_sub(seconds * 1_000))
 }
 
-async fn check_deliveries(node: &NodeContext, has_watched: &Cell<bool>) {
-    let mut pause = IDLE_INTERVAL;
-    loop {
-        sleep(pause).await;
-        let before = seconds_ago(node, node.config().events.undelivered_after_s.into());
-        pause = match has_watched.get() {
-            true => match Box::pin(undelivered::check(node, before)).await {
-                Ok(true) => Duration::ZERO,
-                Ok(false) => DELIVERY_CHECK_INTERVAL,
-                Err(error) => report(error),
-            },
-            false => IDLE_INTERVAL,
-        };
+async fn check_deliveries(node: &NodeContext, has_watched: bool) -> anyhow::Result<Next> {
+    if !has_watched {
+        return Ok(Next::After(IDLE_INTERVAL));
     }
-}
-
-/// Logs a failure, and returns the pause after it.
-fn report(error: StorageError) -> Duration {
-    // The store reports its own absence.
-    if error.is_transient() || error == StorageError::Closed {
-        tracing::debug!(%error, "the event log waits for the store");
-    } else {
-        tracing::warn!(%error, "the event log does not advance: it will be tried again");
-    }
-    IDLE_INTERVAL
+    let before = seconds_ago(node, node.config().events.undelivered_after_s.into());
+    let has_more = Box::pin(undelivered::check(node, before)).await?;
+    Ok(if has_more { Next::After(Duration::ZERO) } else { Next::Interval })
 }

@@ -15,6 +15,7 @@ use tracing::debug;
 
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
+use althing_cluster::supervisor::{Panic, catch_panic};
 use althing_cluster::task::ReloadWebhooks;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::senders::hosts;
@@ -87,7 +88,7 @@ impl Drop for Held {
 #[derive(Default)]
 struct Senders {
     held: HashMap<u64, Held>,
-    tasks: JoinSet<()>,
+    tasks: JoinSet<Result<(), Panic>>,
 }
 
 impl Senders {
@@ -114,7 +115,8 @@ impl Senders {
             } else {
                 self.held.entry(id).or_insert_with(|| {
                     let oldest = Oldest::default();
-                    let task = self.tasks.spawn(sender::run(Arc::clone(node), webhook, Arc::clone(&oldest)));
+                    let sending = Box::pin(sender::run(Arc::clone(node), webhook, Arc::clone(&oldest)));
+                    let task = self.tasks.spawn(catch_panic("webhook_sender", sending));
                     Held { revision, holder: own, oldest, task }
                 });
             }

@@ -12,10 +12,12 @@ use tracing::debug;
 
 use althing_base::rules::known_presences;
 use althing_base::rules::known_presences::Lost;
+use althing_cluster::supervisor::catch_panic;
 use althing_proto::disco::{Info, Item};
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
+use althing_proto::stream::error::StreamCondition;
 
 use super::attach::attach;
 use super::balance::lane_of;
@@ -79,11 +81,17 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
         items: VecDeque::new(),
         is_stuck: false,
     };
-    let reason = loop {
-        if let Err(reason) = host.step(&mut component).await {
-            break reason;
+    let steps = Box::pin(async {
+        loop {
+            if let Err(reason) = host.step(&mut component).await {
+                break reason;
+            }
         }
-    };
+    });
+    // After a panic the component is detached too, so that its owner can attach it again.
+    let reason = catch_panic("component", steps)
+        .await
+        .unwrap_or_else(|_| Ending::Error(StreamCondition::InternalServerError.into()));
     let items = std::mem::take(&mut host.items);
     let mut detaching = tokio::spawn({
         let (node, handle) = (Arc::clone(&node), Arc::clone(&handle));

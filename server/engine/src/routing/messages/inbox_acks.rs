@@ -112,7 +112,7 @@ impl State {
     fn push(&mut self, node: &Arc<NodeContext>, ack: InboxAck) {
         self.waiting.push_back(ack);
         if !std::mem::replace(&mut self.is_writing, true) {
-            node.runtime.spawn(write(Arc::clone(node)));
+            node.spawn_critical("inbox_acks", write(Arc::clone(node)));
         } else if self.waiting.len() == ENOUGH {
             node.routing().acks.write_now.notify_one();
         }

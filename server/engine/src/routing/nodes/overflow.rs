@@ -89,7 +89,7 @@ impl Overflow {
             queue.push(task);
             queues.insert(target, queue);
             self.count.store(queues.len(), Ordering::Release);
-            node.runtime.spawn(drain(Arc::clone(node), target));
+            node.spawn_critical("link_overflow", drain(Arc::clone(node), target));
         }
     }
 

@@ -162,7 +162,8 @@ impl Queues {
         let queue = match self.by_sender.entry(sender) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                node.runtime.spawn(drain(Arc::clone(node), entry.key().clone()));
+                let sender = entry.key().clone();
+                node.runtime.spawn(node.restarting("room_backlog", move |node| drain(node, sender.clone())));
                 entry.insert(Queue::default())
             }
         };

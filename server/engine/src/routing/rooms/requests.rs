@@ -359,7 +359,8 @@ fn enqueue(
     let queue = match queues.rooms.entry(room) {
         Entry::Occupied(entry) => entry.into_mut(),
         Entry::Vacant(entry) => {
-            node.runtime.spawn(empty_queue(Arc::clone(node), entry.key().clone()));
+            let room = entry.key().clone();
+            node.runtime.spawn(node.restarting("room_queue", move |node| empty_queue(node, room.clone())));
             entry.insert(Queue::default())
         }
     };

@@ -340,7 +340,8 @@ impl Queues {
     /// Appends to the queue of `pair`. Returns the means to wake its task.
     fn push(&mut self, node: &Arc<NodeContext>, pair: &Pair, queued: Queued) -> Arc<Notify> {
         let queue = self.pairs.entry(pair.clone()).or_insert_with(|| {
-            threads::spawn(node, empty_queue(Arc::clone(node), pair.clone()));
+            let pair = pair.clone();
+            threads::spawn(node, node.restarting("s2s_queue", move |node| empty_queue(node, pair.clone())));
             Queue::default()
         });
         let bytes = if let State::Ready(item) = &queued.state { item.size() } else { 0 };

@@ -238,7 +238,10 @@ async fn create_with_retries(
 impl State {
     fn start_writing(&mut self, node: &Arc<NodeContext>) {
         if !std::mem::replace(&mut self.is_writing, true) {
-            node.runtime.spawn(write_periodically(Arc::downgrade(node), Arc::clone(&node.records.hurry)));
+            node.spawn_critical(
+                "stream_records",
+                write_periodically(Arc::downgrade(node), Arc::clone(&node.records.hurry)),
+            );
         }
     }
 }

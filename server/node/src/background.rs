@@ -1,0 +1,89 @@
+//! Owns the long-running tasks of a node, and lists its housekeeping. [`althing_cluster::supervisor`] has the policies.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use tokio::task::JoinHandle;
+
+use althing_admin::admins::warn_missing_admins;
+use althing_base::runtime::clock;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::{checks, senders};
+use althing_engine::session::{announcements, sleepers};
+use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, upload};
+use althing_services::{backup, directory, domains, events, history, retention, webhooks};
+
+use crate::ticks;
+
+type Node = Arc<NodeContext>;
+
+/// Supervised tasks that are stopped together. They are boxed, so that the supervisor is compiled only once.
+pub(crate) struct TaskGroup {
+    node: Node,
+    running: Vec<JoinHandle<()>>,
+}
+
+impl TaskGroup {
+    pub(crate) fn new(node: &Node) -> Self {
+        TaskGroup { node: Arc::clone(node), running: Vec::new() }
+    }
+
+    /// Starts a task whose panic stops the node.
+    pub(crate) fn critical<F: Future<Output = ()> + 'static>(
+        &mut self,
+        name: &'static str,
+        start: impl FnOnce(Node) -> F,
+    ) {
+        let task = start(Arc::clone(&self.node)).boxed_local();
+        self.running.push(actix_rt::spawn(self.node.links.supervisor().critical(name, task)));
+    }
+
+    /// Starts a task that restarts after a panic.
+    pub(crate) fn restarting<F: Future<Output = ()> + 'static>(
+        &mut self,
+        name: &'static str,
+        mut start: impl FnMut(Node) -> F + 'static,
+    ) {
+        let start: Box<dyn FnMut(Node) -> LocalBoxFuture<'static, ()>> =
+            Box::new(move |node| start(node).boxed_local());
+        self.running.push(actix_rt::spawn(self.node.restarting(name, start)));
+    }
+
+    /// The same for a task that must wait until the node knows which domains are its own.
+    fn with_domains<F: Future<Output = ()> + 'static>(&mut self, name: &'static str, start: fn(Node) -> F) {
+        self.restarting(name, move |node| async move {
+            domains::known(&node).await;
+            start(node).await;
+        });
+    }
+
+    /// Starts the tasks that need only the context, and that the listeners do not depend on.
+    pub(crate) fn start_housekeeping(&mut self) {
+        self.restarting("admin_accounts", |node| async move { warn_missing_admins(&node).await });
+        self.restarting("disk_space", ticks::watch_free_space);
+        self.with_domains("retention", |node| retention::run(node, clock::now));
+        self.restarting("last_backup", backup::last::follow);
+        self.restarting("directories", directory::run);
+        self.restarting("history", history::run);
+        self.with_domains("events", events::run);
+        self.with_domains("webhooks", webhooks::supervise);
+        self.with_domains("outboxes", senders::supervise);
+        self.restarting("s2s_checks", checks::run);
+        self.with_domains("rooms", rooms::supervise);
+        self.with_domains("push", push::supervise);
+        self.restarting("block_lists", block_lists::run);
+        self.restarting("pubsub_expiry", pubsub::expiry::run);
+        self.restarting("lost_presence", announcements::run);
+        self.restarting("sleep_budget", sleepers::keep_budget);
+        self.with_domains("ended_sessions", sleepers::wake_ended);
+        self.restarting("uploads", upload::run);
+        self.restarting("proxy65", proxy65::run);
+        self.restarting("anonymous_accounts", |node| anonymous::run(node, clock::now));
+    }
+
+    /// Cancels all tasks.
+    pub(crate) fn abort(&self) {
+        self.running.iter().for_each(JoinHandle::abort);
+    }
+}

@@ -10,6 +10,7 @@ pub mod queues;
 pub mod races;
 pub mod references;
 pub mod table;
+pub mod tasks;
 pub mod tree;
 
 pub use tree::Tree;
@@ -48,6 +49,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     modules::registered(tree, &mut findings);
     queues::queues(tree, table::NOT_QUEUES, &mut findings);
     races::unawaited_reads(tree, &mut findings);
+    tasks::supervised(tree, table::UNSUPERVISED, &mut findings);
     references::log_fields(tree, &mut findings);
     references::metrics(tree, &mut findings);
     findings.sort();

@@ -192,3 +192,21 @@ impl WordRule {
         self
     }
 }
+
+/// Spawned loops that need no supervisor: file, the looping function (or `loop`), reason.
+pub const UNSUPERVISED: &[(&str, &str, &str)] = &[
+    ("cluster/src/link/server.rs", "run", "one task of another node, whose panic the runner catches"),
+    ("server/admin/src/operations/audit.rs", "loop", "the retries of one audit record"),
+    (
+        "server/base/src/runtime/throttle.rs",
+        "give",
+        "only wakes waiting tasks; it belongs to a thread, which has no supervisor",
+    ),
+    ("server/engine/src/routing/servers/intake.rs", "empty_lane", "belongs to one stream"),
+    ("server/engine/src/session/actor/receipts.rs", "loop", "the retries of one session"),
+    ("server/net/src/bosh/session.rs", "loop", "belongs to one BOSH session"),
+    ("server/net/src/component.rs", "run", "belongs to one connection"),
+    ("server/net/src/connection/established.rs", "run", "belongs to one connection"),
+    ("server/node/src/probes.rs", "serve", "belongs to one connection"),
+    ("server/services/src/backup/making.rs", "read", "belongs to one backup"),
+];

@@ -663,6 +663,27 @@ groups:
           description: "These files cannot be downloaded, because only nodes that are down have them."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
           runbook: deploy/alerts/README.md#althingfilesunavailable
+      - alert: AlthingPanic
+        # increase() misses a panic before the first scrape.
+        expr: >-
+          increase(althing_panics_total{job!=""}[1h]) > 0
+          or (althing_panics_total{job!=""} > 0 and time() - process_start_time_seconds{job!=""} < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "A task on {{ $labels.instance }} has panicked"
+          description: "This is a bug. Housekeeping restarts automatically, but a session or request may have failed. Search the log for panicked."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingpanic
+      - alert: AlthingJobFailing
+        # The slowest jobs retry every 10 minutes. A node that no longer runs a job stops counting failures.
+        expr: >-
+          increase(althing_job_failures_total{job!=""}[15m]) > 0
+          unless changes(althing_job_last_success_timestamp_seconds{job!=""}[15m]) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "The periodic job {{ $labels.task }} keeps failing on {{ $labels.instance }}"
+          description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
       - alert: AlthingMemoryNearLimit
         expr: >-
           process_resident_memory_bytes{job!=""} / on (job, namespace, instance) group_left ()

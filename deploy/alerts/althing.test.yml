@@ -1353,3 +1353,47 @@ tests:
               description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit
               runbook: deploy/alerts/README.md#althingmemorynearlimit
+
+  - name: "AlthingPanic: before the first scrape, and later"
+    interval: 1m
+    input_series:
+      - { series: 'althing_panics_total{job="althing",namespace="chat",instance="a"}', values: '1x80 2x10' }
+      - { series: 'process_start_time_seconds{job="althing",namespace="chat",instance="a"}', values: '0x90' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: AlthingPanic
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "A task on a has panicked"
+              description: "This is a bug. Housekeeping restarts automatically, but a session or request may have failed. Search the log for panicked."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingpanic
+      - { eval_time: 70m, alertname: AlthingPanic, exp_alerts: [] }
+      - eval_time: 85m
+        alertname: AlthingPanic
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "A task on a has panicked"
+              description: "This is a bug. Housekeeping restarts automatically, but a session or request may have failed. Search the log for panicked."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingpanic
+
+  - name: "AlthingJobFailing: a always fails, b also succeeds, c failed once and handed the job over"
+    interval: 1m
+    input_series:
+      - { series: 'althing_job_failures_total{job="althing",namespace="chat",instance="a",task="upload_expiry"}', values: '0x9 1x9 2x9 3x9 4x9' }
+      - { series: 'althing_job_last_success_timestamp_seconds{job="althing",namespace="chat",instance="a",task="upload_expiry"}', values: '0x49' }
+      - { series: 'althing_job_failures_total{job="althing",namespace="chat",instance="b",task="upload_expiry"}', values: '0+1x49' }
+      - { series: 'althing_job_last_success_timestamp_seconds{job="althing",namespace="chat",instance="b",task="upload_expiry"}', values: '0+60x49' }
+      - { series: 'althing_job_failures_total{job="althing",namespace="chat",instance="c",task="upload_expiry"}', values: '0x9 1x39' }
+      - { series: 'althing_job_last_success_timestamp_seconds{job="althing",namespace="chat",instance="c",task="upload_expiry"}', values: '0x49' }
+    alert_rule_test:
+      - { eval_time: 25m, alertname: AlthingJobFailing, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: AlthingJobFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, task: upload_expiry }
+            exp_annotations:
+              summary: "The periodic job upload_expiry keeps failing on a"
+              description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing

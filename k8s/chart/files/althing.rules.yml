@@ -67,7 +67,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has no contact with the leader of the Raft group {{ $labels.group }}"
-          description: "This node is cut off and serves nobody, while the others continue. Check its network, its clock and its certificate (althing check-config)."
+          description: "This node is partitioned from the cluster and is not serving clients, while the others continue. Check its network, its clock and its certificate (althing check-config)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
           runbook: deploy/alerts/README.md#althingraftnodewithoutleader
       - alert: AlthingRaftTwoLeaders
@@ -78,7 +78,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has two leaders"
-          description: "One leader is cut off, or the nodes are two clusters. Compare althing cluster status on both."
+          description: "One leader is partitioned, or the nodes have formed two clusters (split brain). Compare althing cluster status on both."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrafttwoleaders
           runbook: deploy/alerts/README.md#althingrafttwoleaders
       - alert: AlthingRaftQuorumLost
@@ -91,8 +91,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} has lost the majority of its replicas"
-          description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
+          summary: "{{ $labels.job }} has lost quorum"
+          description: "The service is down because no node can reach a majority of the replicas. Start the missing ones."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
           runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
@@ -106,8 +106,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }} stops if one more replica fails"
-          description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+          summary: "{{ $labels.job }} will lose quorum if one more replica fails"
+          description: "A replica has been down, drained or unreachable for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
           runbook: deploy/alerts/README.md#althingraftnofaulttolerance
       - alert: AlthingRaftLeaderFlapping
@@ -119,7 +119,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The leader of the Raft group {{ $labels.group }} changed at least 4 times in 15 minutes"
-          description: "Heartbeats arrive too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
+          description: "Heartbeats are arriving too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftleaderflapping
           runbook: deploy/alerts/README.md#althingraftleaderflapping
       - alert: AlthingRaftFollowerLag
@@ -131,7 +131,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is more than 10,000 entries behind in the Raft group {{ $labels.group }}"
-          description: "Wait if the lag shrinks. Otherwise the node's disk, CPU or link is too slow."
+          description: "Wait if the lag is shrinking. Otherwise the node's disk, CPU or link is too slow."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftfollowerlag
           runbook: deploy/alerts/README.md#althingraftfollowerlag
       - alert: AlthingRaftProposalSlow
@@ -144,7 +144,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1% of the commits in the Raft group {{ $labels.group }} take more than 0.5 s"
-          description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link of a majority: compare the panels 'Store time' and 'Link queues' of the replicas."
+          description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the panels 'Store time' and 'Link queues' of the replicas."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
           runbook: deploy/alerts/README.md#althingraftproposalslow
 
@@ -169,7 +169,7 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No node of {{ $labels.job }} serves clients"
+          summary: "No node of {{ $labels.job }} is serving clients"
           description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
           runbook: deploy/alerts/README.md#althingnobodyserves
@@ -181,8 +181,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not serve clients"
-          description: "The node has no lease from the leader. It is cut off, has not joined within five minutes, or was drained or removed and still runs."
+          summary: "{{ $labels.instance }} is not serving clients"
+          description: "The node has no lease from the leader. It is partitioned, has not joined within five minutes, or was drained or removed and is still running."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodenotserving
           runbook: deploy/alerts/README.md#althingnodenotserving
       - alert: AlthingDrainWaits
@@ -192,8 +192,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has waited for 10 minutes to be drained"
-          description: "The cluster cannot spare this node, usually because another replica is down or behind."
+          summary: "{{ $labels.instance }} has been waiting 10 minutes to be drained"
+          description: "Stopping this node would break quorum, usually because another replica is down or behind."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdrainwaits
           runbook: deploy/alerts/README.md#althingdrainwaits
       - alert: AlthingNodeSuspendedOften
@@ -212,7 +212,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes of {{ $labels.job }} failed at least twice in 30 minutes"
-          description: "Nodes crashed or were cut off, and their sessions ended. A node that stops in order does not count."
+          description: "Nodes crashed or were partitioned, and their sessions ended. Graceful shutdowns do not count."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesdown
           runbook: deploy/alerts/README.md#althingnodesdown
       - alert: AlthingLinkDown
@@ -224,7 +224,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot connect to {{ $labels.peer }}"
-          description: "Both nodes run, but one cannot connect to the other; its log says why."
+          description: "Both nodes are running, but one cannot connect to the other; its log says why."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkdown
           runbook: deploy/alerts/README.md#althinglinkdown
       - alert: AlthingLinkFlapping
@@ -234,7 +234,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps reconnecting to {{ $labels.peer }} (lane {{ $labels.lane }})"
-          description: "The connection breaks about once a minute. Nothing is lost, but stanzas are late."
+          description: "The connection breaks about once a minute. Nothing is lost, but stanzas are delayed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkflapping
           runbook: deploy/alerts/README.md#althinglinkflapping
       - alert: AlthingLinkCongested
@@ -243,8 +243,8 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "More than 8 MiB wait on {{ $labels.instance }} to be sent to {{ $labels.peer }} (lane {{ $labels.lane }})"
-          description: "The peer is stuck or overloaded, or the network is full. At 16 MiB, senders get errors."
+          summary: "More than 8 MiB are queued on {{ $labels.instance }} for {{ $labels.peer }} (lane {{ $labels.lane }})"
+          description: "The peer is stuck or overloaded, or the network is saturated. At 16 MiB, senders get errors."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkcongested
           runbook: deploy/alerts/README.md#althinglinkcongested
       - alert: AlthingTasksRefused
@@ -256,7 +256,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The nodes of {{ $labels.job }} refuse more than 1% of the tasks from other nodes"
+          summary: "The nodes of {{ $labels.job }} are rejecting more than 1% of the tasks from other nodes"
           description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
           runbook: deploy/alerts/README.md#althingtasksrefused
@@ -268,8 +268,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The route tables of the nodes of {{ $labels.job }} differ"
-          description: "A node does not apply the Raft log (AlthingRaftFollowerLag), or this is a bug."
+          summary: "Route tables differ between the nodes of {{ $labels.job }}"
+          description: "A node is not applying the Raft log (AlthingRaftFollowerLag), or this is a bug."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroutesdiffer
           runbook: deploy/alerts/README.md#althingroutesdiffer
 
@@ -282,8 +282,8 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "No node of {{ $labels.job }} answers Prometheus any more"
-          description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert ends after six hours."
+          summary: "Prometheus cannot scrape any node of {{ $labels.job }}"
+          description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert resolves after six hours."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingabsent
           runbook: deploy/alerts/README.md#althingabsent
       - alert: AlthingNotScraped
@@ -293,8 +293,8 @@ groups:
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "Prometheus has no metrics of Althing"
-          description: "No node has answered for 15 minutes. After an installation, check that the pods run, that Prometheus lists them as targets, and that the NetworkPolicy admits the namespace of Prometheus."
+          summary: "Prometheus has no Althing metrics"
+          description: "No node has responded for 15 minutes. After an installation, check that the pods are running, that Prometheus lists them as targets, and that the NetworkPolicy admits the Prometheus namespace."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnotscraped
           runbook: deploy/alerts/README.md#althingnotscraped
       - alert: AlthingServiceFlapping
@@ -313,8 +313,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer Prometheus"
-          description: "The process is down or crashes while it starts, or the network to it has failed."
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          description: "The process is down, crashing on startup, or unreachable."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
           runbook: deploy/alerts/README.md#althingnodeunreachable
       - alert: AlthingRestartsOften
@@ -334,8 +334,8 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The nodes of {{ $labels.job }} have run different versions for an hour"
-          description: "An upgrade has stopped halfway. kubectl rollout status shows what it waits for."
+          summary: "The nodes of {{ $labels.job }} have been running different versions for an hour"
+          description: "An upgrade has stopped halfway. kubectl rollout status shows what it is waiting for."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingversionskew
           runbook: deploy/alerts/README.md#althingversionskew
       - alert: AlthingReloadFailed
@@ -345,7 +345,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refused its new configuration and uses the old one"
+          summary: "{{ $labels.instance }} rejected its new configuration and is still using the old one"
           description: "The node still works, but a restart would fail. althing check-config and the log name the error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingreloadfailed
           runbook: deploy/alerts/README.md#althingreloadfailed
@@ -379,8 +379,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than half of the logins to {{ $labels.job }} fail"
-          description: "Somebody guesses passwords, or a client keeps trying an old one. The log has the account and address of each attempt (login failed)."
+          summary: "More than half of the logins to {{ $labels.job }} are failing"
+          description: "Someone is guessing passwords, or a client keeps retrying an old one. The log has the account and address of each attempt (login failed)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsfail
           runbook: deploy/alerts/README.md#althingloginsfail
       - alert: AlthingLoginsUnavailable
@@ -390,7 +390,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} cannot check logins"
-          description: "The store fails (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or a source of accounts fails (AlthingAccountSourceFails)."
+          description: "The store is failing (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or an account source is failing (AlthingAccountSourceFails)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsunavailable
           runbook: deploy/alerts/README.md#althingloginsunavailable
       - alert: AlthingAccountSourceFails
@@ -399,8 +399,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "A source of accounts ({{ $labels.source }}) of {{ $labels.job }} fails"
-          description: "A directory, issuer or web service gives no usable answer. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
+          summary: "An account source ({{ $labels.source }}) of {{ $labels.job }} is failing"
+          description: "A directory, token issuer or web service is not returning usable responses. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingaccountsourcefails
           runbook: deploy/alerts/README.md#althingaccountsourcefails
       - alert: AlthingSessionSetupSlow
@@ -413,7 +413,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1% of the logins to {{ $labels.job }} take more than 2.5 s"
-          description: "This ends by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
+          description: "This resolves by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
           runbook: deploy/alerts/README.md#althingsessionsetupslow
       - alert: AlthingMessagesSlow
@@ -425,7 +425,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "10% of the messages of ordinary users on {{ $labels.instance }} wait more than 0.5 s"
+          summary: "10% of ordinary users' messages on {{ $labels.instance }} wait more than 0.5 s"
           description: "Even users who send one message at a time wait for the store. Run althing stats --top on each node."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmessagesslow
           runbook: deploy/alerts/README.md#althingmessagesslow
@@ -446,7 +446,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} rejects connections ({{ $labels.reason }})"
+          summary: "{{ $labels.instance }} is rejecting connections ({{ $labels.reason }})"
           description: "New clients cannot connect, because a limit is reached or a PROXY header is missing."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsrejected
           runbook: deploy/alerts/README.md#althingconnectionsrejected
@@ -456,8 +456,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} drops stanzas ({{ $labels.reason }})"
-          description: "Stanzas do not reach their receivers, because sessions cannot keep up or answers form a loop."
+          summary: "{{ $labels.instance }} is dropping stanzas ({{ $labels.reason }})"
+          description: "Stanzas are not reaching their recipients because sessions cannot keep up or responses are looping."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstanzasdropped
           runbook: deploy/alerts/README.md#althingstanzasdropped
       - alert: AlthingMailboxesFull
@@ -466,8 +466,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Mailboxes of sessions on {{ $labels.instance }} are full"
-          description: "Senders are told that the receiver cannot take more. One account is being flooded, or the node is short of CPU."
+          summary: "Session mailboxes on {{ $labels.instance }} are full"
+          description: "Senders are getting resource-constraint errors. One account is being flooded, or the node is short of CPU."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmailboxesfull
           runbook: deploy/alerts/README.md#althingmailboxesfull
       - alert: AlthingSlowConsumers
@@ -476,7 +476,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
-          description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is full."
+          description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is saturated."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
           runbook: deploy/alerts/README.md#althingslowconsumers
       - alert: AlthingRoomRequestsWait
@@ -487,8 +487,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Stanzas on {{ $labels.instance }} keep waiting for their rooms"
-          description: "Users of this node enter rooms and see their messages late. After about a minute, a waiting stanza returns as an error."
+          summary: "Room stanzas are backing up on {{ $labels.instance }}"
+          description: "Room joins and messages are delayed for users on this node. After about a minute, queued stanzas bounce."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroomrequestswait
           runbook: deploy/alerts/README.md#althingroomrequestswait
       - alert: AlthingOutboxNearlyFull
@@ -498,8 +498,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "An outbox of {{ $labels.job }} for another server is more than 80% full"
-          description: "Messages to this server will soon return as errors. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
+          summary: "A federation outbox of {{ $labels.job }} is more than 80% full"
+          description: "Messages to a remote server will soon bounce. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxnearlyfull
           runbook: deploy/alerts/README.md#althingoutboxnearlyfull
       - alert: AlthingOutboxesStuck
@@ -510,8 +510,8 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "Messages of {{ $labels.job }} wait for other servers, and none has been sent for 30 minutes"
-          description: "At least 100 messages wait, and no other server accepts anything. The cause is probably here: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
+          summary: "{{ $labels.job }} has messages queued for remote servers and has sent none for 30 minutes"
+          description: "At least 100 messages are queued, and no remote server is accepting any. The cause is probably local: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxesstuck
           runbook: deploy/alerts/README.md#althingoutboxesstuck
       - alert: AlthingWebhookLag
@@ -521,7 +521,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Events of {{ $labels.job }} have waited for a webhook for more than 5 minutes"
+          summary: "Webhook delivery from {{ $labels.job }} is more than 5 minutes behind"
           description: "Nothing is lost yet. althing webhook list names the webhook and its last error; without an error, the endpoint is too slow, or a replay is under way."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhooklag
           runbook: deploy/alerts/README.md#althingwebhooklag
@@ -530,7 +530,7 @@ groups:
           sum by (job, namespace) (increase(althing_webhook_gaps_total{job!=""}[1h])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Events of {{ $labels.job }} were deleted before a webhook got them"
+          summary: "Events of {{ $labels.job }} were deleted before a webhook received them"
           description: "An application has missed events; althing webhook list shows which one."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhookgap
           runbook: deploy/alerts/README.md#althingwebhookgap
@@ -540,7 +540,7 @@ groups:
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate for clients on {{ $labels.instance }} has less than 7 days left"
+          summary: "The client-facing certificate on {{ $labels.instance }} expires in less than 7 days"
           description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
           runbook: deploy/alerts/README.md#althingcertificateexpires
@@ -550,7 +550,7 @@ groups:
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate for other nodes on {{ $labels.instance }} has less than 14 days left"
+          summary: "The cluster certificate on {{ $labels.instance }} expires in less than 14 days"
           description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
           runbook: deploy/alerts/README.md#althingclustercertificateexpires
@@ -562,7 +562,7 @@ groups:
           increase(althing_storage_errors_total{job!=""}[5m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Reads or writes of the store fail on {{ $labels.instance }}"
+          summary: "Store reads or writes are failing on {{ $labels.instance }}"
           description: "The disk has failed, data is damaged, or the store's queue is full; the log says which."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageerrors
           runbook: deploy/alerts/README.md#althingstorageerrors
@@ -574,7 +574,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} gets no answers from the store"
+          summary: "The store is not responding to {{ $labels.instance }}"
           description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
           runbook: deploy/alerts/README.md#althingstorageunavailable
@@ -584,7 +584,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "Less than storage.reserve_mib is free. Enlarge the volume; never delete files of the data directory."
+          description: "Less than storage.reserve_mib is free. Expand the volume; never delete files in the data directory."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefull
           runbook: deploy/alerts/README.md#althingstoragefull
       - alert: AlthingStorageFillsUp
@@ -596,7 +596,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          description: "At the rate of the last six hours, the store will soon refuse new data. Enlarge the volume."
+          description: "At the rate of the last six hours, the store will soon refuse new data. Expand the volume."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefillsup
           runbook: deploy/alerts/README.md#althingstoragefillsup
       - alert: AlthingStorageSlow
@@ -609,7 +609,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1% of the writes on {{ $labels.instance }} take more than 0.5 s"
-          description: "Most of the time of a write is the flush to the disk. Give the node a disk of its own, preferably one whose cache is protected against power loss."
+          description: "Write latency is mostly fsync time. Give the node a dedicated disk, preferably with power-loss protection."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageslow
           runbook: deploy/alerts/README.md#althingstorageslow
       - alert: AlthingStorageQueueLong
@@ -649,7 +649,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} lacks copies of uploaded files and does not catch up"
+          summary: "{{ $labels.instance }} is missing copies of uploaded files and is not catching up"
           description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
           runbook: deploy/alerts/README.md#althingfilecopiesmissing
@@ -659,10 +659,31 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "No running node of {{ $labels.job }} has some of the uploaded files"
+          summary: "Some uploaded files are not on any running node of {{ $labels.job }}"
           description: "These files cannot be downloaded, because only nodes that are down have them."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
           runbook: deploy/alerts/README.md#althingfilesunavailable
+      - alert: AlthingPanic
+        # increase() misses a panic before the first scrape.
+        expr: >-
+          increase(althing_panics_total{job!=""}[1h]) > 0
+          or (althing_panics_total{job!=""} > 0 and time() - process_start_time_seconds{job!=""} < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "A task on {{ $labels.instance }} has panicked"
+          description: "This is a bug. Housekeeping restarts automatically, but a session or request may have failed. Search the log for panicked."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingpanic
+      - alert: AlthingJobFailing
+        # The slowest jobs retry every 10 minutes. A node that no longer runs a job stops counting failures.
+        expr: >-
+          increase(althing_job_failures_total{job!=""}[15m]) > 0
+          unless changes(althing_job_last_success_timestamp_seconds{job!=""}[15m]) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "The periodic job {{ $labels.task }} keeps failing on {{ $labels.instance }}"
+          description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
       - alert: AlthingMemoryNearLimit
         expr: >-
           process_resident_memory_bytes{job!=""} / on (job, namespace, instance) group_left ()
@@ -670,7 +691,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses more than 85% of its memory"
+          summary: "{{ $labels.instance }} is using more than 85% of its memory"
           description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit
           runbook: deploy/alerts/README.md#althingmemorynearlimit
@@ -681,8 +702,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses more than 80% of its file descriptors"
-          description: "Each connection needs one. Raise the hard limit of open files (for containers, in the runtime), or add nodes."
+          summary: "{{ $labels.instance }} is using more than 80% of its file descriptors"
+          description: "Each connection needs one. Raise the hard limit on open files (for containers, in the runtime), or add nodes."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfiledescriptorsnearlimit
           runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
 
@@ -718,8 +739,8 @@ groups:
           max by (job, namespace) (max_over_time(althing_database_full{job!=""}[5m])) == 1
         labels: { severity: critical }
         annotations:
-          summary: "The disk of the database of {{ $labels.job }} is full"
-          description: "New messages, accounts and contacts are refused. Enlarge the disk of the database; never delete files of pg_wal."
+          summary: "The database disk of {{ $labels.job }} is full"
+          description: "New messages, accounts and contacts are refused. Expand the database disk; never delete files in pg_wal."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasefull
           runbook: deploy/alerts/README.md#althingdatabasefull
       - alert: AlthingDatabaseLostCommits
@@ -728,7 +749,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The database of {{ $labels.job }} has lost acknowledged data"
-          description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
+          description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
           runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - alert: AlthingDatabaseNotDurable
@@ -738,7 +759,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "A crash or a failover of the database of {{ $labels.job }} can lose acknowledged data"
+          summary: "A database crash or failover could lose data that {{ $labels.job }} has acknowledged"
           description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
           runbook: deploy/alerts/README.md#althingdatabasenotdurable
@@ -749,8 +770,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Transactions of {{ $labels.instance }} keep failing"
-          description: "Messages are late, and may end with an error. Usually locks time out. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
+          summary: "Database transactions on {{ $labels.instance }} keep failing"
+          description: "Messages are delayed and may bounce, usually because of lock timeouts. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseretries
           runbook: deploy/alerts/README.md#althingdatabaseretries
       - alert: AlthingDatabaseConnectionFlapping
@@ -762,6 +783,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps reconnecting to the database"
-          description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+          description: "The write connection breaks about once a minute or more often. Nothing is lost, but messages are delayed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
           runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping

@@ -30,7 +30,7 @@ fullnameOverride: ""
 # Further keys of althing.toml, by section: docs/reference/config.md. They win over those that the chart sets.
 # A change restarts the pods one at a time. Example: { xmpp: { admins: [alice@example.org] } }
 config: {}
-# Secrets whose keys become the files /etc/althing/secrets/SECRET/KEY, for keys such as `secret_file`.
+# Secrets whose keys become the files /etc/althing/secrets/SECRET/KEY, for keys such as `secret_file` and `events.webhook_ca`.
 extraSecrets: []
 # Further environment variables of the servers and jobs.
 extraEnv: []
@@ -193,7 +193,7 @@ backup:
     # Empty: Amazon S3.
     endpoint: ""
     region: us-east-1
-    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty: the role of the service account.
     existingSecret: ""
   resources:
     requests: { cpu: 100m, memory: 128Mi }

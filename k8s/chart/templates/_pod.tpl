@@ -147,9 +147,11 @@ containers:
       - name: AWS_ENDPOINT_URL
         value: {{ quote . }}
       {{- end }}
+      {{- with $bucket.existingSecret }}
     envFrom:
       - secretRef:
-          name: {{ required "backup.bucket.url needs backup.bucket.existingSecret" $bucket.existingSecret }}
+          name: {{ . }}
+      {{- end }}
       {{- end }}
     resources:
       {{- toYaml $root.Values.backup.resources | nindent 6 }}

@@ -125,6 +125,13 @@ spec:
     # The bucket for backups.
     - ports:
         - { protocol: TCP, port: {{ include "althing.urlPort" .Values.backup.bucket.endpoint }} }
+    {{- if not .Values.backup.bucket.existingSecret }}
+    # The agent of EKS Pod Identity.
+    - to:
+        - ipBlock: { cidr: 169.254.170.23/32 }
+      ports:
+        - { protocol: TCP, port: 80 }
+    {{- end }}
     {{- end }}
     {{- with $policy.extraEgress }}
     {{- toYaml . | nindent 4 }}

@@ -364,6 +364,22 @@ def test_numbers_stay_texts_and_the_platform_can_choose_the_user():
     assert configuration(objects)["cluster"]["listen"] == "[::]:5275"
 
 
+def test_backups_with_a_role_need_no_secret():
+    objects = render({"backup": {"enabled": True, "bucket": {"url": "s3://backups/chat"}}})
+    job = json.dumps(objects["CronJob", f"{NAME}-backup"])
+    assert "AWS_REGION" in job and "envFrom" not in job
+    assert objects["NetworkPolicy", f"{NAME}-jobs"]["spec"]["egress"][-1]["ports"] == [{"protocol": "TCP", "port": 80}]
+
+
+def test_the_manuals_values_mount_the_ca_for_webhooks():
+    [values] = [block for block in (ROOT / "k8s/README.md").read_text().split("\n\n") if "webhook_ca:" in block]
+    objects = render(yaml.safe_load(values))
+    [config] = [one["data"]["althing.toml"] for one in objects.values() if "althing.toml" in one.get("data", {})]
+    [server] = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"]
+    folder = os.path.dirname(tomllib.loads(config)["events"]["webhook_ca"])
+    assert folder in [mount["mountPath"] for mount in server["volumeMounts"]]
+
+
 def test_servers_and_jobs_reach_their_own_buckets_and_database(default, everything):
     assert open_ports(default["NetworkPolicy", NAME]) == {53}
     assert open_ports(everything["NetworkPolicy", NAME]) == {53, 443, 5432, 5433, 5434}

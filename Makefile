@@ -16,6 +16,9 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
               api:docs/reference/api.md openapi:docs/reference/openapi.json \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
 
+# The services of the tests are on loopback, where a developer's proxy cannot reach them.
+export no_proxy := localhost,127.0.0.0/8,$(or $(no_proxy),$(NO_PROXY))
+
 # nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.
 NEXTEST ?= $(shell command -v cargo-nextest)
 RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
@@ -64,7 +67,7 @@ test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests 
 		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
-ALL_TESTS := test test-cluster test-federation test-postgres simulation nemesis nemesis-federation clients ops
+ALL_TESTS := test test-cluster test-federation test-postgres simulation nemesis nemesis-federation clients http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -276,6 +279,13 @@ test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pe
 
 test-check: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test althing check against dnsmasq, nginx and coturn (root; needs these packages)
 	$(VENV)/bin/python -m pytest tests/interop/check -q
+
+.PHONY: http-test
+http-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test webhooks and filters with nginx, Express and Tinyproxy (root; installs them)
+	@for pair in nginx:nginx-light tinyproxy:tinyproxy-bin npm:npm; do command -v $${pair%:*} >/dev/null || \
+		{ apt-get update -qq && apt-get install -y -qq --no-install-recommends $${pair#*:}; } || exit 1; done
+	cd tests/interop/receivers && { npm ls >/dev/null 2>&1 || npm ci --silent; }
+	$(VENV)/bin/python -m pytest tests/interop/receivers -q
 
 directory-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the synchronization with OpenLDAP and Samba (root; installs them)
 	$(VENV)/bin/python -m pytest tests/interop/directories -q

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 
 import pytest
 
@@ -131,7 +132,7 @@ def test_an_endpoint_that_hangs_delays_neither_chat_nor_other_webhooks(chat):
 def test_an_event_that_is_always_refused_can_be_skipped_alone_and_replayed(chat):
     chat.send("one", "two", "poison", "three")
     with chat.receiver as receiver:
-        receiver.answer = lambda request: 400 if b"poison" in request.body else 204
+        receiver.answer = lambda request: 500 if b"poison" in request.body else 204
         is_alone = lambda request: [event["data"]["body"] for event in request.events] == ["poison"]
         until(lambda: any(map(is_alone, receiver.requests)), "the refused event is sent alone")
         previous = chat.command("skip", "--count", "1").split()[-1]
@@ -142,6 +143,74 @@ def test_an_event_that_is_always_refused_can_be_skipped_alone_and_replayed(chat)
     assert len(receiver.unique()) == 4
     accepted = [request.headers["webhook-id"] for request in receiver.requests if request.is_accepted]
     assert len(set(accepted)) == len(accepted)
+
+
+@pytest.mark.parametrize("status", [413, 403])
+def test_an_event_whose_content_is_rejected_arrives_without_it(chat, status):
+    """As in kentcdodds/kody#1582, an event is too large because it has the text twice."""
+    with chat.receiver as receiver:
+        receiver.answer = lambda request: status if len(request.body) > 100 * 1024 else 204
+        ids = chat.send("one", "x" * 55_000, "two")
+        events = [event["data"] for event in receiver.wait_for(3)]
+    assert [(event["id"], event.get("body")) for event in events] == list(zip(ids, ["one", None, "two"]))
+    assert sorted(events[1]["omitted"]) == ["body", "json", "xml"] and "omitted" not in events[2]
+    chat.node.until_logged("only without its content")
+
+
+@pytest.mark.parametrize(
+    ("status", "retry_after", "seconds"),
+    [(429, "1", 1), (503, "Sun, 06 Nov 1994 08:49:38 GMT", 1), (429, "0", 0.25), (503, "soon", 0.25)],
+)
+def test_a_busy_endpoint_gets_its_delay_and_no_smaller_batches(chat, status, retry_after, seconds):
+    """The header is ignored in hargata/lubelog#1279, and jitter undercuts it in Cap-go/capgo.app#2244."""
+    times, are_sent = [], threading.Event()
+
+    def answer(_):
+        are_sent.wait(TIMEOUT_S)
+        times.append(time.monotonic())
+        return status if len(times) < 3 else 204
+
+    with chat.receiver as receiver:
+        receiver.answer = answer
+        receiver.headers = {"Retry-After": retry_after, "Date": "Sun, 06 Nov 1994 08:49:37 GMT"}
+        chat.send(*"abcd")
+        chat.until_status(lambda webhook: webhook["lag"] >= 4)
+        are_sent.set()
+        chat.expect(*"abcd")
+    assert len(times) == 3 and times[1] - times[0] >= seconds
+
+
+def test_the_error_for_a_status_names_the_fix(chat):
+    fixes = {
+        301: "final URL",  # devlikeapro/waha#112, bear/ronkyuu#12
+        302: "final URL",  # woocommerce/woocommerce#21490
+        307: "final URL",  # pppscn/SmsForwarder#640
+        308: "final URL",  # triggerdotdev/trigger.dev#543
+        410: "remove the webhook",
+        415: "as JSON",
+    }
+    with chat.receiver as receiver:
+        for status, fix in fixes.items():
+            receiver.answer = lambda _, status=status: status
+            error = chat.api.post(f"/v1/webhooks/{chat.name}/test", {})["error"]
+            assert str(status) in error and fix in error
+    assert len(receiver.requests) == len(fixes)
+
+
+def test_a_private_ca_is_added_and_renewed_without_a_restart(tmp_path):
+    address = free_address()
+    ca = Authority(tmp_path / "private")
+    ca.issue([address])
+    with Node(tmp_path, CONFIG) as node, Receiver(address, ca.directory) as receiver:
+        chat = Chat(node, receiver)
+        node.configure("events.webhook_ca = 'webhook-ca.pem'")
+        node.run("reload")
+        assert "events.webhook_ca cannot be read" in chat.command("test", fails=True)
+        (tmp_path / "webhook-ca.pem").write_text(node.ca.path.read_text())
+        chat.send("one")
+        chat.until_status(lambda status: "no TLS connection" in (status["last_error"] or ""))
+        (tmp_path / "webhook-ca.pem").write_text(ca.path.read_text())
+        chat.expect("one")
 
 
 def test_skip_drops_all_that_waits_and_replay_sends_the_whole_log(chat):

@@ -50,6 +50,7 @@ class Receiver:
         self.requests: list[Request] = []
         # Returns the status of the answer, or None to close the connection without one.
         self.answer: Callable[[Request], int | None] = lambda request: 204
+        self.headers = {"Location": "/elsewhere"}
         self._server: http.server.ThreadingHTTPServer | None = None
 
     def subscribe(self, node: Node, events: str, name: str | None = None) -> str:
@@ -87,8 +88,9 @@ class Receiver:
                     self.close_connection = True
                     return
                 request.is_accepted = 200 <= status < 300
-                self.send_response(status)
-                self.send_header("Location", "/elsewhere")
+                self.send_response_only(status)
+                for name, value in receiver.headers.items():
+                    self.send_header(name, value)
                 self.send_header("Content-Length", "0")
                 self.end_headers()
 

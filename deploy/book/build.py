@@ -2,14 +2,17 @@
 
 The navigation is the section "Documentation" of README.md: each table is a part, and each row a group of pages.
 Pages and the files that they link keep their paths, so the same links work in the repository and on the site.
+redirects.txt keeps the addresses of earlier releases working.
 """
 
+import posixpath
 import re
 import shutil
 import subprocess
 import sys
 from html.parser import HTMLParser
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 HERE = Path(__file__).resolve().parent
@@ -36,6 +39,26 @@ def navigation() -> list[str]:
     return PAGE_LINK.findall(summary((ROOT / "README.md").read_text()))
 
 
+class Redirect(NamedTuple):
+    """A line of redirects.txt."""
+
+    old: str
+    new: str
+    has_stub: bool
+
+
+def redirects() -> list[Redirect]:
+    """The pages and headings that have moved since a release."""
+    rows = (line.split() for line in (HERE / "redirects.txt").read_text().splitlines() if line and line[0] != "#")
+    return [Redirect(old, new, flags == ["stub"]) for old, new, *flags in rows]
+
+
+def redirect_table() -> str:
+    """mdBook's settings for the redirects. Targets are relative, so the site can be served under any path."""
+    rows = (f'"/{old}" = "{posixpath.relpath(new, posixpath.dirname(old))}"\n' for old, new, _ in redirects())
+    return "\n[output.html.redirect]\n" + "".join(rows).replace(".md", ".html")
+
+
 def stage() -> None:
     """Copies the pages, and the pictures and other files that they link, to where mdBook reads them."""
     shutil.rmtree(SOURCE, ignore_errors=True)
@@ -48,8 +71,8 @@ def stage() -> None:
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(file, copy)
     (SOURCE / "src/SUMMARY.md").write_text(summary((ROOT / "README.md").read_text()))
-    for name in ("book.toml", "style.css"):
-        shutil.copy(HERE / name, SOURCE)
+    (SOURCE / "book.toml").write_text((HERE / "book.toml").read_text() + redirect_table())
+    shutil.copy(HERE / "style.css", SOURCE)
 
 
 class Page(HTMLParser):

@@ -10,6 +10,8 @@ from harness.node import ROOT, binary
 from harness.slix import SlixClient
 
 BOOK = runpy.run_path(str(ROOT / "deploy/book/build.py"))
+REDIRECTS = BOOK["redirects"]()
+STUBS = [redirect.old for redirect in REDIRECTS if redirect.has_stub]
 
 
 def pages():
@@ -42,7 +44,29 @@ def test_links_lead_to_existing_files_and_headings():
 
 def test_each_page_is_in_the_navigation_once():
     names = [str(page.relative_to(ROOT)) for page in pages()]
-    assert sorted(BOOK["navigation"]()) == sorted(names), 'see "Documentation" in README.md'
+    assert sorted(BOOK["navigation"]() + STUBS) == sorted(names), 'see "Documentation" in README.md'
+
+
+def test_addresses_from_earlier_releases_still_work():
+    navigation = BOOK["navigation"]()
+    for old, new, _ in REDIRECTS:
+        page, _, anchor = new.partition("#")
+        assert page in navigation and anchor in {"", *anchors(ROOT / page)}, f"update {old} in redirects.txt"
+        stub, _, old_anchor = old.partition("#")
+        if stub in STUBS:
+            link = re.escape(os.path.relpath(new, os.path.dirname(stub)))
+            start = f'<a id="{old_anchor}"></a>' if old_anchor else ""
+            assert re.search(rf"{start}\[.*\]\({link}\)", prose(ROOT / stub)), f"{old} must link to {new}"
+
+
+def test_pages_named_in_sources_and_deployment_files_exist():
+    patterns = ("server/**/*.rs", "cluster/**/*.rs", "deploy/*/*.toml", "deploy/*/*.y*ml", "k8s/chart/**/*.*")
+    broken = []
+    for file in (file for pattern in patterns for file in ROOT.glob(pattern)):
+        for page, anchor in re.findall(r"((?:docs|deploy|k8s)/[\w/-]+\.md)(?:#([\w-]+))?", file.read_text()):
+            if not (ROOT / page).exists() or (anchor and anchor not in anchors(ROOT / page)):
+                broken.append(f"{file.relative_to(ROOT)}: {page} {anchor}")
+    assert broken == []
 
 
 def test_the_site_is_checked_for_missing_files_and_anchors(tmp_path):

@@ -27,10 +27,10 @@ pub mod core {
 
 /// The modules: one specification each.
 pub mod modules {
+    pub use althing_admin::operations::ad_hoc::REGISTRY;
     pub use althing_engine::core::capabilities::Capabilities;
     pub use althing_engine::core::offer::{Offered, info};
     pub use althing_modules::*;
-    pub use althing_node::operations::ad_hoc::REGISTRY;
 }
 
 /// The sockets for clients, components, browsers and other servers.

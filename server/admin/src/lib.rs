@@ -1,8 +1,8 @@
 //! The administration of a node: the operations, and the HTTP API, admin socket and ad-hoc commands that call them.
 
-pub mod admin;
 pub mod admins;
 pub mod api;
+pub mod control;
 pub mod drain;
 pub mod operations;
 mod privileges;
@@ -10,10 +10,6 @@ pub mod reload;
 pub mod telemetry;
 
 use althing_engine::core::context::NodeContext;
-use althing_services::{
-    acme, backup, certificates, database, directory, domains, erasure, events, missing_keys, vcard_fields,
-    webhooks,
-};
 
 pub use reload::Reloader;
 

@@ -16,13 +16,13 @@ use althing_engine::routing::new_accounts::NewAccounts;
 use althing_modules::REGISTRY;
 use althing_net::servers::resolve::Dns;
 use althing_net::servers::trust::Authorities;
+use althing_services::certificates::{publish_certificate, warn_uncovered_domains};
+use althing_services::domains;
+use althing_services::health::Health;
 use althing_storage::StoredDomain;
 
-use super::admin::Health;
-use super::admin::protocol::ReloadReport;
 use super::admins::warn_missing_admins;
-use super::certificates::{publish_certificate, warn_uncovered_domains};
-use super::domains;
+use super::control::protocol::ReloadReport;
 use super::telemetry::LogFilter;
 
 /// Where the configuration of a node comes from.
@@ -86,7 +86,7 @@ impl Reloader {
             anyhow::anyhow!("it does not go with what takes a restart:{lines}")
         })?;
         let config = domains::add_to_reloaded(node, &change.config, stored)?;
-        super::acme::check_files(&config)?;
+        althing_services::acme::check_files(&config)?;
         let issued = node.tls().map(|served| Arc::clone(served.issued())).unwrap_or_default();
         let tls = TlsContext::of(&config, issued).context("[tls]")?.map(Arc::new);
         if let Some(tls) = &tls

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use prometheus::Registry as MetricsRegistry;
 
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::{NodeAdmin, status};
 use althing_base::config::Config;
 use althing_base::metrics::NodeMetrics;
 use althing_cluster::lease::Lease;
@@ -16,8 +18,6 @@ use althing_engine::routing::rooms::requests::LocalRooms;
 use althing_modules::REGISTRY;
 use althing_storage::Storage;
 
-use crate::admin::protocol::{Answer, Request};
-use crate::admin::{NodeAdmin, status};
 use crate::stop;
 use crate::tasks::NodeExecutor;
 

@@ -15,14 +15,14 @@ use althing_cluster::link::Links;
 use althing_cluster::link::hello::ClusterId;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{LocalRoutes, Routes};
+use althing_services::acme::{self, Copies};
 use althing_services::certificates::{publish_certificate, warn_uncovered_domains};
+use althing_services::database::{Database, ensure_unused};
+use althing_services::health::Health;
+use althing_services::identity::ensure_alone;
 use althing_storage::{EmbeddedOptions, Storage};
 
-use super::acme::{self, Copies};
-use super::admin::Health;
 use super::cluster::ClusterPart;
-use super::database::{Database, ensure_unused};
-use super::identity::ensure_alone;
 use super::tasks::NodeExecutor;
 
 /// The parts that differ between a single server and a member of a cluster.

@@ -6,7 +6,7 @@ pub use althing_services::{acme, backup, database, history, identity, missing_ke
 
 /// The admin socket, the admin port and the probes.
 pub mod admin {
-    pub use althing_admin::admin::*;
+    pub use althing_admin::control::*;
 
     pub use crate::offline;
     pub use crate::probes::{self as http, serve};

@@ -24,8 +24,7 @@ use tracing::{debug, error, warn};
 
 use althing_base::config::Http;
 use althing_cluster::descriptors;
-
-use crate::admin::health::{Check, Health};
+use althing_services::health::{Check, Health};
 
 /// Maximum size of a request head, in bytes.
 const MAX_HEAD: usize = 128 * 1024;
@@ -206,7 +205,7 @@ mod tests {
     use althing_proto::time::Timestamp;
 
     use super::*;
-    use crate::admin::probe::get;
+    use althing_admin::control::probe::get;
 
     /// Serves on a free port, requests each path in turn, and returns the status and the body of each answer.
     fn ask(prepare: impl Fn(&Health), paths: &[&str]) -> Vec<(u16, String)> {

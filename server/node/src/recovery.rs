@@ -2,9 +2,9 @@
 
 use althing_base::config::Config;
 use althing_cluster::cluster::is_recovering;
+use althing_services::identity::{CLUSTER_DIRECTORY, Identity};
 
 use super::Node;
-use super::identity::{CLUSTER_DIRECTORY, Identity};
 
 impl Node {
     /// Returns when an operator recovers the cluster from this node. The next start of the process does that.

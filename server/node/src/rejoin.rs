@@ -12,10 +12,10 @@ use althing_base::config::Config;
 use althing_cluster::cluster::MemberView;
 use althing_cluster::controller::MembershipState;
 use althing_cluster::members::Seed;
+use althing_services::identity::{CLUSTER_DIRECTORY, Identity};
 use althing_storage::embedded;
 
 use super::Node;
-use super::identity::{CLUSTER_DIRECTORY, Identity};
 
 /// The file in [`CLUSTER_DIRECTORY`] that records the removal. It is deleted last, so a crash cannot leave half of the data.
 const MARK: &str = "removed";

@@ -47,8 +47,7 @@ use althing_net::bosh::dispatch;
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
-
-use crate::backup::making::CurrentBackup;
+use althing_services::backup::making::CurrentBackup;
 
 /// How long a task waits if this node is suspended. This is longer than the time from T1 to T2, so by then the node has its lease
 /// again or has lost it. Presence is not sent again: it must either reach the sessions or find them ended. Together with
@@ -194,7 +193,7 @@ impl NodeExecutor {
             self.admit(&node, source, bind_of(&task)).await?;
             // The room or session may belong to an added domain.
             let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
-            if is_for_domain && !crate::domains::are_known_soon(&node).await {
+            if is_for_domain && !althing_services::domains::are_known_soon(&node).await {
                 return Err(TaskRefusal::Suspended);
             }
             let presence = presence_of(&task);
@@ -258,16 +257,16 @@ impl NodeExecutor {
                 return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::SendToServer(taken.await)) })));
             }
             ClusterTask::ReadHistory(_) => {
-                let samples = wire::encode(&super::history::of_node(node));
+                let samples = wire::encode(&althing_services::history::of_node(node));
                 TaskReply::ReadHistory(
                     samples.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )
             }
             ClusterTask::DrainFor(task) => {
-                TaskReply::DrainFor(Box::pin(super::operations::server::drain_for(node, task)).await)
+                TaskReply::DrainFor(Box::pin(althing_admin::operations::server::drain_for(node, task)).await)
             }
             ClusterTask::ListServerLinks(_) => {
-                let links = wire::encode(&super::admin::servers::NodeLinks::of(node));
+                let links = wire::encode(&althing_admin::control::servers::NodeLinks::of(node));
                 TaskReply::ListServerLinks(
                     links.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )
@@ -291,9 +290,9 @@ impl NodeExecutor {
                 TaskReply::ActivateBytestream(proxy65::activate_here(node, &task))
             }
             ClusterTask::FindUploads(task) => TaskReply::FindUploads(upload::find_here(node, task).await),
-            ClusterTask::BeginBackup(task) => {
-                TaskReply::BeginBackup(Box::pin(super::backup::source::begin_here(node, task.id)).await)
-            }
+            ClusterTask::BeginBackup(task) => TaskReply::BeginBackup(
+                Box::pin(althing_services::backup::source::begin_here(node, task.id)).await,
+            ),
             ClusterTask::ReadBackup(task) => {
                 TaskReply::ReadBackup(node.state::<CurrentBackup>().next(task.id).await)
             }
@@ -398,11 +397,11 @@ impl NodeExecutor {
                 TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))
             }
             ClusterTask::ReloadDomains(_) => {
-                let read = Box::pin(crate::domains::reload(node)).await;
+                let read = Box::pin(althing_services::domains::reload(node)).await;
                 TaskReply::ReloadDomains(read.map_err(|error| error.to_string()))
             }
             ClusterTask::ReloadWebhooks(_) => {
-                crate::webhooks::reload_here(node);
+                althing_services::webhooks::reload_here(node);
                 TaskReply::ReloadWebhooks(())
             }
             ClusterTask::ProbeSessions(task) => {

@@ -1,9 +1,9 @@
 //! A node for unit tests, with the state of all its parts.
 #![allow(clippy::unwrap_used, reason = "only tests use this")]
 
+use althing_admin::operations::ad_hoc::REGISTRY;
 use althing_engine::core::context::NodeContext;
 
-use crate::operations::ad_hoc::REGISTRY;
 use crate::tasks::NodeExecutor;
 
 /// Creates a node with storage in memory, the domain `localhost` and no sockets. Tests can replace its fields before they share it.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_services::health::Health;
 
-use super::admin::Health;
 use super::memory_limit;
 
 /// How often the runtime reports that it is alive (`/livez`).

@@ -3,11 +3,11 @@
 use anyhow::{bail, ensure};
 use clap::Args;
 
+use althing_admin::control::protocol::{Answer, DataUsage, Reached, Request};
+use althing_admin::control::remote::RemoteServer;
+use althing_admin::control::users::UserDetails;
+use althing_admin::control::{AdminClient, account_address};
 use althing_base::config::Config;
-use althing_node::admin::protocol::{Answer, DataUsage, Reached, Request};
-use althing_node::admin::remote::RemoteServer;
-use althing_node::admin::users::UserDetails;
-use althing_node::admin::{AdminClient, account_address};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::PurgedSender;
@@ -216,7 +216,7 @@ impl AccountAccess {
 mod tests {
     use std::sync::Arc;
 
-    use althing_node::admin::{AdminSocket, NodeAdmin, status};
+    use althing_admin::control::{AdminSocket, NodeAdmin, status};
 
     use super::*;
 

@@ -5,9 +5,9 @@ use anyhow::{Context, bail};
 use althing_base::config::{Backend, Config};
 use althing_cluster::durable::create_private;
 use althing_cluster::node_id::NodeId;
-use althing_node::admin::offline::OfflineAdmin;
-use althing_node::database::{Database, ensure_unused};
-use althing_node::identity::{Identity, ensure_alone};
+use althing_node::offline::OfflineAdmin;
+use althing_services::database::{Database, ensure_unused};
+use althing_services::identity::{Identity, ensure_alone};
 use althing_storage::{EmbeddedOptions, ListStoredDomains, Storage, StorageError};
 
 use super::node_user::as_node_user;

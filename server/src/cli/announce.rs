@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::control::protocol::{Answer, REQUEST_BYTES, Request};
 use althing_base::config::decode_text;
-use althing_node::admin::protocol::{Answer, REQUEST_BYTES, Request};
 
 use super::console::Format;
 use super::session::counted;

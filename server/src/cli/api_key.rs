@@ -6,10 +6,10 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use althing_admin::operations::Scope;
+use althing_admin::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
+use althing_admin::operations::values::Time;
 use althing_base::runtime::clock;
-use althing_node::operations::Scope;
-use althing_node::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
-use althing_node::operations::values::Time;
 
 use super::NodeOptions;
 use super::console::{Format, print_json_lines, print_line, print_next};

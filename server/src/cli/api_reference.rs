@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use althing_node::api::openapi;
-use althing_node::operations::{ErrorKind, SUBJECTS, Scope};
+use althing_admin::api::openapi;
+use althing_admin::operations::{ErrorKind, SUBJECTS, Scope};
 
 const FIELDS: &str = "\n| field | type | |\n|---|---|---|\n";
 

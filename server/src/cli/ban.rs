@@ -3,8 +3,8 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
-use althing_node::admin::bans::{BanAnswer, BanRequest, ListedBan};
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::bans::{BanAnswer, BanRequest, ListedBan};
+use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::note;
 use super::console::{Format, print_json_lines, print_line, print_next};

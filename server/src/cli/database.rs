@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::Progress;
 use super::console::print_line;

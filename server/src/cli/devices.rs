@@ -4,8 +4,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::control::protocol::{Answer, Request};
 use althing_engine::auth::devices::{ListedDevice, Revoked};
-use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::sasl::DeviceId;
 
 use super::OTHER_ANSWER;

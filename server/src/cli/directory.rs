@@ -6,10 +6,10 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_node::operations::directories::{
+use althing_admin::operations::directories::{
     AdoptAccount, Directory, DirectoryRound, ListDirectories, SyncDirectory,
 };
-use althing_node::operations::users::ListUsers;
+use althing_admin::operations::users::ListUsers;
 
 use super::NodeOptions;
 use super::console::{Format, print_line, print_next};

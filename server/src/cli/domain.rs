@@ -4,7 +4,7 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_node::operations::domains::{Domain, DomainState, ListDomains, PutDomain, RemoveDomain};
+use althing_admin::operations::domains::{Domain, DomainState, ListDomains, PutDomain, RemoveDomain};
 
 use super::NodeOptions;
 use super::backup::note;

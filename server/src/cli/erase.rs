@@ -4,9 +4,9 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 
-use althing_node::operations::rooms::RemoveRoomMessage;
-use althing_node::operations::users::{EraseUser, RemoveUserMessage, UserErasure};
-use althing_node::operations::values::Changed;
+use althing_admin::operations::rooms::RemoveRoomMessage;
+use althing_admin::operations::users::{EraseUser, RemoveUserMessage, UserErasure};
+use althing_admin::operations::values::Changed;
 
 use super::NodeOptions;
 use super::backup::Progress;

@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use althing_node::events::Event;
-use althing_node::operations::events::{EventKindState, ListEventKinds, ListEvents, SwitchEventKinds};
-use althing_node::operations::values::Limit;
+use althing_admin::operations::events::{EventKindState, ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_admin::operations::values::Limit;
+use althing_services::events::Event;
 
 use super::NodeOptions;
 use super::console::{Format, print_json_lines, print_line, print_next};

@@ -4,9 +4,9 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use althing_node::admin::AdminClient;
-use althing_node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::AdminClient;
+use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
+use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::{Progress, note};
 use super::console::{Format, print_json_lines, print_line, print_next};

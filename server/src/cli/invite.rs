@@ -7,12 +7,12 @@ use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 
-use althing_modules::invitations::{Token, id_of};
-use althing_node::admin::AdminClient;
-use althing_node::admin::invitations::{
+use althing_admin::control::AdminClient;
+use althing_admin::control::invitations::{
     InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
 };
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::protocol::{Answer, Request};
+use althing_modules::invitations::{Token, id_of};
 
 use super::console::{Format, print_json_lines, print_line};
 use super::table::table;

@@ -4,7 +4,7 @@ use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
 
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::protocol::{Answer, Request};
 
 use super::console::Format;
 use super::{NodeOptions, OTHER_ANSWER};

@@ -52,10 +52,10 @@ use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::SOCKET;
+use althing_admin::control::remote::RemoteServer;
 use althing_base::config::Config;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::SOCKET;
-use althing_node::admin::remote::RemoteServer;
 
 use console::{OutputClosed, print_line};
 

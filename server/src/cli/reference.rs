@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use clap::ValueEnum;
 
+use althing_admin::api::openapi;
+use althing_admin::operations::ad_hoc::REGISTRY;
+use althing_admin::telemetry;
 use althing_base::config::reference;
 use althing_base::metrics;
-use althing_node::api::openapi;
-use althing_node::operations::ad_hoc::REGISTRY;
-use althing_node::telemetry;
 
 use super::{api_reference, queues};
 

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 
-use althing_node::admin::protocol::{Answer, ReloadReport, Request};
+use althing_admin::control::protocol::{Answer, ReloadReport, Request};
 
 use super::console::Format;
 use super::{NodeOptions, OTHER_ANSWER};

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use serde_json::json;
 
-use althing_node::operations::reports::{CloseReport, ListReports, Report};
+use althing_admin::operations::reports::{CloseReport, ListReports, Report};
 
 use super::NodeOptions;
 use super::console::{Format, print_line, print_next};

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use althing_node::operations::users::{CreateResetLink, ResetLink};
+use althing_admin::operations::users::{CreateResetLink, ResetLink};
 
 use super::NodeOptions;
 use super::console::Format;

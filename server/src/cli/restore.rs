@@ -10,10 +10,10 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
 use althing_base::config::Config;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::backup::file::{FilePiece, Head, Reader, Totals};
+use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
 
 use super::backup::bucket::BucketLocation;
 use super::backup::target::open_backup;

@@ -5,9 +5,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
 use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 

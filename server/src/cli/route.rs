@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use anyhow::bail;
 use clap::Args;
 
-use althing_node::admin::protocol::{Answer, Request, RouteReport, SessionReport};
+use althing_admin::control::protocol::{Answer, Request, RouteReport, SessionReport};
 use althing_proto::time::Timestamp;
 
 use super::console::Format;

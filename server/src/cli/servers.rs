@@ -3,8 +3,8 @@
 use anyhow::bail;
 use clap::Args;
 
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::admin::servers::{Link, ServersReport};
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::servers::{Link, ServersReport};
 
 use super::console::Format;
 use super::table::table;

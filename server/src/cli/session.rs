@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use althing_node::admin::protocol::{Answer, ListedSession, Request};
+use althing_admin::control::protocol::{Answer, ListedSession, Request};
 
 use super::backup::note;
 use super::console::{Format, print_json_lines, print_next};
@@ -148,7 +148,7 @@ pub(super) fn counted(sessions: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use althing_node::admin::protocol::ListedDetails;
+    use althing_admin::control::protocol::ListedDetails;
 
     use super::*;
 

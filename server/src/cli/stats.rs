@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 use clap::Args;
 
+use althing_admin::control::protocol::{
+    Answer, NodeStatistics, Request, StatisticsReport, TopAccountsReport,
+};
 use althing_modules::FIGURES_NOT_ADDED;
-use althing_node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsReport, TopAccountsReport};
 
 use super::console::Format;
 use super::table::table;

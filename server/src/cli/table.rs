@@ -1,6 +1,6 @@
 //! Formats tables for a terminal.
 
-use althing_node::telemetry::Printable;
+use althing_admin::telemetry::Printable;
 
 /// Formats a table. Each column is as wide as its widest cell. There are two spaces between columns, and none at the end of a
 /// line.

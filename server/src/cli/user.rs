@@ -7,9 +7,9 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use althing_admin::control::protocol::{DataUsage, USERS};
+use althing_admin::control::users::UserDetails;
 use althing_base::config::decode_text;
-use althing_node::admin::protocol::{DataUsage, USERS};
-use althing_node::admin::users::UserDetails;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use althing_node::operations::console::{CreateConsoleLink, EndConsoleSessions};
+use althing_admin::operations::console::{CreateConsoleLink, EndConsoleSessions};
 
 use super::NodeOptions;
 use super::console::print_line;

@@ -4,12 +4,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_base::runtime::clock;
-use althing_node::operations::values::Time;
-use althing_node::operations::webhooks::{
+use althing_admin::operations::values::Time;
+use althing_admin::operations::webhooks::{
     AddWebhook, ListWebhooks, RemoveWebhook, ReplayWebhook, RotateWebhookSecret, SkipWebhookEvents,
     TestWebhook, WebhookPosition, WebhookStatus,
 };
+use althing_base::runtime::clock;
 use althing_storage::EventKind;
 
 use super::NodeOptions;

@@ -13,6 +13,7 @@ use althing_engine::auth::sources::explain_login;
 use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::{copy_restored, read_for_backup};
 use althing_proto::jid::{BareJid, Jid};
+use althing_services::backup::file::PIECE_BYTES;
 use althing_storage::{Group, Query, RestoreRows};
 
 use super::bans::{BanAnswer, BanRequest};
@@ -21,7 +22,6 @@ use super::groups::{GroupAnswer, GroupRequest, ListedMember};
 use super::invitations::{InvitationAnswer, InvitationRequest};
 use super::protocol::{Answer, ListedDetails, ListedSession, Reached, Request, SESSIONS_IN_PAGE, USERS};
 use super::{certificates, domain_check, moving, restore, setup};
-use crate::backup::file::PIECE_BYTES;
 use crate::operations::audit::Outcome::{Begun, Done, Pending, Step};
 use crate::operations::sessions::{Announce, EndSessions, ListSessions, Session, SessionTransport};
 use crate::operations::users::{self, PutUser, UserAction};
@@ -161,7 +161,9 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             }
         }
         Request::BackupFinish => {
-            crate::backup::last::record(&gate.audited("finish_backup", Done).context).await.map(done)?
+            althing_services::backup::last::record(&gate.audited("finish_backup", Done).context)
+                .await
+                .map(done)?
         }
         Request::RestoreBegin { id, head } => {
             let node = &gate.audited("restore", Step).context;

@@ -11,6 +11,7 @@ use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_modules::upload::{FileRestore, test_slot};
 use althing_proto::jid::{BareJid, FullJid};
+use althing_services::backup::source::BackupSources;
 
 use super::gate::Gate;
 use super::members::Members;
@@ -18,7 +19,6 @@ use super::protocol::{Answer, CheckedSlot, Request, RouteReport, SESSIONS, Sessi
 use super::status::StatusSource;
 use super::{adapters, operator};
 use crate::Reloader;
-use crate::backup::source::BackupSources;
 use crate::operations::{self, OPERATOR_NAME, Operations};
 
 /// The size of a test file in bytes.
@@ -187,8 +187,8 @@ mod tests {
     use althing_storage::{CreateAccount, GetAccount};
 
     use super::*;
-    use crate::admin::protocol::USERS;
-    use crate::admin::status;
+    use crate::control::protocol::USERS;
+    use crate::control::status;
 
     fn admin() -> (Arc<NodeContext>, NodeAdmin) {
         let context = Arc::new(crate::testing::context());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use althing_cluster::cluster::Cluster;
+use althing_services::database::Database;
 
-use crate::database::Database;
 use crate::drain::Drain;
 
 /// The parts of a node that operations need besides its context.

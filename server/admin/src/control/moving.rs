@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use althing_base::config::Config;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms;
+use althing_services::missing_keys;
 use althing_storage::{Change, Command, ImportAction, ImportData, Imported, Query};
 
 use super::protocol::Answer;
-use crate::missing_keys;
 
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
 const RETRY_PERIOD: Duration = Duration::from_secs(15);

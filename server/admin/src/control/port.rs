@@ -14,10 +14,10 @@ use althing_base::metrics::{Handshake, NodeMetrics};
 use althing_base::runtime::connections::Connections;
 use althing_engine::core::context::NodeContext;
 use althing_net::listener;
+use althing_services::certificates::AdminTls;
 
 use super::backend::AdminBackend;
 use super::socket::serve_connection;
-use crate::certificates::AdminTls;
 use crate::operations::OPERATOR_NAME;
 
 /// Maximum number of connections on all addresses, including those in the handshake.

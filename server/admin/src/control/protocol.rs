@@ -12,12 +12,12 @@ use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{DeviceId, Secret};
+use althing_services::backup::file::Head;
+use althing_services::database::report::DatabaseReport;
 use althing_storage::DiskFile;
 
 use super::servers::ServersReport;
 use super::status::ClusterStatus;
-use crate::backup::file::Head;
-use crate::database::report::DatabaseReport;
 pub use crate::operations::server::{NodeStatistics, StatisticsReport, TopAccount, TopAccountsReport};
 pub use crate::operations::sessions::ReachedSessions as Reached;
 pub use crate::operations::users::StoredData as DataUsage;

@@ -13,11 +13,11 @@ use tokio_rustls::TlsConnector;
 
 use althing_base::config::Config;
 use althing_base::runtime::clock;
+use althing_services::certificates::admin_connector;
 
 use super::AdminClient;
 use super::protocol::{Answer, Request};
 use super::status::ClusterStatus;
-use crate::certificates::admin_connector;
 
 /// Timeout for one address, from the connection to the node's status.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,11 +3,11 @@
 use anyhow::bail;
 
 use althing_engine::core::context::NodeContext;
+use althing_services::backup::file::Head;
 use althing_storage::format::{CURRENT, EARLIER};
 use althing_storage::{BeginRestore, Engine, FinishRestore};
 
 use super::moving::run;
-use crate::backup::file::Head;
 
 /// Begins a restore if the backup fits this server.
 pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<bool> {
@@ -50,9 +50,9 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
 pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<bool> {
     let done = run(node, FinishRestore { id }).await?;
     tracing::info!("a backup was restored");
-    if crate::domains::is_supported(node) {
-        crate::domains::reload_everywhere(node).await;
+    if althing_services::domains::is_supported(node) {
+        althing_services::domains::reload_everywhere(node).await;
     }
-    crate::webhooks::reload_everywhere(node).await;
+    althing_services::webhooks::reload_everywhere(node).await;
     Ok(done)
 }

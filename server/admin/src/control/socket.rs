@@ -201,7 +201,7 @@ mod tests {
     use tokio::net::UnixStream;
 
     use super::*;
-    use crate::admin::client::AdminClient;
+    use crate::control::client::AdminClient;
 
     /// Answers with the address in the request, and records abandoned backups.
     #[derive(Default)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_cluster::lease;
 use althing_engine::core::context::NodeContext;
-
-use crate::database::Database;
+use althing_services::database::Database;
 
 /// Called for each status request. It must not block.
 pub type StatusSource = Arc<dyn Fn() -> ClusterStatus + Send + Sync>;

@@ -38,8 +38,8 @@ use std::time::Instant;
 use althing_engine::core::context::NodeContext;
 use althing_storage::with_cause;
 
-use crate::admin::members::Members;
-use crate::admin::status::StatusSource;
+use crate::control::members::Members;
+use crate::control::status::StatusSource;
 use audit::{Outcome, Record};
 
 pub use addresses::{parse_account, parse_address, parse_domain};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::*;
-use crate::admin::status;
+use crate::control::status;
 
 /// The operations of a node in memory with the domains `example.org` and `example.net`.
 pub(crate) fn operations() -> Arc<Operations> {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use althing_admin::admin::protocol::SOCKET;
+use althing_admin::control::protocol::SOCKET;
 
 use crate::prelude::*;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use althing_admin::admin::status::{ClusterStatus, MemberState, MemberStatus, Role};
+use althing_admin::control::status::{ClusterStatus, MemberState, MemberStatus, Role};
 use althing_admin::operations::server::{GetCluster, RemoveNode, SetReplicas, drain_member};
 use althing_admin::operations::values::Progress;
 

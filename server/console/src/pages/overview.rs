@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tokio::time::timeout;
 
-use althing_admin::admin::certificates::{self, CertificatesReport};
-use althing_admin::admin::status::{ClusterStatus, MemberState};
+use althing_admin::control::certificates::{self, CertificatesReport};
+use althing_admin::control::status::{ClusterStatus, MemberState};
 use althing_admin::operations::server::GetCluster;
 use althing_proto::time::Timestamp;
 use althing_services::history::{self, INTERVAL_S, Sample};

@@ -14,8 +14,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::EndReason;
 use althing_engine::session::node_loss;
 use althing_proto::stream::error::StreamCondition;
-
-use crate::database::Fences;
+use althing_services::database::Fences;
 
 /// Maximum number of lost nodes of which the sessions are not notified yet. Beyond that, the events of the log wait.
 const LOSSES: usize = 64;

@@ -28,12 +28,12 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupTimes;
 use althing_cluster::store_log::Replica;
 use althing_engine::core::context::NodeContext;
+use althing_services::database::{Database, MOVE};
+use althing_services::identity::CLUSTER_DIRECTORY;
 use althing_storage::embedded::{Embedded, EmbeddedReplica};
 use althing_storage::replicated::Replicated;
 use althing_storage::{EmbeddedOptions, Storage};
 
-use super::database::{Database, MOVE};
-use super::identity::CLUSTER_DIRECTORY;
 use super::tasks::NodeExecutor;
 pub use althing_services::certificates::{AdminTls, NodeCertificate, node as certificate};
 pub(crate) use events::follow;

@@ -15,11 +15,11 @@ use clap::Args;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::signal::unix::{SignalKind, signal};
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
 use althing_base::runtime::clock;
 use althing_modules::upload::Absence;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::backup::file::{FilePiece, Head, Totals, Writer};
+use althing_services::backup::file::{FilePiece, Head, Totals, Writer};
 use althing_storage::{DiskFile, UploadList};
 
 use super::{NodeOptions, OTHER_ANSWER};

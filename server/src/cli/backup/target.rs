@@ -10,8 +10,8 @@ use anyhow::{Context, bail, ensure};
 
 use althing_base::runtime::clock;
 use althing_cluster::durable::create_private;
-use althing_node::backup::file::{BackupError, Reader};
 use althing_proto::time::Timestamp;
+use althing_services::backup::file::{BackupError, Reader};
 
 /// The form of the names in a folder: each `0` stands for a digit of the time in UTC.
 const DATED_NAME: &str = "althing-00000000T000000Z.backup";
@@ -184,7 +184,7 @@ mod tests {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt;
 
-    use althing_node::backup::file::{Head, Writer};
+    use althing_services::backup::file::{Head, Writer};
 
     use super::*;
 

@@ -7,10 +7,10 @@ use anyhow::bail;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::certificates::{CertificatesReport, NameReport};
+use althing_admin::control::protocol::{Answer, Request};
 use althing_base::tls::sni::Source;
-use althing_node::admin::AdminClient;
-use althing_node::admin::certificates::{CertificatesReport, NameReport};
-use althing_node::admin::protocol::{Answer, Request};
 
 use crate::cli::backup::note;
 use crate::cli::console::Format;

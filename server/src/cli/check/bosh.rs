@@ -7,8 +7,8 @@ use hyper::{Request, StatusCode, header};
 use minidom::Element;
 use tokio::time::timeout;
 
+use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::http_client::{HttpClient, HttpError, full};
-use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};

@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
+use althing_admin::control::client::Transport;
+use althing_admin::control::setup::DomainSetup;
 use althing_base::tls::a_label;
 use althing_net::servers::targets::is_public;
-use althing_node::admin::client::Transport;
-use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::stun::{self, Credentials, HEADER_BYTES, Refusal, Request, Response, TransactionId};
 

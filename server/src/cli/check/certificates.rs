@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use althing_admin::control::certificates::NameReport;
+use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::clock;
 use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, uncovered, validity};
 use althing_base::tls::trust::verify_chain;
-use althing_node::admin::certificates::NameReport;
-use althing_node::admin::setup::DomainSetup;
 use althing_proto::time::Timestamp;
 
 use super::checklist::Context;

@@ -9,14 +9,14 @@ use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::remote::RemoteServer;
 use althing_base::config::{Config, Listen};
 use althing_base::runtime::clock;
 use althing_base::tls::certificate::{parse, read_chain, uncovered, validity};
 use althing_base::tls::trust::Trust;
 use althing_modules::upload::CHECK_USER_PREFIX;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::admin::remote::RemoteServer;
 use althing_proto::ns;
 use althing_proto::sasl::Secret;
 

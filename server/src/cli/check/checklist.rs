@@ -6,13 +6,13 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::certificates::CertificatesReport;
+use althing_admin::control::protocol::{Answer, Request, UploadCheck};
+use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::config::Config;
 use althing_base::runtime::http_client::HttpClient;
 use althing_net::servers::resolve::Dns;
-use althing_node::admin::AdminClient;
-use althing_node::admin::certificates::CertificatesReport;
-use althing_node::admin::protocol::{Answer, Request, UploadCheck};
-use althing_node::admin::setup::{DomainSetup, Setup};
 
 use super::finding::{Finding, Verdict};
 use super::login::Account;

@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use althing_admin::control::client::Transport;
 use althing_base::config::Listen;
 use althing_base::tls::a_label;
-use althing_node::admin::client::Transport;
 use althing_proto::ns;
 use althing_proto::sasl::client::{ClientBinding, ScramClient};
 use althing_proto::sasl::{Mechanism, Secret};

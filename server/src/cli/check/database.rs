@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use anyhow::{bail, ensure};
 use serde_json::json;
 
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::database::report::{
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
+use althing_services::database::report::{
     DatabaseReport, Failure, Host, MORE_CONNECTIONS, Ownership, Server, Step,
 };
 use althing_storage::postgres::{FORMAT, PostgresOptions};

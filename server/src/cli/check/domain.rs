@@ -4,8 +4,8 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use althing_node::admin::domain_check::{Part, Step, Verdict};
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::domain_check::{Part, Step, Verdict};
+use althing_admin::control::protocol::{Answer, Request};
 
 use crate::cli::console::{Format, print_line};
 use crate::cli::{NodeOptions, OTHER_ANSWER};

@@ -2,10 +2,10 @@
 
 use anyhow::Context as _;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::Request;
+use althing_admin::control::setup::DomainSetup;
 use althing_base::tls::trust::Trust;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::Request;
-use althing_node::admin::setup::DomainSetup;
 use althing_proto::sasl::Secret;
 
 use super::chat::{exchange, limited, random_text, temporary_user};

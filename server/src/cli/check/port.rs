@@ -9,9 +9,9 @@ use rustls_pki_types::CertificateDer;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
+use althing_admin::control::setup::{Listeners, Setup};
 use althing_base::config::Listen;
 use althing_base::tls::trust::Trust;
-use althing_node::admin::setup::{Listeners, Setup};
 use althing_proto::ns;
 
 use super::checklist::Context;

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::future::join_all;
 use hyper::Uri;
 
+use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
 use althing_net::servers::resolve::{Dns, DnsError};
 use althing_net::servers::targets::{Service, is_public, order};
-use althing_node::admin::setup::{DomainSetup, Setup};
 
 use super::checklist::Context;
 use super::finding::{Finding, Verdict, alternatives};

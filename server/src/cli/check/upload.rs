@@ -11,10 +11,10 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, CheckedSlot, Request, UploadCheck};
+use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty, full, read_body};
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
-use althing_node::admin::setup::{DomainSetup, Setup};
 
 use super::checklist::Context;
 use super::finding::{Finding, Verdict};

@@ -5,8 +5,8 @@ use std::io::IsTerminal as _;
 use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 
+use althing_admin::control::protocol::{Answer, Request};
 use althing_engine::auth::sources::{Step, StepResult};
-use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::sasl::Secret;
 
 use super::Options;

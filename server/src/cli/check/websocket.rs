@@ -14,9 +14,9 @@ use minidom::Element;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::http_client::{HttpClient, HttpError, empty, read_body};
 use althing_base::tls::a_label;
-use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::protocol::{Answer, Request};
 
 use crate::cli::console::print_line;
 use crate::cli::{NodeOptions, OTHER_ANSWER};

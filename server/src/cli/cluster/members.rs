@@ -6,10 +6,10 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::status::{ClusterStatus, MemberStatus, Role};
 use althing_cluster::members::seats::REPLICAS;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::admin::status::{ClusterStatus, MemberStatus, Role};
 
 use super::status::{read, summary};
 use crate::cli::console::print_line;

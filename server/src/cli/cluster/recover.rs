@@ -6,9 +6,9 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tokio::time::{sleep, timeout};
 
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::status::ClusterStatus;
 use althing_cluster::cluster::{RecoverySurvey, Remains};
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::admin::status::ClusterStatus;
 
 use super::status::read;
 use crate::cli::console::print_line;

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role, Standing};
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::status::{ClusterStatus, MemberState, MemberStatus, Role, Standing};
 
 use crate::cli::console::Format;
 use crate::cli::table::table;
@@ -146,7 +146,7 @@ fn members(status: &ClusterStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use althing_node::admin::status::{GroupStatus, NodeStatus};
+    use althing_admin::control::status::{GroupStatus, NodeStatus};
 
     use super::*;
 

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use toml::{Table, Value};
 
 use althing_base::config::{Config, read_text};
-use althing_node::identity::{ensure_alone, write};
+use althing_services::identity::{ensure_alone, write};
 
 use super::DevArgs;
 use crate::cli::cert::cluster::{self as cluster_certificates, ClusterCertificate};

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 
+use althing_admin::control::AdminClient;
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::console::CreateConsoleLink;
 use althing_base::config::Hidden;
-use althing_node::admin::AdminClient;
-use althing_node::admin::protocol::{Answer, Request};
-use althing_node::operations::console::CreateConsoleLink;
 use althing_proto::sasl::Secret;
 
 use super::account_access::AccountAccess;

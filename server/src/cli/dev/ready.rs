@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use futures_util::future::join_all;
 
-use althing_node::admin::probe;
+use althing_admin::control::probe;
 
 use super::layout::NodeFiles;
 use crate::cli::console::print_line;

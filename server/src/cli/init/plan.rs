@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use idna::AsciiDenyList;
 
-use althing_node::admin::account_address;
+use althing_admin::control::account_address;
 use althing_proto::jid;
 
 use super::InitArgs;

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use althing_admin::control::moving::ImportSettings;
 use althing_modules::pubsub::import::{ImportedNodes, UnusedOption};
 use althing_modules::{read_archive_preferences, read_privacy_list, vcard_document};
 use althing_moving::model::{Origin, Record, Setting};
-use althing_node::admin::moving::ImportSettings;
 use althing_proto::form::Field;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;

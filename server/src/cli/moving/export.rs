@@ -14,11 +14,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 
+use althing_admin::control::account_address;
+use althing_admin::control::protocol::Request;
 use althing_engine::routing::messages::inbox::with_id_and_delay;
 use althing_engine::session::state::roster_pushes::item_element;
 use althing_modules::{archived_id, write_archive_preferences, write_privacy_rule};
-use althing_node::admin::account_address;
-use althing_node::admin::protocol::Request;
 use althing_proto::form::{Field, Form, FormKind};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;

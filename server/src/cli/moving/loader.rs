@@ -14,10 +14,10 @@ use ring::rand::{SecureRandom, SystemRandom};
 use althing_base::runtime::clock;
 use althing_cluster::wire;
 use althing_moving::model::{Coverage, Origin, Record, Setting, Sink, Stopped};
-use althing_node::missing_keys;
 use althing_proto::jid::{BareJid, DomainPart, NodePart};
 use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
+use althing_services::missing_keys;
 use althing_storage::{
     GetAccount, GetImportState, ImportAction, ImportData, ImportPlace, ImportState, ImportUpdate, Imported,
     ListAccounts, ListImportMarks, MAX_IMPORT_ENTRIES, ReadRoomRows, RoomChange, RoomPart, UpdateImport,

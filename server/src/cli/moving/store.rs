@@ -3,9 +3,9 @@
 use actix_rt::SystemRunner;
 use anyhow::{Context, bail};
 
-use althing_node::admin::groups::{GroupAnswer, GroupRequest};
-use althing_node::admin::moving::ImportSettings;
-use althing_node::admin::protocol::{Answer, Request};
+use althing_admin::control::groups::{GroupAnswer, GroupRequest};
+use althing_admin::control::moving::ImportSettings;
+use althing_admin::control::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_storage as storage;
 use althing_storage::{Asked, Command, DiskFile, Imported, Paged, Query, UpdateImport};

@@ -112,14 +112,14 @@ const ACTIX_PLACES: &[&str] = &[
     "server/engine/src/session/handle.rs",
     "server/base/src/runtime/workers.rs",
     "server/engine/src/session/actor",
-    "server/admin/src/admin/",
+    "server/admin/src/control/",
     "server/node/src/lib.rs",
     "server/src/cli/",
     "server/src/main.rs",
 ];
 const NET_PLACES: &[&str] = &[
     "server/net/src/",
-    "server/admin/src/admin/",
+    "server/admin/src/control/",
     "server/node/src/probes.rs",
     "server/src/cli/",
     "server/base/src/runtime/http_client.rs",

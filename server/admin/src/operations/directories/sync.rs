@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_services::directory::NewRequests;
 use althing_storage::{ChangeDirectory, DirectoryChange};
 
 use super::need_current_nodes;
-use crate::directory::NewRequests;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Synchronize a domain with its directory now

@@ -11,10 +11,10 @@ use althing_base::config::{Config, RefusedDomain};
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;
+use althing_services::domains;
 use althing_storage::{ListPubsubNodes, ListStoredDomains, StoredDomain, SwapDomain};
 
 use super::{Call, Entry, Error, parse_address};
-use crate::domains;
 
 pub use list::ListDomains;
 pub use put::{DomainAction, DomainChange, PutDomain};

@@ -5,9 +5,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_services::events::{self, Batch, Event, Filter, ReadError};
 use althing_storage::{EventKind, EventKinds};
 
-use crate::events::{self, Batch, Event, Filter, ReadError};
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
+use althing_services::vcard_fields::{self as fields, Field};
 
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
-use crate::vcard_fields::{self as fields, Field};
 
 /// The profile of a user. Fields without a value are null.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

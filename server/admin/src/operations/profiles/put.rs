@@ -7,10 +7,10 @@ use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
 use althing_proto::roster::MAX_TEXT_BYTES;
 use althing_proto::xml::Element;
+use althing_services::vcard_fields as fields;
 
 use crate::operations::values::{Changed, check_text};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
-use crate::vcard_fields as fields;
 
 /// Update a user's profile
 ///

@@ -12,7 +12,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
 use althing_storage::Ban;
 
-use crate::admin::protocol::Reached;
+use crate::control::protocol::Reached;
 use crate::operations::Error;
 use crate::operations::values::Time;
 

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::admin::status::ClusterStatus;
+use crate::control::status::ClusterStatus;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// Get the cluster status

@@ -16,7 +16,7 @@ mod top_accounts;
 use althing_cluster::node_id::NodeId;
 
 use super::Entry;
-use crate::admin::status::ClusterStatus;
+use crate::control::status::ClusterStatus;
 
 pub use add_ban::{AddBan, AddedBan};
 pub use bans::ListedBan;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_engine::session::overview::{self, Selection, SessionEntry};
 
 use super::Availability;
-use crate::admin::status::ClusterStatus;
+use crate::control::status::ClusterStatus;
 use crate::operations::values::{Limit, Page, Time};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 

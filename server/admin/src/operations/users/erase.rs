@@ -5,7 +5,8 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::erasure::{self, Position, Removed};
+use althing_services::erasure::{self, Position, Removed};
+
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Erase a user

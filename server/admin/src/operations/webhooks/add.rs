@@ -4,14 +4,14 @@ use hyper::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_services::events;
+use althing_services::webhooks::reload_everywhere;
 use althing_storage::{EventKinds, MAX_WEBHOOKS, SwitchEvents, Webhook, WebhookProgress, WebhookSecret};
 
 use super::{NewWebhookSecret, all, random};
-use crate::events;
 use crate::operations::events::parse_kinds;
 use crate::operations::values::{MAX_NAME_BYTES, check_name};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
-use crate::webhooks::reload_everywhere;
 
 const MAX_URL_BYTES: usize = 2_000;
 

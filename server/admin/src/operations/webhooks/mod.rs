@@ -14,11 +14,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_base::runtime::standard_webhooks::secret_text;
+use althing_services::events::{self, Batch, Filter, ReadError};
+use althing_services::webhooks::reload_everywhere;
 use althing_storage::{ChangeWebhook, ListWebhooks as ListRows, Webhook, WebhookChange, WebhookSecret};
 
 use super::{Call, Entry, Error};
-use crate::events::{self, Batch, Filter, ReadError};
-use crate::webhooks::reload_everywhere;
 
 pub use add::AddWebhook;
 pub use list::{ListWebhooks, WebhookStatus};

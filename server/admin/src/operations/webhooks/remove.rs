@@ -3,10 +3,11 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_services::webhooks::reload_everywhere;
+
 use super::find;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
-use crate::webhooks::reload_everywhere;
 
 /// Remove a webhook
 ///

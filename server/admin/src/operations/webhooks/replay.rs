@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_services::events::ReadError;
 use althing_storage::{EventCursor, GetEventLog, WebhookChange};
 
 use super::{WebhookPosition, change, find};
-use crate::events::ReadError;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Replay events to a webhook

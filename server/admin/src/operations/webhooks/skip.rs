@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_services::events;
 use althing_storage::WebhookChange;
 
 use super::{WebhookPosition, change, find, waiting};
-use crate::events;
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 

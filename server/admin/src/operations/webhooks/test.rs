@@ -4,9 +4,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use althing_services::webhooks::endpoint::{Endpoint, own_event};
+
 use super::{find, random};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
-use crate::webhooks::endpoint::{Endpoint, own_event};
 
 /// Test a webhook
 ///

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
+use althing_admin::control::protocol::{Answer, Request};
 use althing_base::runtime::clock;
 use althing_modules::upload::Absence;
-use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};

@@ -7,7 +7,7 @@ use std::path::Path;
 use althing_base::runtime::clock;
 use althing_modules::upload::{imported_file, imported_id};
 use althing_moving::model::{Origin, Position, UploadedFile};
-use althing_node::backup::file::PIECE_BYTES;
+use althing_services::backup::file::PIECE_BYTES;
 use althing_storage::{DiskFile, GetImportState, GetUploads, ImportAction, ImportState};
 
 use super::{Loader, Note};

@@ -9,8 +9,9 @@ use althing_proto::stream::server::Pair;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::{JoinState, ROOM_PING_ID, RemoteRoom, STATUS_SELF, SessionState, presence};
+use super::{JoinState, ROOM_PING_ID, RemoteRoom, STATUS_SELF, presence};
 use crate::core::effect::{Effect, SessionChange};
+use crate::session::state::SessionState;
 
 /// XEP-0045 §15.6.2: the occupant was removed because of an error.
 const STATUS_REMOVED_BY_ERROR: &str = "333";

@@ -43,8 +43,8 @@ def test_housekeeping_restarts_while_the_node_serves(tmp_path, inject):
         until(lambda: last_success(node, "event_log"), "the job succeeds")
         for task in ("events", "event_log"):
             node.until_logged("ERROR", "task panicked", f'task="{task}"')
-        assert node.metric("althing_panics_total") == 2
-        assert node.metric('althing_job_failures_total{task="event_log"}') == 1
+        node.until_metric("althing_panics_total", lambda n: n == 2)
+        node.until_metric('althing_job_failures_total{task="event_log"}', lambda n: n == 1)
         assert node.is_ready()
 
 

@@ -72,38 +72,45 @@ async fn wrong_handshakes_are_refused_by_name() {
     assert!(!node.log().contains("known to all tests"), "the secret is in the log");
 }
 
+/// Sends more to the gateway than its socket and its inbox can buffer, and checks that others are served meanwhile. Returns
+/// the condition of the first error. The sender is slowed down, so this takes a while.
+async fn flood_until_refused(node: &TestNode, sender: &mut Client) -> String {
+    const LARGE: usize = 100_000;
+    let mut bots = component::attach(&node.endpoint(), BOTS).await.unwrap();
+    let mut bob = newcomer(&node.endpoint(), "bob").await.unwrap();
+    for number in 0..1_000 {
+        sender.send(&message(GATEWAY, number, LARGE)).await.unwrap();
+        if number % 8 == 0 {
+            assert_delivered(&mut bob, &mut bots).await;
+        }
+        if let Some(Event::Element(answer)) = sender.event_now().unwrap() {
+            assert_delivered(&mut bob, &mut bots).await;
+            return stanza_error(&answer).unwrap();
+        }
+    }
+    panic!("nothing was refused")
+}
+
 /// T2, T13: a component does not read. The data that waits for it is limited, senders get an error, others are not
 /// delayed, and the component is disconnected after some time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t2_t13_a_component_that_never_reads_causes_errors_and_is_closed() {
-    const LARGE: usize = 100_000;
-    let overlay = "[components]\ninbox_stanzas = 16\n[limits]\noutbox_stall_s = 8\n";
-    let node = TestNode::start(overlay).await.unwrap();
-    let endpoint = node.endpoint();
-    let mut deaf = component::attach(&endpoint, GATEWAY).await.unwrap();
-    let mut bots = component::attach(&endpoint, BOTS).await.unwrap();
-    let mut alice = newcomer(&endpoint, "alice").await.unwrap();
-    let mut bob = newcomer(&endpoint, "bob").await.unwrap();
-    // Send more than the sockets and the inbox can buffer. The sender is slowed down, so it takes a while until a
-    // message is refused.
-    let mut refused = false;
-    for number in 0.. {
-        assert!(number < 1_000, "nothing was refused");
-        alice.send(&message(GATEWAY, number, LARGE)).await.unwrap();
-        if number % 8 == 0 {
-            assert_delivered(&mut bob, &mut bots).await;
-        }
-        while let Some(Event::Element(answer)) = alice.event_now().unwrap() {
-            assert_eq!(stanza_error(&answer).unwrap(), "resource-constraint");
-            refused = true;
-        }
-        if refused {
-            break;
-        }
-    }
-    assert_delivered(&mut bob, &mut bots).await;
-    node.until_metric("althing_slow_consumers_total", |n| n == 1.0).await.unwrap();
+    let overlay =
+        |stall_s: u32| format!("[components]\ninbox_stanzas = 16\n[limits]\noutbox_stall_s = {stall_s}\n");
+    let node = TestNode::start(&overlay(600)).await.unwrap();
+    let _deaf = component::attach(&node.endpoint(), GATEWAY).await.unwrap();
+    let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
+    assert_eq!(Box::pin(flood_until_refused(&node, &mut alice)).await, "resource-constraint");
     node.until_metric("althing_component_inbox_full_total", |n| n > 0.0).await.unwrap();
+    drop(node);
+
+    // A short timeout can expire before the inbox is full, so it is tested on another node.
+    let node = TestNode::start(&overlay(4)).await.unwrap();
+    let mut deaf = component::attach(&node.endpoint(), GATEWAY).await.unwrap();
+    let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
+    Box::pin(flood_until_refused(&node, &mut alice)).await;
+    node.until_metric("althing_slow_consumers_total", |n| n == 1.0).await.unwrap();
+    node.until_logged(&["component detached", GATEWAY]).await.unwrap();
     // Read the data that is still in the network. The last stanza can be incomplete.
     tokio::time::timeout(Duration::from_secs(30), async {
         while let Ok(Event::Element(_) | Event::Header(_)) = deaf.event().await {}

@@ -16,7 +16,7 @@ STUBS = [redirect.old for redirect in REDIRECTS if redirect.has_stub]
 
 def pages():
     """All Markdown files of the repository."""
-    patterns = ("*.md", "docs/**/*.md", "deploy/**/*.md", "k8s/*.md", "tests/*/README.md")
+    patterns = ("*.md", "docs/**/*.md", "deploy/**/*.md", "k8s/*.md", "tests/[!.]*/README.md")
     return sorted(path for pattern in patterns for path in ROOT.glob(pattern))
 
 

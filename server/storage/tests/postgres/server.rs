@@ -156,7 +156,9 @@ impl Drop for Server {
 /// The script `tests/support/postgres` of the workspace. Two crates include this file, at different depths.
 fn launcher() -> Command {
     let folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    Command::new(folders.map(|folder| folder.join("tests/support/postgres")).find(|path| path.is_file()).unwrap())
+    Command::new(
+        folders.map(|folder| folder.join("tests/support/postgres")).find(|path| path.is_file()).unwrap(),
+    )
 }
 
 /// The standard output of a command that succeeds, or else its standard error.

@@ -113,11 +113,14 @@ pub(super) fn admit(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>)
         };
     };
     let can_queue = stream.is_none() || is_in_order(node, &stanza, origin.ack_guard());
-    match can_queue.then(|| request_turn(node, sender(node, stream, &stanza), &stanza)) {
-        Some(Ok(turn)) if let Some(capacity) = node.routing().permits.free(stanza.from()) => {
+    let turn = can_queue.then(|| request_turn(node, sender(node, stream, &stanza), &stanza));
+    let capacity =
+        if matches!(turn, Some(Ok(_))) { node.routing().permits.free(stanza.from()) } else { None };
+    match (turn, capacity) {
+        (Some(Ok(turn)), Some(capacity)) => {
             Ok(Admitted { stanza, permit: Some(Permit { policy, turn, capacity }), ack_guard: None })
         }
-        turn => {
+        (turn, _) => {
             let (ack_guard, losses) = (origin.ack_guard().cloned(), node.lease.losses());
             let queued = Queued { node: Arc::clone(node), stanza, policy, stream, ack_guard, losses };
             Err(Delay::Permit(Box::pin(queued.wait(turn))))

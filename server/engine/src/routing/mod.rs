@@ -214,8 +214,10 @@ fn perform_for(node: &Arc<NodeContext>, effect: Effect, peer: Option<Origin<'_>>
         return Next::NOTHING;
     }
     match effect {
-        Effect::Route(stanza) if let Some(origin) = peer => return route(node, stanza, origin),
         Effect::Route(stanza) => {
+            if let Some(origin) = peer {
+                return route(node, stanza, origin);
+            }
             bounce::count_error(node, &stanza, None);
             return route(node, stanza, Origin::Elsewhere);
         }

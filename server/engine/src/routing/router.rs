@@ -99,17 +99,19 @@ impl<'a> RoutingAttempt<'a> {
             {
                 self.for_receiver(routable.stanza, Pass::Server)
             }
-            Target::Remote if let Some(service) = pipeline::service(self.node, stanza) => {
-                self.for_receiver(routable.stanza, service)
+            Target::Remote => {
+                if let Some(service) = pipeline::service(self.node, stanza) {
+                    return self.for_receiver(routable.stanza, service);
+                }
+                if let Some(to) = stanza.to().filter(|to| rooms::is_room(self.node, to)) {
+                    return self.to_room(to.to_bare(), routable);
+                }
+                match to_component::find(self.node, stanza) {
+                    Some(connection) => self.to_component(routable, connection),
+                    None if sending::is_outbound(self.node, stanza) => self.to_server(routable),
+                    None => self.refuse(routable, |stanza| remote(self.node, stanza)),
+                }
             }
-            Target::Remote if let Some(to) = stanza.to().filter(|to| rooms::is_room(self.node, to)) => {
-                self.to_room(to.to_bare(), routable)
-            }
-            Target::Remote => match to_component::find(self.node, stanza) {
-                Some(connection) => self.to_component(routable, connection),
-                None if sending::is_outbound(self.node, stanza) => self.to_server(routable),
-                None => self.refuse(routable, |stanza| remote(self.node, stanza)),
-            },
         }
     }
 

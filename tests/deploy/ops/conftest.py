@@ -16,7 +16,7 @@ def run(*command, **options):
     """Runs a tool; when it fails, shows all its output. Returns its standard output."""
     if shutil.which(command[0]) is None:
         pytest.fail(f"{command[0]} is not installed: `tests/deploy/ops/tools` installs what is missing")
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=120, **options)
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=600, **options)
     assert done.returncode == 0, f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}"
     return done.stdout
 

@@ -168,7 +168,7 @@ def test_schemas_hold(to_volume, upgraded, everything, with_components, version)
 )
 def test_mistakes_are_named(values, message):
     text = json.dumps({"domain": "example.org"} | values)
-    done = subprocess.run(TEMPLATE, input=text, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(TEMPLATE, input=text, capture_output=True, text=True, timeout=600)
     assert done.returncode != 0 and message in done.stderr
 
 

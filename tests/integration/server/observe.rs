@@ -56,7 +56,7 @@ async fn every_metric_of_the_reference_is_shown_and_none_besides() {
     let page = std::fs::read_to_string(page).unwrap();
     // This is a single node. Another test checks the metrics of a cluster.
     let (before, after) = page.split_once("of a node in a cluster").unwrap();
-    let next = if node.setup().database.is_some() { "that uses PostgreSQL" } else { "Values of labels" };
+    let next = if node.setup().database.is_some() { "that uses PostgreSQL" } else { "Label values" };
     let (_, after) = after.split_once(next).unwrap();
     let rows = before.lines().chain(after.lines()).filter(|line| line.starts_with('|'));
     let names = rows.filter_map(|line| line.strip_prefix("| `")?.split('`').next());

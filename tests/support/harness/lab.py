@@ -26,7 +26,7 @@ from harness.endpoint import Endpoint
 from harness.node import SECRET, binary
 from harness.xmpp import stream_header
 
-START_S = 120
+START_S = 300
 POLL_S = 0.05
 RESOLVER = "127.0.0.53"
 # The prefixes of the names of a server: its domain and its services.

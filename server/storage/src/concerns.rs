@@ -244,7 +244,10 @@ concerns! {
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }
-    groups since 4 { 320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters, 550 ChangeGroupMembers since 5 }
+    groups since 4 {
+        320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters, 550 ChangeGroupMembers since 5,
+        551 CreateDomainGroup since 6,
+    }
         { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5 }
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }

@@ -277,6 +277,13 @@ impl Storage {
         self.engine.has_version(Query::from(crate::GetDirectoryState { domain: String::new() }).since())
     }
 
+    /// Whether all nodes run a release in which groups can belong to a domain.
+    #[must_use]
+    pub fn has_domain_groups(&self) -> bool {
+        let create = crate::CreateDomainGroup { domain: String::new(), name: String::new() };
+        self.engine.has_version(crate::Command::from(create).since())
+    }
+
     /// Whether all nodes run a release that has the event log.
     #[must_use]
     pub fn has_events(&self) -> bool {

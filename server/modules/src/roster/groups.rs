@@ -1,5 +1,7 @@
 //! Shared roster groups: changes their members, and notifies the sessions whose rosters change. Groups have no protocol of
 //! their own, because clients see ordinary roster items (RFC 6121 §2).
+//!
+//! Functions and errors identify a group by its [key](GroupName::key).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use althing_engine::routing::nodes::account_events;
 use althing_engine::session::member_lists::MemberLists;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ChangeGroupMember, ChangeGroupMembers, Command, CreateGroup, DeleteGroup, GetGroupMembers, GroupMember,
-    GroupMemberOutcome, GroupRostersUpdated, MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES,
-    MAX_GROUPS_OF_USER, MemberList, Query, StorageError, SummarizeAccounts, UpdateGroupRosters,
-    current_cause, with_cause,
+    ChangeGroupMember, ChangeGroupMembers, Command, CreateDomainGroup, CreateGroup, DeleteGroup,
+    GetGroupMembers, Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, ListGroups,
+    MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, Query,
+    StorageError, SummarizeAccounts, UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -40,7 +42,8 @@ pub enum GroupError {
     InvalidName,
     /// There is no group with this name.
     #[error(
-        "there is no group \"{0}\"; `althing group list` shows the groups, and `althing group create` makes one"
+        "there is no group \"{}\"; `althing group list` shows the groups, and `althing group create` makes one",
+        GroupName::from_key(.0)
     )]
     NoGroup(String),
     /// The user has no account.
@@ -48,12 +51,16 @@ pub enum GroupError {
     NoAccount(BareJid),
     /// The group with this name is full.
     #[error(
-        "the group \"{0}\" is full: the limit is {MAX_GROUP_MEMBERS} members, and 500 while a node has an earlier release"
+        "the group \"{}\" is full: the limit is {MAX_GROUP_MEMBERS} members, and 500 while a node has an earlier release",
+        GroupName::from_key(.0)
     )]
     Full(String),
     /// The user is in too many groups.
     #[error("a user can be in at most {MAX_GROUPS_OF_USER} groups")]
     TooMany,
+    /// The group belongs to this domain, and the user does not.
+    #[error("the group belongs to {0}, so only users of that domain can be members")]
+    OtherDomain(String),
     /// The store has failed. The change can be repeated.
     #[error(transparent)]
     Storage(StorageError),
@@ -97,6 +104,44 @@ pub fn check_name(group: &str) -> Result<(), GroupError> {
     if is_valid { Ok(()) } else { Err(GroupError::InvalidName) }
 }
 
+/// Checks the name in the key of a group.
+pub fn check_key(group: &str) -> Result<(), GroupError> {
+    check_name(GroupName::from_key(group).name)
+}
+
+fn check_member(group: &str, user: &BareJid) -> Result<(), GroupError> {
+    match GroupName::from_key(group).domain {
+        Some(domain) if domain != user.domain().as_str() => Err(GroupError::OtherDomain(domain.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// Creates an empty group. Returns `false` if it exists.
+pub async fn create_group(node: &NodeContext, group: &str) -> Result<bool, GroupError> {
+    check_key(group)?;
+    let group = GroupName::from_key(group);
+    let name = group.name.to_owned();
+    Ok(match group.domain {
+        Some(domain) => node.storage.run(CreateDomainGroup { domain: domain.to_owned(), name }).await?,
+        None => node.storage.run(CreateGroup { name }).await?,
+    })
+}
+
+/// All groups that belong to `domain`, sorted by name.
+pub async fn groups_of_domain(node: &NodeContext, domain: &str) -> Result<Vec<Group>, StorageError> {
+    let prefix = GroupName { domain: Some(domain), name: "" }.key();
+    let mut groups: Vec<Group> = Vec::new();
+    loop {
+        let after = groups.last().map_or(&prefix, |last| &last.name).clone();
+        let page = node.storage.ask(ListGroups { after: Some(after), limit: u64::MAX }).await?;
+        let has_more = page.more && page.rows.last().is_some_and(|last| last.name.starts_with(&prefix));
+        groups.extend(page.rows.into_iter().filter(|group| group.name.starts_with(&prefix)));
+        if !has_more {
+            return Ok(groups);
+        }
+    }
+}
+
 /// Whether the group exists.
 pub async fn has_group(node: &NodeContext, group: &str) -> Result<bool, GroupError> {
     Ok(read_members(node, group).await?.is_some())
@@ -111,7 +156,7 @@ pub(crate) async fn add_member(
     create: bool,
 ) -> Result<bool, GroupError> {
     if create && !has_group(node, group).await? {
-        node.storage.run(CreateGroup { name: group.to_owned() }).await?;
+        create_group(node, group).await?;
     }
     Ok(change_member(node, group, user, true).await?.is_changed)
 }
@@ -124,7 +169,10 @@ pub async fn change_member(
     user: &BareJid,
     is_member: bool,
 ) -> Result<MemberChanged, GroupError> {
-    check_name(group)?;
+    check_key(group)?;
+    if is_member {
+        check_member(group, user)?;
+    }
     let mut update = Update::new(node, group, None).run(vec![(user.clone(), is_member)], true).await?;
     let is_changed = match update.outcomes.pop().unwrap_or(GroupMemberOutcome::Unchanged) {
         GroupMemberOutcome::Changed => true,
@@ -144,9 +192,10 @@ pub async fn set_members(
     group: &str,
     members: &BTreeSet<BareJid>,
 ) -> Result<MembersSet, GroupError> {
+    members.iter().try_for_each(|user| check_member(group, user))?;
     let present = read_members(node, group).await?;
     if present.is_none() {
-        node.storage.run(CreateGroup { name: group.to_owned() }).await?;
+        create_group(node, group).await?;
     }
     let (stay, leave): (Vec<_>, Vec<_>) =
         present.into_iter().flatten().partition(|member| members.contains(&member.user));
@@ -191,7 +240,7 @@ pub async fn delete_group_until(
 }
 
 async fn read_members(node: &NodeContext, group: &str) -> Result<Option<Vec<GroupMember>>, GroupError> {
-    check_name(group)?;
+    check_key(group)?;
     Ok(node.storage.ask(GetGroupMembers { name: group.to_owned() }).await?)
 }
 

@@ -7,6 +7,7 @@
 //! stores an item for each pair of members.
 
 mod derived;
+mod name;
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -22,6 +23,7 @@ use crate::keyspace::{Keyspace, push_user};
 use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
 pub use derived::*;
+pub use name::GroupName;
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%');
@@ -71,7 +73,7 @@ fn grant_key(owner: &BareJid, contact: &BareJid) -> Vec<u8> {
 /// A group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// The name, which is also the group in the rosters.
+    /// The [key](GroupName::key) of its name.
     pub name: String,
     /// Number of members, including those that are leaving.
     pub members: u32,
@@ -96,7 +98,7 @@ struct Grant {
     contact: BareJid,
     /// The groups that the owner shares with the contact.
     shared: Vec<String>,
-    /// Those of them that were added to the groups of the item.
+    /// Their names, without a domain, that were added to the groups of the item.
     labels: Vec<String>,
     /// Whether the item itself was added.
     item: bool,
@@ -119,8 +121,9 @@ impl Grant {
         self.to |= !item.subscription.is_to();
         self.from |= !item.subscription.is_from();
         add_name(&mut self.shared, name);
-        if item.groups.len() < MAX_GROUPS && add_name(&mut item.groups, name) {
-            add_name(&mut self.labels, name);
+        let label = GroupName::from_key(name).name;
+        if item.groups.len() < MAX_GROUPS && add_name(&mut item.groups, label) {
+            add_name(&mut self.labels, label);
         }
         RosterItem { subscription: Subscription::Both, ask: false, pending_in: None, listed: true, ..item }
     }
@@ -128,10 +131,13 @@ impl Grant {
     /// Removes from `item` what only the group `name` has given. An item stays if its owner has added anything to it.
     fn take(&mut self, name: &str, item: Option<RosterItem>) -> Option<RosterItem> {
         remove_name(&mut self.shared, name);
-        let has_label = remove_name(&mut self.labels, name);
+        // A domain's group and a server-wide group can have the same name.
+        let label = GroupName::from_key(name).name;
+        let is_still_given = self.shared.iter().any(|other| GroupName::from_key(other).name == label);
+        let has_label = !is_still_given && remove_name(&mut self.labels, label);
         let mut item = item?;
         if has_label {
-            remove_name(&mut item.groups, name);
+            remove_name(&mut item.groups, label);
         }
         if !self.shared.is_empty() {
             return Some(item);
@@ -159,7 +165,7 @@ fn remove_name(names: &mut Vec<String>, name: &str) -> bool {
     names.len() < before
 }
 
-/// Creates a group without members. Returns `false` if it exists.
+/// Creates a server-wide group without members. Returns `false` if it exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateGroup {
     /// The name: at most [`MAX_GROUP_NAME_BYTES`], without NUL.
@@ -180,6 +186,27 @@ impl Apply for CreateGroup {
             rows.put(key, &Group { name: self.name, members: 0 })?;
         }
         Ok(is_new)
+    }
+}
+
+/// Creates an empty group that belongs to a domain. Returns `false` if it exists. Earlier releases would put its whole key into rosters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateDomainGroup {
+    /// The domain.
+    pub domain: String,
+    /// The name: at most [`MAX_GROUP_NAME_BYTES`], without NUL.
+    pub name: String,
+}
+
+impl Apply for CreateDomainGroup {
+    type Outcome = bool;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("name", self.name.len(), MAX_GROUP_NAME_BYTES)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        CreateGroup { name: GroupName { domain: Some(&self.domain), name: &self.name }.key() }.apply(rows)
     }
 }
 
@@ -671,6 +698,13 @@ mod tests {
         let outcomes = vec![GroupMemberOutcome::NoAccount];
         let changed = crate::GroupMembersChanged { outcomes, unfinished: Vec::new(), before: 7, after: 8 };
         assert_golden!(Reply, [("02260105000708", Reply::GroupMembers(changed))]);
+    }
+
+    #[test]
+    fn golden_bytes_of_domain_groups() {
+        let create = CreateDomainGroup { domain: "d".to_owned(), name: "g".to_owned() };
+        assert_golden!(Command, [("022701640167", Command::from(create))]);
+        assert_eq!(GroupName { domain: Some("d"), name: "g" }.key(), "\u{1f}d\u{1f}g");
     }
 
     #[test]

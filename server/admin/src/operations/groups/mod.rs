@@ -31,7 +31,7 @@ pub(super) const TABLE: &[Entry] = &[
 impl From<GroupError> for Error {
     fn from(error: GroupError) -> Self {
         let kind = match error {
-            GroupError::InvalidName => ErrorKind::Invalid,
+            GroupError::InvalidName | GroupError::OtherDomain(_) => ErrorKind::Invalid,
             GroupError::NoGroup(_) | GroupError::NoAccount(_) => ErrorKind::NotFound,
             GroupError::Full(_) | GroupError::TooMany => ErrorKind::Full,
             GroupError::Storage(error) => return error.into(),

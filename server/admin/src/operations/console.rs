@@ -13,7 +13,7 @@ use althing_engine::core::context::NodeContext;
 use althing_storage::{ConsoleLogin, PutConsoleLogin, RemoveConsoleLogins};
 
 use super::values::{Changed, Time};
-use super::{Call, Entry, Error, ErrorKind, Method, Operation, Role, Scope, Spec};
+use super::{Call, Entry, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 pub(super) const TABLE: &[Entry] = &[Entry::of::<CreateConsoleLink>(), Entry::of::<EndConsoleSessions>()];
 
@@ -71,15 +71,9 @@ pub struct ConsoleLink {
 impl Operation for CreateConsoleLink {
     type Output = ConsoleLink;
 
-    const SPEC: Spec = Spec {
-        name: "create_console_link",
-        method: Method::Post,
-        path: "/v1/console/links",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"read_only": true}"#,
-    };
+    const SPEC: Spec = Spec::post("create_console_link", "/v1/console/links", Scope::All)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"read_only": true}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ConsoleLink, Error> {
         call.name_target(if self.read_only { "read-only" } else { "read-write" });
@@ -117,15 +111,7 @@ pub struct EndConsoleSessions {}
 impl Operation for EndConsoleSessions {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "end_console_sessions",
-        method: Method::Delete,
-        path: "/v1/console/sessions",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::delete("end_console_sessions", "/v1/console/sessions", Scope::All);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let changed = call.node.storage.run(RemoveConsoleLogins { hash: None }).await?;

@@ -79,6 +79,50 @@ pub struct Spec {
     pub example: &'static str,
 }
 
+impl Spec {
+    /// An operation with [`Method::Get`].
+    #[must_use]
+    pub const fn get(name: &'static str, path: &'static str, scope: Scope) -> Self {
+        Spec { name, method: Method::Get, path, scope, errors: &[], is_long: false, example: "{}" }
+    }
+
+    /// An operation with [`Method::Put`].
+    #[must_use]
+    pub const fn put(name: &'static str, path: &'static str, scope: Scope) -> Self {
+        Spec { method: Method::Put, ..Spec::get(name, path, scope) }
+    }
+
+    /// An operation with [`Method::Post`].
+    #[must_use]
+    pub const fn post(name: &'static str, path: &'static str, scope: Scope) -> Self {
+        Spec { method: Method::Post, ..Spec::get(name, path, scope) }
+    }
+
+    /// An operation with [`Method::Delete`].
+    #[must_use]
+    pub const fn delete(name: &'static str, path: &'static str, scope: Scope) -> Self {
+        Spec { method: Method::Delete, ..Spec::get(name, path, scope) }
+    }
+
+    /// Declares errors besides [`ErrorKind::COMMON`].
+    #[must_use]
+    pub const fn errors(self, errors: &'static [ErrorKind]) -> Self {
+        Spec { errors, ..self }
+    }
+
+    /// Declares that [`Operation::is_pending`] can be true.
+    #[must_use]
+    pub const fn long_running(self) -> Self {
+        Spec { is_long: true, ..self }
+    }
+
+    /// Sets the example input. The default is `{}`.
+    #[must_use]
+    pub const fn example(self, example: &'static str) -> Self {
+        Spec { example, ..self }
+    }
+}
+
 /// The result of an operation that was called with JSON.
 #[derive(Debug)]
 pub struct Performed {

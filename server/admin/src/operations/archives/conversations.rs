@@ -8,7 +8,7 @@ use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
 
 use super::ArchivedMessage;
 use crate::operations::values::Limit;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a user's conversations
 ///
@@ -59,15 +59,8 @@ pub struct ConversationPage {
 impl Operation for ListConversations {
     type Output = ConversationPage;
 
-    const SPEC: Spec = Spec {
-        name: "list_conversations",
-        method: Method::Get,
-        path: "/v1/users/{user}/conversations",
-        scope: Scope::MessagesRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "limit": 20}"#,
-    };
+    const SPEC: Spec = Spec::get("list_conversations", "/v1/users/{user}/conversations", Scope::MessagesRead)
+        .example(r#"{"user": "ann@example.org", "limit": 20}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ConversationPage, Error> {
         let user = call.account(&self.user)?;

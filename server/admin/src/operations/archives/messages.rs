@@ -9,7 +9,7 @@ use althing_storage::{ArchiveQuery, GetRoomHead};
 
 use super::{ArchivedMessage, MessageOrder};
 use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
 
 /// Declares an input with the owner of the archive, `with`, and the fields that all archives understand.
 macro_rules! archive_input {
@@ -112,15 +112,8 @@ impl Selection {
 impl Operation for ListUserMessages {
     type Output = Page<ArchivedMessage>;
 
-    const SPEC: Spec = Spec {
-        name: "list_user_messages",
-        method: Method::Get,
-        path: "/v1/users/{user}/messages",
-        scope: Scope::MessagesRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "with": "ben@example.org", "order": "newest_first"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_user_messages", "/v1/users/{user}/messages", Scope::MessagesRead)
+        .example(r#"{"user": "ann@example.org", "with": "ben@example.org", "order": "newest_first"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ArchivedMessage>, Error> {
         let (user, selection) = (call.account(&self.user)?, self.selection()?);
@@ -132,15 +125,10 @@ impl Operation for ListUserMessages {
 impl Operation for ListRoomMessages {
     type Output = Page<ArchivedMessage>;
 
-    const SPEC: Spec = Spec {
-        name: "list_room_messages",
-        method: Method::Get,
-        path: "/v1/rooms/{room}/messages",
-        scope: Scope::MessagesRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "with": "ben@example.org", "order": "newest_first"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_room_messages", "/v1/rooms/{room}/messages", Scope::MessagesRead)
+        .example(
+            r#"{"room": "team@conference.example.org", "with": "ben@example.org", "order": "newest_first"}"#,
+        );
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ArchivedMessage>, Error> {
         let (room, selection) = (call.room(&self.room)?, self.selection()?);

@@ -7,7 +7,7 @@ use althing_proto::privacy::PrivacyChange;
 
 use super::change_blocks;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
 
 /// Block an address for a user
 ///
@@ -24,15 +24,9 @@ pub struct BlockAddress {
 impl Operation for BlockAddress {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "block_address",
-        method: Method::Put,
-        path: "/v1/users/{user}/blocks/{address}",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "address": "ben@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::put("block_address", "/v1/users/{user}/blocks/{address}", Scope::UsersWrite)
+        .errors(&[ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org", "address": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

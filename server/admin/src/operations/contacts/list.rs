@@ -8,7 +8,7 @@ use althing_storage::ListRosterItems;
 
 use super::{ContactSubscription, parse_contact};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// A contact of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,15 +58,8 @@ pub struct ListContacts {
 impl Operation for ListContacts {
     type Output = Page<Contact>;
 
-    const SPEC: Spec = Spec {
-        name: "list_contacts",
-        method: Method::Get,
-        path: "/v1/users/{user}/contacts",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_contacts", "/v1/users/{user}/contacts", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Contact>, Error> {
         let user = call.account(&self.user)?;

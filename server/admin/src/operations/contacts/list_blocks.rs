@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_storage::{LoadPrivacy, WhichList};
 
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// An entry of a block list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,15 +33,8 @@ pub struct ListBlocks {
 impl Operation for ListBlocks {
     type Output = Page<BlockedAddress>;
 
-    const SPEC: Spec = Spec {
-        name: "list_blocks",
-        method: Method::Get,
-        path: "/v1/users/{user}/blocks",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_blocks", "/v1/users/{user}/blocks", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<BlockedAddress>, Error> {
         let user = call.account(&self.user)?;

@@ -9,7 +9,7 @@ use althing_storage::ContactFields;
 
 use super::{ContactSubscription, is_local, parse_contact, sides};
 use crate::operations::values::{Changed, check_text};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add or change a contact
 ///
@@ -38,15 +38,9 @@ pub struct PutContact {
 impl Operation for PutContact {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "put_contact",
-        method: Method::Put,
-        path: "/v1/users/{user}/contacts/{contact}",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "contact": "ben@example.org", "name": "Ben", "groups": ["Friends"]}"#,
-    };
+    const SPEC: Spec = Spec::put("put_contact", "/v1/users/{user}/contacts/{contact}", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org", "contact": "ben@example.org", "name": "Ben", "groups": ["Friends"]}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

@@ -7,7 +7,7 @@ use althing_modules::roster::contacts;
 
 use super::{parse_contact, sides};
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Remove a contact
 ///
@@ -28,15 +28,9 @@ pub struct RemoveContact {
 impl Operation for RemoveContact {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_contact",
-        method: Method::Delete,
-        path: "/v1/users/{user}/contacts/{contact}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "contact": "ben@example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_contact", "/v1/users/{user}/contacts/{contact}", Scope::UsersWrite)
+            .example(r#"{"user": "ann@example.org", "contact": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

@@ -7,7 +7,7 @@ use althing_proto::privacy::PrivacyChange;
 
 use super::change_blocks;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
 
 /// Unblock an address for a user
 ///
@@ -24,15 +24,9 @@ pub struct UnblockAddress {
 impl Operation for UnblockAddress {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "unblock_address",
-        method: Method::Delete,
-        path: "/v1/users/{user}/blocks/{address}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "address": "ben@example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("unblock_address", "/v1/users/{user}/blocks/{address}", Scope::UsersWrite)
+            .example(r#"{"user": "ann@example.org", "address": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

@@ -8,7 +8,7 @@ use althing_storage::{GetEntryLink, LinkAccount};
 
 use super::need_current_nodes;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Reassign an account to its new directory entry
 ///
@@ -24,15 +24,9 @@ pub struct AdoptAccount {
 impl Operation for AdoptAccount {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "adopt_account",
-        method: Method::Put,
-        path: "/v1/users/{user}/directory-entry",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::put("adopt_account", "/v1/users/{user}/directory-entry", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let (user, node) = (call.account(&self.user)?, call.node);

@@ -7,7 +7,7 @@ use althing_storage::{GetDirectoryState, SyncCounts, SyncReport};
 
 use super::need_current_nodes;
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List synchronized directories
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -81,15 +81,7 @@ impl From<SyncReport> for DirectoryRound {
 impl Operation for ListDirectories {
     type Output = Directories;
 
-    const SPEC: Spec = Spec {
-        name: "list_directories",
-        method: Method::Get,
-        path: "/v1/directories",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_directories", "/v1/directories", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Directories, Error> {
         let domains: Vec<String> =

@@ -7,7 +7,7 @@ use althing_services::directory::NewRequests;
 use althing_storage::{ChangeDirectory, DirectoryChange};
 
 use super::need_current_nodes;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Synchronize a domain with its directory now
 ///
@@ -34,15 +34,9 @@ pub struct RequestedSync {
 impl Operation for SyncDirectory {
     type Output = RequestedSync;
 
-    const SPEC: Spec = Spec {
-        name: "sync_directory",
-        method: Method::Post,
-        path: "/v1/directories/{domain}/rounds",
-        scope: Scope::ServerWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec = Spec::post("sync_directory", "/v1/directories/{domain}/rounds", Scope::ServerWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RequestedSync, Error> {
         let (domain, node) = (call.domain(&self.domain)?.as_str().to_owned(), call.node);

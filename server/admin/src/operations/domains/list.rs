@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{Domain, Known};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the domains
 ///
@@ -25,15 +25,7 @@ pub struct ListDomains {
 impl Operation for ListDomains {
     type Output = Page<Domain>;
 
-    const SPEC: Spec = Spec {
-        name: "list_domains",
-        method: Method::Get,
-        path: "/v1/domains",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_domains", "/v1/domains", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Domain>, Error> {
         let known = Known::read(call.node).await?;

@@ -7,7 +7,7 @@ use althing_base::config::{DomainService, Host, HostError};
 use althing_storage::{MAX_DOMAINS, StoredDomain, SwapDomain};
 
 use super::{Domain, Known, configured, has_nodes, has_rooms, parse_name, swap};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
 
 /// Add or change a domain
 ///
@@ -61,15 +61,9 @@ pub struct DomainChange {
 impl Operation for PutDomain {
     type Output = DomainChange;
 
-    const SPEC: Spec = Spec {
-        name: "put_domain",
-        method: Method::Put,
-        path: "/v1/domains/{domain}",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"domain": "example.com", "admins": ["kim@example.com"], "retention_days": 90}"#,
-    };
+    const SPEC: Spec = Spec::put("put_domain", "/v1/domains/{domain}", Scope::All)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"domain": "example.com", "admins": ["kim@example.com"], "retention_days": 90}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<DomainChange, Error> {
         let (node, name) = (call.node, parse_name(&self.domain)?);

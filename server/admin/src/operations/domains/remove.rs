@@ -7,7 +7,7 @@ use althing_engine::core::context::NodeContext;
 use althing_storage::{ListAccounts, ListApiKeys, ListInvitations, StoredDomain, SwapDomain};
 
 use super::{Known, configured, has_nodes, has_rooms, parse_name, swap};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove an added domain
 ///
@@ -36,15 +36,9 @@ pub struct DomainRemoval {
 impl Operation for RemoveDomain {
     type Output = DomainRemoval;
 
-    const SPEC: Spec = Spec {
-        name: "remove_domain",
-        method: Method::Delete,
-        path: "/v1/domains/{domain}",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"domain": "example.com"}"#,
-    };
+    const SPEC: Spec = Spec::delete("remove_domain", "/v1/domains/{domain}", Scope::All)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"domain": "example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<DomainRemoval, Error> {
         let name = parse_name(&self.domain)?;

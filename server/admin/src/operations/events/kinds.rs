@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// An event type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -51,15 +51,7 @@ pub struct ListEventKinds {}
 impl Operation for ListEventKinds {
     type Output = EventKindList;
 
-    const SPEC: Spec = Spec {
-        name: "list_event_kinds",
-        method: Method::Get,
-        path: "/v1/event-kinds",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_event_kinds", "/v1/event-kinds", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<EventKindList, Error> {
         Ok(enabled_kinds(call).await?.into())
@@ -84,15 +76,9 @@ pub struct SwitchEventKinds {
 impl Operation for SwitchEventKinds {
     type Output = EventKindList;
 
-    const SPEC: Spec = Spec {
-        name: "switch_event_kinds",
-        method: Method::Post,
-        path: "/v1/event-kinds",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"enable": ["message.stored", "room"]}"#,
-    };
+    const SPEC: Spec = Spec::post("switch_event_kinds", "/v1/event-kinds", Scope::All)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"enable": ["message.stored", "room"]}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<EventKindList, Error> {
         // Without the kinds of later releases, which would begin while some nodes cannot write them.

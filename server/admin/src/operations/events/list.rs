@@ -9,7 +9,7 @@ use althing_services::events::{self, Batch, Event, Filter, ReadError};
 use althing_storage::{EventKind, EventKinds};
 
 use crate::operations::values::Limit;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// It is less than the timeouts of the API and of the admin socket.
 const MAX_WAIT_S: u64 = 25;
@@ -50,15 +50,9 @@ pub struct EventBatch {
 impl Operation for ListEvents {
     type Output = EventBatch;
 
-    const SPEC: Spec = Spec {
-        name: "list_events",
-        method: Method::Get,
-        path: "/v1/events",
-        scope: Scope::EventsRead,
-        errors: &[ErrorKind::Gone],
-        is_long: false,
-        example: r#"{"domain": "example.org", "kinds": "message,room.joined"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_events", "/v1/events", Scope::EventsRead)
+        .errors(&[ErrorKind::Gone])
+        .example(r#"{"domain": "example.org", "kinds": "message,room.joined"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<EventBatch, Error> {
         let filter = self.filter(call)?;

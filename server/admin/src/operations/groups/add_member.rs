@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_modules::groups::{MemberChanged, change_member};
 
 use super::{need_all_domains, need_members};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add a member to a shared group
 ///
@@ -34,15 +34,9 @@ pub struct AddedGroupMember {
 impl Operation for AddGroupMember {
     type Output = AddedGroupMember;
 
-    const SPEC: Spec = Spec {
-        name: "add_group_member",
-        method: Method::Put,
-        path: "/v1/groups/{group}/members/{user}",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Full],
-        is_long: false,
-        example: r#"{"group": "Sales", "user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::put("add_group_member", "/v1/groups/{group}/members/{user}", Scope::UsersWrite)
+        .errors(&[ErrorKind::Full])
+        .example(r#"{"group": "Sales", "user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
         call.name_target(&self.group);

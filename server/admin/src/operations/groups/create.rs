@@ -7,7 +7,7 @@ use althing_modules::groups::check_name;
 
 use super::need_all_domains;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Create a shared group
 ///
@@ -23,15 +23,8 @@ pub struct CreateGroup {
 impl Operation for CreateGroup {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "create_group",
-        method: Method::Put,
-        path: "/v1/groups/{group}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"group": "Sales"}"#,
-    };
+    const SPEC: Spec =
+        Spec::put("create_group", "/v1/groups/{group}", Scope::UsersWrite).example(r#"{"group": "Sales"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         call.name_target(&self.group);

@@ -9,7 +9,7 @@ use althing_modules::groups::delete_group_until;
 
 use super::need_members;
 use crate::operations::values::Progress;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// After this time, a request removes no further member.
 const WORK_PER_REQUEST: Duration = Duration::from_secs(2);
@@ -28,15 +28,9 @@ pub struct DeleteGroup {
 impl Operation for DeleteGroup {
     type Output = Progress;
 
-    const SPEC: Spec = Spec {
-        name: "delete_group",
-        method: Method::Delete,
-        path: "/v1/groups/{group}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: true,
-        example: r#"{"group": "Sales"}"#,
-    };
+    const SPEC: Spec = Spec::delete("delete_group", "/v1/groups/{group}", Scope::UsersWrite)
+        .long_running()
+        .example(r#"{"group": "Sales"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(&self.group);

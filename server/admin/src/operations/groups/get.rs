@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_storage::GroupMember;
 
 use super::read_members;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a shared group with its members
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -50,15 +50,8 @@ impl From<GroupMember> for ListedGroupMember {
 impl Operation for GetGroup {
     type Output = Group;
 
-    const SPEC: Spec = Spec {
-        name: "get_group",
-        method: Method::Get,
-        path: "/v1/groups/{group}",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"group": "Sales"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("get_group", "/v1/groups/{group}", Scope::UsersRead).example(r#"{"group": "Sales"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Group, Error> {
         let members = read_members(call, &self.group).await?;

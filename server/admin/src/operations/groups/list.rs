@@ -7,7 +7,7 @@ use althing_modules::groups::check_name;
 
 use super::need_all_domains;
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the shared groups
 ///
@@ -34,15 +34,7 @@ pub struct ListedGroup {
 impl Operation for ListGroups {
     type Output = Page<ListedGroup>;
 
-    const SPEC: Spec = Spec {
-        name: "list_groups",
-        method: Method::Get,
-        path: "/v1/groups",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_groups", "/v1/groups", Scope::UsersRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedGroup>, Error> {
         need_all_domains(call)?;

@@ -7,7 +7,7 @@ use althing_modules::groups::change_member;
 
 use super::need_all_domains;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_account, parse_address};
+use crate::operations::{Call, Error, Operation, Scope, Spec, parse_account, parse_address};
 
 /// Remove a member from a shared group
 ///
@@ -24,15 +24,9 @@ pub struct RemoveGroupMember {
 impl Operation for RemoveGroupMember {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_group_member",
-        method: Method::Delete,
-        path: "/v1/groups/{group}/members/{user}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"group": "Sales", "user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_group_member", "/v1/groups/{group}/members/{user}", Scope::UsersWrite)
+            .example(r#"{"group": "Sales", "user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         call.name_target(&self.group);

@@ -13,7 +13,7 @@ use althing_storage::{GetAccountStatus, InvitationPurpose, InvitationRefusal, MA
 
 use super::{ListedInvitation, listed, need_release};
 use crate::operations::groups::need_members;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// The longest time for which an invitation can be valid, in seconds.
 const MAX_VALID_S: u64 = 365 * 24 * 60 * 60;
@@ -53,15 +53,9 @@ pub struct NewInvitation {
 impl Operation for CreateInvitation {
     type Output = NewInvitation;
 
-    const SPEC: Spec = Spec {
-        name: "create_invitation",
-        method: Method::Post,
-        path: "/v1/invitations",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "contact": "ben@example.org", "valid_s": 86400}"#,
-    };
+    const SPEC: Spec = Spec::post("create_invitation", "/v1/invitations", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"user": "ann@example.org", "contact": "ben@example.org", "valid_s": 86400}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<NewInvitation, Error> {
         let (node, draft) = (call.node, self.into_draft(call)?);

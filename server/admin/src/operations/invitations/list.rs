@@ -9,7 +9,7 @@ use althing_storage::InvitationHash;
 
 use super::{ListedInvitation, is_visible, listed, need_release};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the invitations
 ///
@@ -29,15 +29,8 @@ pub struct ListInvitations {
 impl Operation for ListInvitations {
     type Output = Page<ListedInvitation>;
 
-    const SPEC: Spec = Spec {
-        name: "list_invitations",
-        method: Method::Get,
-        path: "/v1/invitations",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_invitations", "/v1/invitations", Scope::UsersRead)
+        .example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedInvitation>, Error> {
         let only = self.domain.map(|domain| call.domain(&domain)).transpose()?;

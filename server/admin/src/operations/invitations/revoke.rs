@@ -7,7 +7,7 @@ use althing_modules::invitations::{ID_BYTES, id_of};
 use althing_storage::{DeleteInvitation, ListInvitations};
 
 use super::{ListedInvitation, is_visible, listed, need_release};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Revoke an invitation
 ///
@@ -24,15 +24,9 @@ pub struct RevokeInvitation {
 impl Operation for RevokeInvitation {
     type Output = ListedInvitation;
 
-    const SPEC: Spec = Spec {
-        name: "revoke_invitation",
-        method: Method::Delete,
-        path: "/v1/invitations/{id}",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"id": "3f9a0c51e7", "domain": "example.org"}"#,
-    };
+    const SPEC: Spec = Spec::delete("revoke_invitation", "/v1/invitations/{id}", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"id": "3f9a0c51e7", "domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ListedInvitation, Error> {
         let (node, only) = (call.node, self.domain.map(|domain| call.domain(&domain)).transpose()?);

@@ -7,7 +7,7 @@ use althing_storage::{ApiKey, CreateApiKey};
 
 use super::secret::{self, Fingerprint, KEY_BYTES};
 use crate::operations::values::{Time, check_name};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Create a key
 ///
@@ -36,15 +36,11 @@ pub struct NewKey {
 impl Operation for CreateKey {
     type Output = NewKey;
 
-    const SPEC: Spec = Spec {
-        name: "create_key",
-        method: Method::Post,
-        path: "/v1/keys",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"name": "shop", "scopes": ["users:write", "messages:send"], "domains": ["example.org"]}"#,
-    };
+    const SPEC: Spec = Spec::post("create_key", "/v1/keys", Scope::All)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(
+            r#"{"name": "shop", "scopes": ["users:write", "messages:send"], "domains": ["example.org"]}"#,
+        );
 
     async fn run(self, call: &Call<'_>) -> Result<NewKey, Error> {
         call.name_target(&self.name);

@@ -7,7 +7,7 @@ use althing_storage::ListApiKeys;
 
 use super::Key;
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the keys
 ///
@@ -25,15 +25,7 @@ pub struct ListKeys {
 impl Operation for ListKeys {
     type Output = Page<Key>;
 
-    const SPEC: Spec = Spec {
-        name: "list_keys",
-        method: Method::Get,
-        path: "/v1/keys",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_keys", "/v1/keys", Scope::All);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Key>, Error> {
         let mut keys = call.node.storage.ask(ListApiKeys).await?;

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_storage::RemoveApiKey;
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Revoke a key
 ///
@@ -21,15 +21,8 @@ pub struct RevokeKey {
 impl Operation for RevokeKey {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "revoke_key",
-        method: Method::Delete,
-        path: "/v1/keys/{name}",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"name": "shop"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("revoke_key", "/v1/keys/{name}", Scope::All).example(r#"{"name": "shop"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         if !call.node.storage.run(RemoveApiKey { name: self.name.clone() }).await? {

@@ -13,7 +13,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// XEP-0428.
 const FALLBACK: &str = "urn:xmpp:fallback:0";
@@ -42,15 +42,9 @@ pub struct RetractMessage {
 impl Operation for RetractMessage {
     type Output = SentMessage;
 
-    const SPEC: Spec = Spec {
-        name: "retract_message",
-        method: Method::Post,
-        path: "/v1/retractions",
-        scope: Scope::MessagesSend,
-        errors: ERRORS,
-        is_long: false,
-        example: r#"{"from": "ann@example.org", "to": "ben@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#,
-    };
+    const SPEC: Spec = Spec::post("retract_message", "/v1/retractions", Scope::MessagesSend)
+        .errors(ERRORS)
+        .example(r#"{"from": "ann@example.org", "to": "ben@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
         let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to)?;

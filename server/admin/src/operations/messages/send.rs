@@ -15,7 +15,7 @@ use althing_storage::MAX_MESSAGE_BYTES;
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
 use crate::operations::values::check_text;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// XEP-0335.
 const JSON: &str = "urn:xmpp:json:0";
@@ -73,15 +73,9 @@ pub enum SendType {
 impl Operation for SendMessage {
     type Output = SentMessage;
 
-    const SPEC: Spec = Spec {
-        name: "send_message",
-        method: Method::Post,
-        path: "/v1/messages",
-        scope: Scope::MessagesSend,
-        errors: ERRORS,
-        is_long: false,
-        example: r#"{"from": "ann@example.org", "to": "ben@example.org", "body": "Hello"}"#,
-    };
+    const SPEC: Spec = Spec::post("send_message", "/v1/messages", Scope::MessagesSend)
+        .errors(ERRORS)
+        .example(r#"{"from": "ann@example.org", "to": "ben@example.org", "body": "Hello"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
         let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to)?;

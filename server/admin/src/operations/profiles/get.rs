@@ -7,7 +7,7 @@ use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
 use althing_services::vcard_fields::{self as fields, Field};
 
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// The profile of a user. Fields without a value are null.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -47,15 +47,8 @@ pub struct GetProfile {
 impl Operation for GetProfile {
     type Output = Profile;
 
-    const SPEC: Spec = Spec {
-        name: "get_profile",
-        method: Method::Get,
-        path: "/v1/users/{user}/profile",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_profile", "/v1/users/{user}/profile", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Profile, Error> {
         let user = call.account(&self.user)?;

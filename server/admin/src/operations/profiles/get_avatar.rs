@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_modules::pubsub::profile::PublishedProfile;
 
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// The avatar of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -31,15 +31,8 @@ pub struct GetAvatar {
 impl Operation for GetAvatar {
     type Output = Avatar;
 
-    const SPEC: Spec = Spec {
-        name: "get_avatar",
-        method: Method::Get,
-        path: "/v1/users/{user}/avatar",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_avatar", "/v1/users/{user}/avatar", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Avatar, Error> {
         let user = call.account(&self.user)?;

@@ -10,7 +10,7 @@ use althing_proto::xml::Element;
 use althing_services::vcard_fields as fields;
 
 use crate::operations::values::{Changed, check_text};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Update a user's profile
 ///
@@ -46,15 +46,9 @@ pub struct PutProfile {
 impl Operation for PutProfile {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "put_profile",
-        method: Method::Put,
-        path: "/v1/users/{user}/profile",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "full_name": "Ann Example", "nickname": "Ann"}"#,
-    };
+    const SPEC: Spec = Spec::put("put_profile", "/v1/users/{user}/profile", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org", "full_name": "Ann Example", "nickname": "Ann"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

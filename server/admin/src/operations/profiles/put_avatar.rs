@@ -7,7 +7,7 @@ use althing_modules::pubsub::profile::PublishedProfile;
 use althing_proto::vcard::Photo;
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// RFC 6838 §4.2.
 const MAX_SUBTYPE_BYTES: usize = 127;
@@ -30,15 +30,9 @@ pub struct PutAvatar {
 impl Operation for PutAvatar {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "put_avatar",
-        method: Method::Put,
-        path: "/v1/users/{user}/avatar",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "media_type": "image/gif", "data": "R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="}"#,
-    };
+    const SPEC: Spec = Spec::put("put_avatar", "/v1/users/{user}/avatar", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org", "media_type": "image/gif", "data": "R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

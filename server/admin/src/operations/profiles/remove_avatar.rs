@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_modules::pubsub::profile::PublishedProfile;
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a user's avatar
 ///
@@ -21,15 +21,9 @@ pub struct RemoveAvatar {
 impl Operation for RemoveAvatar {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_avatar",
-        method: Method::Delete,
-        path: "/v1/users/{user}/avatar",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::delete("remove_avatar", "/v1/users/{user}/avatar", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;

@@ -7,7 +7,7 @@ use althing_storage::RemoveReport;
 
 use super::covered_domains;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Close an abuse report
 ///
@@ -24,15 +24,8 @@ pub struct CloseReport {
 impl Operation for CloseReport {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "close_report",
-        method: Method::Delete,
-        path: "/v1/reports/{id}",
-        scope: Scope::ReportsWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"id": "17", "domain": "example.org"}"#,
-    };
+    const SPEC: Spec = Spec::delete("close_report", "/v1/reports/{id}", Scope::ReportsWrite)
+        .example(r#"{"id": "17", "domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let domains = covered_domains(call, self.domain.as_deref())?;

@@ -7,7 +7,7 @@ use althing_storage::{AbuseReport, ReadReports, Reporter};
 
 use super::covered_domains;
 use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Maximum number of pages of the store that one call examines.
 const MAX_STORE_PAGES: usize = 10;
@@ -85,15 +85,8 @@ impl Report {
 impl Operation for ListReports {
     type Output = Page<Report>;
 
-    const SPEC: Spec = Spec {
-        name: "list_reports",
-        method: Method::Get,
-        path: "/v1/reports",
-        scope: Scope::ReportsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("list_reports", "/v1/reports", Scope::ReportsRead).example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Report>, Error> {
         let domains = covered_domains(call, self.domain.as_deref())?;

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_modules::rooms::operator::{self, Change};
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Destroy a room
 ///
@@ -24,15 +24,9 @@ pub struct DestroyRoom {
 impl Operation for DestroyRoom {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "destroy_room",
-        method: Method::Delete,
-        path: "/v1/rooms/{room}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "reason": "The project has ended."}"#,
-    };
+    const SPEC: Spec = Spec::delete("destroy_room", "/v1/rooms/{room}", Scope::RoomsWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"room": "team@conference.example.org", "reason": "The project has ended."}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;

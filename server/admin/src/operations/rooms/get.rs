@@ -7,7 +7,7 @@ use althing_modules::rooms::operator::{self, Overview};
 use althing_proto::muc::Affiliation;
 
 use super::RoomOptions;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a room
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -39,15 +39,8 @@ pub struct Room {
 impl Operation for GetRoom {
     type Output = Room;
 
-    const SPEC: Spec = Spec {
-        name: "get_room",
-        method: Method::Get,
-        path: "/v1/rooms/{room}",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_room", "/v1/rooms/{room}", Scope::RoomsRead)
+        .example(r#"{"room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Room, Error> {
         let room = call.room(&self.room)?;

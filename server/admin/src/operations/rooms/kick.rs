@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_modules::rooms::operator::{self, Change};
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Kick an occupant
 ///
@@ -26,15 +26,9 @@ pub struct KickOccupant {
 impl Operation for KickOccupant {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "kick_occupant",
-        method: Method::Delete,
-        path: "/v1/rooms/{room}/occupants/{nick}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "nick": "Ben"}"#,
-    };
+    const SPEC: Spec = Spec::delete("kick_occupant", "/v1/rooms/{room}/occupants/{nick}", Scope::RoomsWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"room": "team@conference.example.org", "nick": "Ben"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::{ListedRoom, list_rooms};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the rooms
 ///
@@ -25,15 +25,8 @@ pub struct ListRooms {
 impl Operation for ListRooms {
     type Output = Page<ListedRoom>;
 
-    const SPEC: Spec = Spec {
-        name: "list_rooms",
-        method: Method::Get,
-        path: "/v1/rooms",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("list_rooms", "/v1/rooms", Scope::RoomsRead).example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedRoom>, Error> {
         let domains = call.domains(self.domain.as_deref())?;

@@ -8,7 +8,7 @@ use althing_proto::muc::Affiliation;
 
 use super::{RoomAffiliation, RoomMember, page_of, parse_cursor};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a room's members and bans
 ///
@@ -28,15 +28,8 @@ pub struct ListRoomMembers {
 impl Operation for ListRoomMembers {
     type Output = Page<RoomMember>;
 
-    const SPEC: Spec = Spec {
-        name: "list_room_members",
-        method: Method::Get,
-        path: "/v1/rooms/{room}/members",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_room_members", "/v1/rooms/{room}/members", Scope::RoomsRead)
+        .example(r#"{"room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<RoomMember>, Error> {
         let (room, after) = (call.room(&self.room)?, parse_cursor(self.after.as_deref())?);

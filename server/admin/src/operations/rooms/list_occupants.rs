@@ -8,7 +8,7 @@ use althing_proto::muc::Role;
 
 use super::{page_of, parse_cursor};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a room's occupants
 ///
@@ -49,15 +49,8 @@ pub enum OccupantRole {
 impl Operation for ListOccupants {
     type Output = Page<Occupant>;
 
-    const SPEC: Spec = Spec {
-        name: "list_occupants",
-        method: Method::Get,
-        path: "/v1/rooms/{room}/occupants",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_occupants", "/v1/rooms/{room}/occupants", Scope::RoomsRead)
+        .example(r#"{"room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Occupant>, Error> {
         let (room, after) = (call.room(&self.room)?, parse_cursor(self.after.as_deref())?);

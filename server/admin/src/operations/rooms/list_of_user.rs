@@ -7,7 +7,7 @@ use althing_modules::rooms::operator;
 
 use super::{ListedRoom, list_rooms};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a user's rooms
 ///
@@ -27,15 +27,8 @@ pub struct ListUserRooms {
 impl Operation for ListUserRooms {
     type Output = Page<ListedRoom>;
 
-    const SPEC: Spec = Spec {
-        name: "list_user_rooms",
-        method: Method::Get,
-        path: "/v1/users/{user}/rooms",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_user_rooms", "/v1/users/{user}/rooms", Scope::RoomsRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedRoom>, Error> {
         let user = call.account(&self.user)?;

@@ -8,7 +8,7 @@ use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 
 use super::{invalid_cursor, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove all of a user's messages from a room
 ///
@@ -40,15 +40,12 @@ pub struct PurgedRoomMessages {
 impl Operation for PurgeRoomMessages {
     type Output = PurgedRoomMessages;
 
-    const SPEC: Spec = Spec {
-        name: "purge_room_messages",
-        method: Method::Delete,
-        path: "/v1/rooms/{room}/authors/{user}/messages",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "user": "eve@example.net", "reason": "Spam"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("purge_room_messages", "/v1/rooms/{room}/authors/{user}/messages", Scope::RoomsWrite)
+            .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+            .example(
+                r#"{"room": "team@conference.example.org", "user": "eve@example.net", "reason": "Spam"}"#,
+            );
 
     async fn run(self, call: &Call<'_>) -> Result<PurgedRoomMessages, Error> {
         let room = call.room(&self.room)?;

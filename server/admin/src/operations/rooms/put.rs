@@ -9,7 +9,7 @@ use althing_modules::rooms::operator::{self, Change, RoomError, Update};
 use althing_proto::stanza::StanzaCondition;
 
 use super::{RoomAffiliation, RoomOptionChanges, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Create or change a room
 ///
@@ -58,15 +58,9 @@ pub struct StoredRoom {
 impl Operation for PutRoom {
     type Output = StoredRoom;
 
-    const SPEC: Spec = Spec {
-        name: "put_room",
-        method: Method::Put,
-        path: "/v1/rooms/{room}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "options": {"name": "Team"}, "members": [{"user": "ann@example.org", "affiliation": "owner"}, {"user": "ben@example.org"}], "invite": true}"#,
-    };
+    const SPEC: Spec = Spec::put("put_room", "/v1/rooms/{room}", Scope::RoomsWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"room": "team@conference.example.org", "options": {"name": "Team"}, "members": [{"user": "ann@example.org", "affiliation": "owner"}, {"user": "ben@example.org"}], "invite": true}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<StoredRoom, Error> {
         let (room, mut affiliations) = (call.room(&self.room)?, BTreeMap::new());

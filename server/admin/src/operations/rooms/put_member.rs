@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_modules::rooms::operator::{self, Change, Update};
 
 use super::{RoomAffiliation, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add a member, change an affiliation, or ban a user
 ///
@@ -41,15 +41,9 @@ pub struct StoredRoomMember {
 impl Operation for PutRoomMember {
     type Output = StoredRoomMember;
 
-    const SPEC: Spec = Spec {
-        name: "put_room_member",
-        method: Method::Put,
-        path: "/v1/rooms/{room}/members/{user}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#,
-    };
+    const SPEC: Spec = Spec::put("put_room_member", "/v1/rooms/{room}/members/{user}", Scope::RoomsWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
         let PutRoomMember { room, user, affiliation, reason, invite } = self;

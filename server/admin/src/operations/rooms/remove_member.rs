@@ -9,7 +9,7 @@ use althing_proto::stanza::StanzaCondition;
 
 use super::parse_member;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a member or a ban
 ///
@@ -28,15 +28,10 @@ pub struct RemoveRoomMember {
 impl Operation for RemoveRoomMember {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_room_member",
-        method: Method::Delete,
-        path: "/v1/rooms/{room}/members/{user}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_room_member", "/v1/rooms/{room}/members/{user}", Scope::RoomsWrite)
+            .errors(&[ErrorKind::Conflict])
+            .example(r#"{"room": "team@conference.example.org", "user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;

@@ -8,7 +8,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, ReadRoomArchive};
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a message from a room
 ///
@@ -28,15 +28,10 @@ pub struct RemoveRoomMessage {
 impl Operation for RemoveRoomMessage {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_room_message",
-        method: Method::Delete,
-        path: "/v1/rooms/{room}/messages/{id}",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"room": "team@conference.example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_room_message", "/v1/rooms/{room}/messages/{id}", Scope::RoomsWrite)
+            .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+            .example(r#"{"room": "team@conference.example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;

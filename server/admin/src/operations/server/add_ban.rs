@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use althing_storage::{Ban, MAX_BAN_REASON_BYTES, MAX_BANS, PutBan};
 
 use super::bans::{ListedBan, canonical, reload_everywhere};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Ban an IP address or a network
 ///
@@ -38,15 +38,9 @@ pub struct AddedBan {
 impl Operation for AddBan {
     type Output = AddedBan;
 
-    const SPEC: Spec = Spec {
-        name: "add_ban",
-        method: Method::Post,
-        path: "/v1/bans",
-        scope: Scope::ServerWrite,
-        errors: &[ErrorKind::Full],
-        is_long: false,
-        example: r#"{"network": "192.0.2.0/24", "duration_s": 3600, "reason": "spam"}"#,
-    };
+    const SPEC: Spec = Spec::post("add_ban", "/v1/bans", Scope::ServerWrite)
+        .errors(&[ErrorKind::Full])
+        .example(r#"{"network": "192.0.2.0/24", "duration_s": 3600, "reason": "spam"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<AddedBan, Error> {
         call.name_target(&self.network);

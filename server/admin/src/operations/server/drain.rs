@@ -14,7 +14,7 @@ use althing_engine::core::context::NodeContext;
 use super::cluster::progress;
 use crate::drain::DrainStage;
 use crate::operations::values::Progress;
-use crate::operations::{Call, Caller, Error, ErrorKind, Method, Operation, Operations, Role, Scope, Spec};
+use crate::operations::{Call, Caller, Error, ErrorKind, Operation, Operations, Role, Scope, Spec};
 
 /// How long another node may take to answer a request to drain itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,15 +31,9 @@ pub struct DrainNode {}
 impl Operation for DrainNode {
     type Output = Progress;
 
-    const SPEC: Spec = Spec {
-        name: "drain_node",
-        method: Method::Post,
-        path: "/v1/node/drain",
-        scope: Scope::ServerWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: true,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::post("drain_node", "/v1/node/drain", Scope::ServerWrite)
+        .errors(&[ErrorKind::Conflict])
+        .long_running();
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         let (node, members) = (call.node, &call.operations.members);

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::control::status::ClusterStatus;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get the cluster status
 ///
@@ -16,15 +16,7 @@ pub struct GetCluster {}
 impl Operation for GetCluster {
     type Output = ClusterStatus;
 
-    const SPEC: Spec = Spec {
-        name: "get_cluster",
-        method: Method::Get,
-        path: "/v1/cluster",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("get_cluster", "/v1/cluster", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<ClusterStatus, Error> {
         Ok((call.operations.status)())

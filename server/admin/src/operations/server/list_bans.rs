@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::ListedBan;
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List IP bans
 ///
@@ -23,15 +23,7 @@ pub struct ListBans {
 impl Operation for ListBans {
     type Output = Page<ListedBan>;
 
-    const SPEC: Spec = Spec {
-        name: "list_bans",
-        method: Method::Get,
-        path: "/v1/bans",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_bans", "/v1/bans", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedBan>, Error> {
         let (mut bans, now) = (call.node.storage.ask(althing_storage::ListBans).await?, call.node.now());

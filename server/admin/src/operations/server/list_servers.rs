@@ -14,7 +14,7 @@ use althing_engine::routing::servers::senders::{SenderStatus, Senders};
 use althing_engine::routing::servers::{incoming, is_active};
 use althing_proto::stream::server::{Authentication, Pair};
 
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -108,15 +108,9 @@ impl NodeLinks {
 impl Operation for ListServers {
     type Output = ServersReport;
 
-    const SPEC: Spec = Spec {
-        name: "list_servers",
-        method: Method::Get,
-        path: "/v1/servers",
-        scope: Scope::ServerRead,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"domain": "example.com"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_servers", "/v1/servers", Scope::ServerRead)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"domain": "example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ServersReport, Error> {
         let (node, domain) = (call.node, self.domain.as_deref());

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::bans::{canonical, reload_everywhere};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Remove a ban
 ///
@@ -28,15 +28,8 @@ pub struct RemovedBan {
 impl Operation for RemoveBan {
     type Output = RemovedBan;
 
-    const SPEC: Spec = Spec {
-        name: "remove_ban",
-        method: Method::Delete,
-        path: "/v1/bans",
-        scope: Scope::ServerWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"network": "192.0.2.0/24"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_ban", "/v1/bans", Scope::ServerWrite).example(r#"{"network": "192.0.2.0/24"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RemovedBan, Error> {
         call.name_target(&self.network);

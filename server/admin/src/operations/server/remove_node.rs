@@ -7,7 +7,7 @@ use althing_cluster::controller::MemberRequest;
 
 use super::cluster::{cluster_of, progress};
 use crate::operations::values::Progress;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a node from the cluster
 ///
@@ -22,15 +22,10 @@ pub struct RemoveNode {
 impl Operation for RemoveNode {
     type Output = Progress;
 
-    const SPEC: Spec = Spec {
-        name: "remove_node",
-        method: Method::Delete,
-        path: "/v1/cluster/members/{id}",
-        scope: Scope::ServerWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: true,
-        example: r#"{"id": "5be0a1c37d9f2468"}"#,
-    };
+    const SPEC: Spec = Spec::delete("remove_node", "/v1/cluster/members/{id}", Scope::ServerWrite)
+        .errors(&[ErrorKind::Conflict])
+        .long_running()
+        .example(r#"{"id": "5be0a1c37d9f2468"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(&self.id);

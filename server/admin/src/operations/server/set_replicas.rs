@@ -7,7 +7,7 @@ use althing_cluster::controller::MemberRequest;
 
 use super::cluster::{cluster_of, progress};
 use crate::operations::values::Progress;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Set the number of replicas
 ///
@@ -23,15 +23,10 @@ pub struct SetReplicas {
 impl Operation for SetReplicas {
     type Output = Progress;
 
-    const SPEC: Spec = Spec {
-        name: "set_replicas",
-        method: Method::Put,
-        path: "/v1/cluster/replicas",
-        scope: Scope::ServerWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: true,
-        example: r#"{"replicas": 3}"#,
-    };
+    const SPEC: Spec = Spec::put("set_replicas", "/v1/cluster/replicas", Scope::ServerWrite)
+        .errors(&[ErrorKind::Conflict])
+        .long_running()
+        .example(r#"{"replicas": 3}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(self.replicas);

@@ -10,7 +10,7 @@ use althing_cluster::routes::{RouteTable, is_session};
 use althing_modules::figures_by_node;
 
 use super::node_name;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get the statistics of all nodes
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -40,15 +40,7 @@ pub struct NodeStatistics {
 impl Operation for GetStatistics {
     type Output = StatisticsReport;
 
-    const SPEC: Spec = Spec {
-        name: "get_statistics",
-        method: Method::Get,
-        path: "/v1/statistics",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("get_statistics", "/v1/statistics", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<StatisticsReport, Error> {
         let (table, status) = (call.node.routes.table(), (call.operations.status)());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use althing_engine::session::account_rates::AccountRates;
 
 use super::node_name;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Maximum number of accounts in the report.
 const MAX_ACCOUNTS: usize = 20;
@@ -47,15 +47,7 @@ pub struct TopAccount {
 impl Operation for ListTopAccounts {
     type Output = TopAccountsReport;
 
-    const SPEC: Spec = Spec {
-        name: "list_top_accounts",
-        method: Method::Get,
-        path: "/v1/node/top-accounts",
-        scope: Scope::ServerRead,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_top_accounts", "/v1/node/top-accounts", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<TopAccountsReport, Error> {
         let (node, now) = (Arc::clone(call.node), tokio::time::Instant::now());

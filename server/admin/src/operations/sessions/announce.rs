@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_engine::routing::nodes::account_events;
 
 use super::ReachedSessions;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Send an announcement to online users
 ///
@@ -25,15 +25,8 @@ pub struct Announce {
 impl Operation for Announce {
     type Output = ReachedSessions;
 
-    const SPEC: Spec = Spec {
-        name: "announce",
-        method: Method::Post,
-        path: "/v1/announcements",
-        scope: Scope::MessagesSend,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org", "text": "The chat pauses at 18:00."}"#,
-    };
+    const SPEC: Spec = Spec::post("announce", "/v1/announcements", Scope::MessagesSend)
+        .example(r#"{"domain": "example.org", "text": "The chat pauses at 18:00."}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
         let (domains, text) = (call.domains(self.domain.as_deref())?, self.text);

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_engine::session::ending::{self, Ending};
 
 use super::ReachedSessions;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
 
 const MAX_REASON_BYTES: usize = 4_096;
 
@@ -36,15 +36,8 @@ impl EndSessions {
 impl Operation for EndSessions {
     type Output = ReachedSessions;
 
-    const SPEC: Spec = Spec {
-        name: "end_sessions",
-        method: Method::Delete,
-        path: "/v1/users/{user}/sessions",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "resource": "phone", "reason": "The phone was stolen"}"#,
-    };
+    const SPEC: Spec = Spec::delete("end_sessions", "/v1/users/{user}/sessions", Scope::UsersWrite)
+        .example(r#"{"user": "ann@example.org", "resource": "phone", "reason": "The phone was stolen"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
         let (user, reason) = (call.account(&self.user)?, self.reason.as_deref());

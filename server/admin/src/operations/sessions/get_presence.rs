@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_engine::session::overview;
 
 use super::Availability;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a user's presence
 ///
@@ -35,15 +35,8 @@ pub struct UserPresence {
 impl Operation for GetPresence {
     type Output = UserPresence;
 
-    const SPEC: Spec = Spec {
-        name: "get_presence",
-        method: Method::Get,
-        path: "/v1/users/{user}/presence",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_presence", "/v1/users/{user}/presence", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserPresence, Error> {
         let (user, mut sessions) = (call.account(&self.user)?, Vec::new());

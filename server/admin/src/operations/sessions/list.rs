@@ -8,7 +8,7 @@ use althing_engine::session::overview::{self, Selection, SessionEntry};
 use super::Availability;
 use crate::control::status::ClusterStatus;
 use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the sessions on all nodes
 ///
@@ -94,15 +94,8 @@ impl Session {
 impl Operation for ListSessions {
     type Output = Page<Session>;
 
-    const SPEC: Spec = Spec {
-        name: "list_sessions",
-        method: Method::Get,
-        path: "/v1/sessions",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("list_sessions", "/v1/sessions", Scope::UsersRead).example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Session>, Error> {
         let account = self.user.map(|user| call.account(&user)).transpose()?;

@@ -8,7 +8,7 @@ use althing_engine::auth::slowdown::Attempt;
 use althing_proto::stream::PasswordVerdict;
 
 use crate::operations::values::Password;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Check a password
 ///
@@ -33,15 +33,8 @@ pub struct CheckedPassword {
 impl Operation for CheckPassword {
     type Output = CheckedPassword;
 
-    const SPEC: Spec = Spec {
-        name: "check_password",
-        method: Method::Post,
-        path: "/v1/users/{user}/password-checks",
-        scope: Scope::UsersLogin,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "password": "a long secret"}"#,
-    };
+    const SPEC: Spec = Spec::post("check_password", "/v1/users/{user}/password-checks", Scope::UsersLogin)
+        .example(r#"{"user": "ann@example.org", "password": "a long secret"}"#);
 
     const IS_AUDITED: bool = false;
 

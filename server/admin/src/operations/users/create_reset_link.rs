@@ -12,7 +12,7 @@ use althing_storage::GetAccountStatus;
 
 use super::no_account;
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// The time for which a link is valid by default, in seconds.
 const DEFAULT_VALID_S: u64 = 24 * 60 * 60;
@@ -50,15 +50,9 @@ pub struct ResetLink {
 impl Operation for CreateResetLink {
     type Output = ResetLink;
 
-    const SPEC: Spec = Spec {
-        name: "create_reset_link",
-        method: Method::Post,
-        path: "/v1/users/{user}/reset-link",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "valid_s": 3600}"#,
-    };
+    const SPEC: Spec = Spec::post("create_reset_link", "/v1/users/{user}/reset-link", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"user": "ann@example.org", "valid_s": 3600}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ResetLink, Error> {
         let (node, user) = (call.node, call.account(&self.user)?);

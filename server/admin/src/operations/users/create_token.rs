@@ -10,7 +10,7 @@ use althing_storage::GetAccountStatus;
 
 use super::no_account;
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 const DEFAULT_LIFETIME_S: u64 = 300;
 const MAX_LIFETIME_S: u64 = 86_400;
@@ -41,15 +41,9 @@ pub struct LoginToken {
 impl Operation for CreateLoginToken {
     type Output = LoginToken;
 
-    const SPEC: Spec = Spec {
-        name: "create_login_token",
-        method: Method::Post,
-        path: "/v1/users/{user}/tokens",
-        scope: Scope::UsersLogin,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "lifetime_s": 60}"#,
-    };
+    const SPEC: Spec = Spec::post("create_login_token", "/v1/users/{user}/tokens", Scope::UsersLogin)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"user": "ann@example.org", "lifetime_s": 60}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<LoginToken, Error> {
         let (user, lifetime_s) = (call.account(&self.user)?, self.lifetime_s.unwrap_or(DEFAULT_LIFETIME_S));

@@ -10,7 +10,7 @@ use tracing::Instrument;
 
 use althing_modules::remove_account;
 
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 /// How long a request of the API waits for the end of the deletion. Other callers wait until then.
 const API_WAIT: Duration = Duration::from_secs(10);
@@ -39,15 +39,9 @@ pub struct UserDeletion {
 impl Operation for DeleteUser {
     type Output = UserDeletion;
 
-    const SPEC: Spec = Spec {
-        name: "delete_user",
-        method: Method::Delete,
-        path: "/v1/users/{user}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: true,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::delete("delete_user", "/v1/users/{user}", Scope::UsersWrite)
+        .long_running()
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserDeletion, Error> {
         let (user, node, role) = (call.account(&self.user)?, Arc::clone(call.node), call.caller.role.clone());

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_services::erasure::{self, Position, Removed};
 
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Erase a user
 ///
@@ -43,16 +43,9 @@ pub struct UserErasure {
 impl Operation for EraseUser {
     type Output = UserErasure;
 
-    const SPEC: Spec = Spec {
-        name: "erase_user",
-        method: Method::Post,
-        path: "/v1/users/{user}/erasure",
-        // It changes the archives of all domains, also those of administrators.
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ben@example.org"}"#,
-    };
+    // It needs every scope, because it changes the archives of all domains, also those of administrators.
+    const SPEC: Spec = Spec::post("erase_user", "/v1/users/{user}/erasure", Scope::All)
+        .example(r#"{"user": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserErasure, Error> {
         let user = call.account(&self.user)?;

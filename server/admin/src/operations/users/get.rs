@@ -9,7 +9,7 @@ use althing_storage::{GetLogout, SummarizeAccounts};
 
 use super::no_account;
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a user
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -45,15 +45,8 @@ pub struct User {
 impl Operation for GetUser {
     type Output = User;
 
-    const SPEC: Spec = Spec {
-        name: "get_user",
-        method: Method::Get,
-        path: "/v1/users/{user}",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("get_user", "/v1/users/{user}", Scope::UsersRead).example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<User, Error> {
         let (user, storage) = (call.account(&self.user)?, &call.node.storage);

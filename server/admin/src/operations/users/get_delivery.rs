@@ -7,7 +7,7 @@ use althing_modules::push::{self, PushState};
 use althing_storage::{GetInboxSummary, InboxEntry, ListInbox};
 
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Maximum number of messages that are described.
 const MAX_MESSAGES: u32 = 100;
@@ -88,15 +88,8 @@ impl From<PushState> for PushRegistration {
 impl Operation for GetDelivery {
     type Output = UserDelivery;
 
-    const SPEC: Spec = Spec {
-        name: "get_delivery",
-        method: Method::Get,
-        path: "/v1/users/{user}/delivery",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_delivery", "/v1/users/{user}/delivery", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserDelivery, Error> {
         let (user, node) = (call.account(&self.user)?, call.node);

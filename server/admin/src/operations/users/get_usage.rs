@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_storage::{MeasureAccount, Usage};
 
 use super::no_account;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a user's storage usage
 ///
@@ -45,15 +45,8 @@ impl From<Usage> for StoredData {
 impl Operation for GetUsage {
     type Output = UserUsage;
 
-    const SPEC: Spec = Spec {
-        name: "get_usage",
-        method: Method::Get,
-        path: "/v1/users/{user}/usage",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_usage", "/v1/users/{user}/usage", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserUsage, Error> {
         let user = call.account(&self.user)?;

@@ -9,7 +9,7 @@ use althing_proto::jid::{self, BareJid};
 use althing_storage::{GetAccountStatus, ListAccounts, ListDisabled};
 
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the users
 ///
@@ -55,15 +55,8 @@ fn name_of(user: &BareJid) -> &str {
 impl Operation for ListUsers {
     type Output = Page<ListedUser>;
 
-    const SPEC: Spec = Spec {
-        name: "list_users",
-        method: Method::Get,
-        path: "/v1/users",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org"}"#,
-    };
+    const SPEC: Spec =
+        Spec::get("list_users", "/v1/users", Scope::UsersRead).example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedUser>, Error> {
         let (domains, storage) = (call.domains(self.domain.as_deref())?, &call.node.storage);

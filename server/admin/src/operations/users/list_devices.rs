@@ -8,7 +8,7 @@ use althing_proto::time::Timestamp;
 
 use super::no_account;
 use crate::operations::values::Time;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a user's devices
 ///
@@ -85,15 +85,8 @@ impl From<ListedDevice> for Device {
 impl Operation for ListDevices {
     type Output = UserDevices;
 
-    const SPEC: Spec = Spec {
-        name: "list_devices",
-        method: Method::Get,
-        path: "/v1/users/{user}/devices",
-        scope: Scope::UsersRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("list_devices", "/v1/users/{user}/devices", Scope::UsersRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserDevices, Error> {
         let user = call.account(&self.user)?;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::PurgedSender;
 
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_address};
+use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
 
 /// Remove a sender's pending messages to all users of a domain
 ///
@@ -36,16 +36,9 @@ pub struct PurgedMessages {
 impl Operation for PurgePendingMessages {
     type Output = PurgedMessages;
 
-    const SPEC: Spec = Spec {
-        name: "purge_pending_messages",
-        method: Method::Delete,
-        path: "/v1/pending-messages",
-        // The recipients include the administrators.
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"domain": "example.org", "sender": "spam.example.com"}"#,
-    };
+    // It needs every scope, because the recipients include the administrators.
+    const SPEC: Spec = Spec::delete("purge_pending_messages", "/v1/pending-messages", Scope::All)
+        .example(r#"{"domain": "example.org", "sender": "spam.example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<PurgedMessages, Error> {
         let (domain, sender) = (call.domain(&self.domain)?, parse_address(&self.sender)?);

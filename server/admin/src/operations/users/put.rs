@@ -14,7 +14,7 @@ use althing_storage::{Account, CreateAccount, GetAccountStatus, ListDeletions, Q
 
 use super::no_account;
 use crate::operations::values::Password;
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 /// Create or change a user
 ///
@@ -59,15 +59,9 @@ pub struct UserChange {
 impl Operation for PutUser {
     type Output = UserChange;
 
-    const SPEC: Spec = Spec {
-        name: "put_user",
-        method: Method::Put,
-        path: "/v1/users/{user}",
-        scope: Scope::UsersWrite,
-        errors: &[ErrorKind::Conflict],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "password": "a long secret"}"#,
-    };
+    const SPEC: Spec = Spec::put("put_user", "/v1/users/{user}", Scope::UsersWrite)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"user": "ann@example.org", "password": "a long secret"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
         let (user, password) = (call.account(&self.user)?, self.password.map(|Password(secret)| secret));

@@ -9,7 +9,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, ReadArchive, RetractMessage};
 
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Remove a message from a user's archive
 ///
@@ -28,15 +28,9 @@ pub struct RemoveUserMessage {
 impl Operation for RemoveUserMessage {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_user_message",
-        method: Method::Delete,
-        path: "/v1/users/{user}/messages/{id}",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_user_message", "/v1/users/{user}/messages/{id}", Scope::UsersWrite)
+            .example(r#"{"user": "ann@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let (user, node) = (call.account(&self.user)?, call.node);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_engine::auth::devices::{self, Revoked};
 use althing_proto::sasl::DeviceId;
 
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Revoke one or all of a user's devices
 ///
@@ -34,15 +34,8 @@ pub struct RevokedDevices {
 impl Operation for RevokeDevices {
     type Output = RevokedDevices;
 
-    const SPEC: Spec = Spec {
-        name: "revoke_devices",
-        method: Method::Delete,
-        path: "/v1/users/{user}/devices",
-        scope: Scope::UsersWrite,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "device": "0123456789abcdef"}"#,
-    };
+    const SPEC: Spec = Spec::delete("revoke_devices", "/v1/users/{user}/devices", Scope::UsersWrite)
+        .example(r#"{"user": "ann@example.org", "device": "0123456789abcdef"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RevokedDevices, Error> {
         let user = call.account(&self.user)?;

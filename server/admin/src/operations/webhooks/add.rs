@@ -11,7 +11,7 @@ use althing_storage::{EventKinds, MAX_WEBHOOKS, SwitchEvents, Webhook, WebhookPr
 use super::{NewWebhookSecret, all, random};
 use crate::operations::events::parse_kinds;
 use crate::operations::values::{MAX_NAME_BYTES, check_name};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 const MAX_URL_BYTES: usize = 2_000;
 
@@ -33,15 +33,11 @@ pub struct AddWebhook {
 impl Operation for AddWebhook {
     type Output = NewWebhookSecret;
 
-    const SPEC: Spec = Spec {
-        name: "add_webhook",
-        method: Method::Post,
-        path: "/v1/webhooks",
-        scope: Scope::All,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"url": "https://app.example.org/hook", "events": ["message.undelivered"], "name": "push"}"#,
-    };
+    const SPEC: Spec = Spec::post("add_webhook", "/v1/webhooks", Scope::All)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(
+            r#"{"url": "https://app.example.org/hook", "events": ["message.undelivered"], "name": "push"}"#,
+        );
 
     async fn run(self, call: &Call<'_>) -> Result<NewWebhookSecret, Error> {
         let host = host_of(&self.url)?;

@@ -7,7 +7,7 @@ use althing_storage::{EventKinds, GetEventSwitch, Webhook};
 
 use super::{all, waiting};
 use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the webhooks
 ///
@@ -56,15 +56,7 @@ pub struct WebhookStatus {
 impl Operation for ListWebhooks {
     type Output = Page<WebhookStatus>;
 
-    const SPEC: Spec = Spec {
-        name: "list_webhooks",
-        method: Method::Get,
-        path: "/v1/webhooks",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: "{}",
-    };
+    const SPEC: Spec = Spec::get("list_webhooks", "/v1/webhooks", Scope::All);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<WebhookStatus>, Error> {
         let mut webhooks = all(call).await?;

@@ -7,7 +7,7 @@ use althing_services::webhooks::reload_everywhere;
 
 use super::find;
 use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Remove a webhook
 ///
@@ -22,15 +22,8 @@ pub struct RemoveWebhook {
 impl Operation for RemoveWebhook {
     type Output = Changed;
 
-    const SPEC: Spec = Spec {
-        name: "remove_webhook",
-        method: Method::Delete,
-        path: "/v1/webhooks/{name}",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"name": "push"}"#,
-    };
+    const SPEC: Spec =
+        Spec::delete("remove_webhook", "/v1/webhooks/{name}", Scope::All).example(r#"{"name": "push"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let id = find(call, &self.name).await?.id;

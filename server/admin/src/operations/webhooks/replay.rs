@@ -7,7 +7,7 @@ use althing_services::events::ReadError;
 use althing_storage::{EventCursor, GetEventLog, WebhookChange};
 
 use super::{WebhookPosition, change, find};
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Replay events to a webhook
 ///
@@ -24,15 +24,9 @@ pub struct ReplayWebhook {
 impl Operation for ReplayWebhook {
     type Output = WebhookPosition;
 
-    const SPEC: Spec = Spec {
-        name: "replay_webhook",
-        method: Method::Post,
-        path: "/v1/webhooks/{name}/replay",
-        scope: Scope::All,
-        errors: &[ErrorKind::Gone],
-        is_long: false,
-        example: r#"{"name": "push"}"#,
-    };
+    const SPEC: Spec = Spec::post("replay_webhook", "/v1/webhooks/{name}/replay", Scope::All)
+        .errors(&[ErrorKind::Gone])
+        .example(r#"{"name": "push"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<WebhookPosition, Error> {
         let webhook = find(call, &self.name).await?;

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use althing_storage::{WebhookChange, WebhookSecret};
 
 use super::{NewWebhookSecret, change, find, random};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Rotate a webhook's secret
 ///
@@ -21,15 +21,8 @@ pub struct RotateWebhookSecret {
 impl Operation for RotateWebhookSecret {
     type Output = NewWebhookSecret;
 
-    const SPEC: Spec = Spec {
-        name: "rotate_webhook_secret",
-        method: Method::Post,
-        path: "/v1/webhooks/{name}/rotate",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"name": "push"}"#,
-    };
+    const SPEC: Spec = Spec::post("rotate_webhook_secret", "/v1/webhooks/{name}/rotate", Scope::All)
+        .example(r#"{"name": "push"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<NewWebhookSecret, Error> {
         let (webhook, secret) = (find(call, &self.name).await?, WebhookSecret(random(call)?));

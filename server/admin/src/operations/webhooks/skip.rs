@@ -8,7 +8,7 @@ use althing_storage::WebhookChange;
 
 use super::{WebhookPosition, change, find, waiting};
 use crate::operations::values::Limit;
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Skip a webhook's pending events
 ///
@@ -26,15 +26,8 @@ pub struct SkipWebhookEvents {
 impl Operation for SkipWebhookEvents {
     type Output = WebhookPosition;
 
-    const SPEC: Spec = Spec {
-        name: "skip_webhook_events",
-        method: Method::Post,
-        path: "/v1/webhooks/{name}/skip",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"name": "push", "count": 1}"#,
-    };
+    const SPEC: Spec = Spec::post("skip_webhook_events", "/v1/webhooks/{name}/skip", Scope::All)
+        .example(r#"{"name": "push", "count": 1}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<WebhookPosition, Error> {
         let webhook = find(call, &self.name).await?;

@@ -7,7 +7,7 @@ use serde_json::json;
 use althing_services::webhooks::endpoint::{Endpoint, own_event};
 
 use super::{find, random};
-use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Test a webhook
 ///
@@ -29,15 +29,8 @@ pub struct WebhookTestResult {
 impl Operation for TestWebhook {
     type Output = WebhookTestResult;
 
-    const SPEC: Spec = Spec {
-        name: "test_webhook",
-        method: Method::Post,
-        path: "/v1/webhooks/{name}/test",
-        scope: Scope::All,
-        errors: &[],
-        is_long: false,
-        example: r#"{"name": "push"}"#,
-    };
+    const SPEC: Spec =
+        Spec::post("test_webhook", "/v1/webhooks/{name}/test", Scope::All).example(r#"{"name": "push"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<WebhookTestResult, Error> {
         let webhook = find(call, &self.name).await?;

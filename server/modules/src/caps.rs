@@ -8,14 +8,11 @@ use super::{Discovered, Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Caps = Caps;
 
-const SPEC: Spec =
-    Spec { name: "caps", document: "XEP-0115", version: "1.6.0", title: "Entity Capabilities" };
-
 pub(super) struct Caps;
 
 impl Module for Caps {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "caps", document: "XEP-0115", version: "1.6.0", title: "Entity Capabilities" }
     }
 
     fn features(&self, _: &View<'_>) -> Vec<Feature> {

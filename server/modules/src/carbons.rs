@@ -30,8 +30,6 @@ use super::{Feature, Module, Spec, Stage};
 /// The module.
 pub(super) const MODULE: Carbons = Carbons;
 
-const SPEC: Spec = Spec { name: "carbons", document: "XEP-0280", version: "1.0.1", title: "Message Carbons" };
-
 /// §6.2: the server follows all recommended rules.
 const RULES: &str = "urn:xmpp:carbons:rules:0";
 
@@ -39,7 +37,7 @@ pub(super) struct Carbons;
 
 impl Module for Carbons {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "carbons", document: "XEP-0280", version: "1.0.1", title: "Message Carbons" }
     }
 
     fn stages(&self) -> &'static [Stage] {

@@ -12,14 +12,16 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: ClientState = ClientState;
 
-const SPEC: Spec =
-    Spec { name: "client_state", document: "XEP-0352", version: "1.0.0", title: "Client State Indication" };
-
 pub(super) struct ClientState;
 
 impl Module for ClientState {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "client_state",
+            document: "XEP-0352",
+            version: "1.0.0",
+            title: "Client State Indication",
+        }
     }
 
     /// §4.1: announces the feature.

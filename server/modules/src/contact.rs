@@ -10,18 +10,16 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: Contact = Contact;
 
-const SPEC: Spec = Spec {
-    name: "contact",
-    document: "XEP-0157",
-    version: "1.1.1",
-    title: "Contact Addresses for XMPP Services",
-};
-
 pub(super) struct Contact;
 
 impl Module for Contact {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "contact",
+            document: "XEP-0157",
+            version: "1.1.1",
+            title: "Contact Addresses for XMPP Services",
+        }
     }
 
     fn extensions(&self, view: &View<'_>) -> Vec<(At, Form)> {

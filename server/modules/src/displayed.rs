@@ -16,13 +16,6 @@ use super::{Feature, Module, Spec, Stage};
 /// The module.
 pub(super) const MODULE: Displayed = Displayed;
 
-const SPEC: Spec = Spec {
-    name: "displayed",
-    document: "XEP-0490",
-    version: "1.0.1",
-    title: "Message Displayed Synchronization, with server assist",
-};
-
 /// §4.1: the node, which has an item for each chat, and the namespace of the payload.
 pub(crate) const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
 /// §4.5.2.
@@ -32,7 +25,12 @@ pub(super) struct Displayed;
 
 impl Module for Displayed {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "displayed",
+            document: "XEP-0490",
+            version: "1.0.1",
+            title: "Message Displayed Synchronization, with server assist",
+        }
     }
 
     fn stages(&self) -> &'static [Stage] {

@@ -8,14 +8,11 @@ use super::{Discovered, Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Ecaps2 = Ecaps2;
 
-const SPEC: Spec =
-    Spec { name: "ecaps2", document: "XEP-0390", version: "0.3.2", title: "Entity Capabilities 2.0" };
-
 pub(super) struct Ecaps2;
 
 impl Module for Ecaps2 {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "ecaps2", document: "XEP-0390", version: "0.3.2", title: "Entity Capabilities 2.0" }
     }
 
     fn features(&self, _: &View<'_>) -> Vec<Feature> {

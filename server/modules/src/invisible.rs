@@ -15,14 +15,11 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Invisible = Invisible;
 
-const SPEC: Spec =
-    Spec { name: "invisible", document: "XEP-0186", version: "0.14.0", title: "Invisible Command" };
-
 pub(super) struct Invisible;
 
 impl Module for Invisible {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "invisible", document: "XEP-0186", version: "0.14.0", title: "Invisible Command" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -13,8 +13,6 @@ const ADDRESS: &str = "urn:xmpp:sic:1";
 /// The module.
 pub(super) const MODULE: IpCheck = IpCheck;
 
-const SPEC: Spec = Spec { name: "ip_check", document: "XEP-0279", version: "0.2", title: "Server IP Check" };
-
 /// The places that answer: the server, and the own account if the request has no `to`.
 const ANSWERS: At = At::SERVER.or(At::OWN_ACCOUNT);
 
@@ -22,7 +20,7 @@ pub(super) struct IpCheck;
 
 impl Module for IpCheck {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "ip_check", document: "XEP-0279", version: "0.2", title: "Server IP Check" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -22,13 +22,11 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Last = Last;
 
-const SPEC: Spec = Spec { name: "last", document: "XEP-0012", version: "2.0", title: "Last Activity" };
-
 pub(super) struct Last;
 
 impl Module for Last {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "last", document: "XEP-0012", version: "2.0", title: "Last Activity" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -21,13 +21,6 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Multicast = Multicast;
 
-const SPEC: Spec = Spec {
-    name: "multicast",
-    document: "XEP-0033",
-    version: "1.2.1",
-    title: "Extended Stanza Addressing, by the server itself",
-};
-
 /// Maximum number of addresses in a stanza from a component. §9 requires more than 20.
 const MAX_STRANGER_ADDRESSES: usize = 21;
 
@@ -35,7 +28,12 @@ pub(super) struct Multicast;
 
 impl Module for Multicast {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "multicast",
+            document: "XEP-0033",
+            version: "1.2.1",
+            title: "Extended Stanza Addressing, by the server itself",
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -28,13 +28,6 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Offline = Offline;
 
-const SPEC: Spec = Spec {
-    name: "offline",
-    document: "XEP-0160",
-    version: "1.0.1",
-    title: "Best Practices for Handling Offline Messages",
-};
-
 pub(super) struct Offline;
 
 /// A conversation is remembered this long after its last message, and at most twice as long.
@@ -70,7 +63,12 @@ impl Conversations {
 
 impl Module for Offline {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "offline",
+            document: "XEP-0160",
+            version: "1.0.1",
+            title: "Best Practices for Handling Offline Messages",
+        }
     }
 
     /// §4: announces the feature if offline messages are stored.

@@ -46,14 +46,11 @@ const MOST: usize = 250;
 /// The module.
 pub(super) const MODULE: OfflineBatch = OfflineBatch;
 
-const SPEC: Spec =
-    Spec { name: "offline_batch", document: "offmsg", version: "", title: "Offline messages in batches" };
-
 pub(super) struct OfflineBatch;
 
 impl Module for OfflineBatch {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "offline_batch", document: "offmsg", version: "", title: "Offline messages in batches" }
     }
 
     fn interests(&self) -> &'static [Interest] {

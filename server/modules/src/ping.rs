@@ -8,8 +8,6 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Ping = Ping;
 
-const SPEC: Spec = Spec { name: "ping", document: "XEP-0199", version: "2.0.1", title: "XMPP Ping" };
-
 /// The places that answer: the server and its services (§4.2), and the own account if the ping has no `to` (§4.1).
 const ANSWERS: At = At::SERVER.or(At::SERVICE).or(At::OWN_ACCOUNT);
 
@@ -17,7 +15,7 @@ pub(super) struct Ping;
 
 impl Module for Ping {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "ping", document: "XEP-0199", version: "2.0.1", title: "XMPP Ping" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -20,14 +20,11 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Private = Private;
 
-const SPEC: Spec =
-    Spec { name: "private", document: "XEP-0049", version: "1.2", title: "Private XML Storage" };
-
 pub(super) struct Private;
 
 impl Module for Private {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "private", document: "XEP-0049", version: "1.2", title: "Private XML Storage" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -34,14 +34,16 @@ const RECEIPTS: &str = "urn:althing:receipts:0";
 /// The module.
 pub(super) const MODULE: Receipts = Receipts;
 
-const SPEC: Spec =
-    Spec { name: "receipts", document: RECEIPTS, version: "", title: "Receipts of clients for each message" };
-
 pub(super) struct Receipts;
 
 impl Module for Receipts {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "receipts",
+            document: RECEIPTS,
+            version: "",
+            title: "Receipts of clients for each message",
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

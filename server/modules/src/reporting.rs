@@ -37,9 +37,6 @@ use super::{Feature, Module, Spec, truncate_to_bytes};
 /// The module.
 pub(super) const MODULE: Reporting = Reporting;
 
-const SPEC: Spec =
-    Spec { name: "reporting", document: "XEP-0377", version: "0.4.1", title: "Blocking Command Reports" };
-
 const SPAM: &str = "urn:xmpp:reporting:spam";
 const ABUSE: &str = "urn:xmpp:reporting:abuse";
 
@@ -73,7 +70,7 @@ pub(super) struct Reporting;
 
 impl Module for Reporting {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "reporting", document: "XEP-0377", version: "0.4.1", title: "Blocking Command Reports" }
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {

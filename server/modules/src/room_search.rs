@@ -27,9 +27,6 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: RoomSearch = RoomSearch;
 
-const SPEC: Spec =
-    Spec { name: "room_search", document: "XEP-0433", version: "0.1.0", title: "Extended Channel Search" };
-
 pub(super) const SEARCH: &str = "urn:xmpp:channel-search:0:search";
 pub(super) const OLDER_SEARCH: &str = "https://xmlns.zombofant.net/muclumbus/search/1.0";
 const ERRORS: &str = "urn:xmpp:channel-search:0:error";
@@ -79,7 +76,7 @@ pub(super) struct RoomSearch;
 
 impl Module for RoomSearch {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "room_search", document: "XEP-0433", version: "0.1.0", title: "Extended Channel Search" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -31,8 +31,6 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: RosterModule = RosterModule;
 
-const SPEC: Spec = Spec { name: "roster", document: "RFC 6121 §2", version: "", title: "Roster" };
-
 /// Up to this number of changes is always sent as pushes, even if the whole roster is smaller.
 const FEW_CHANGES: usize = 5;
 
@@ -44,7 +42,7 @@ pub(super) struct RosterModule;
 
 impl Module for RosterModule {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "roster", document: "RFC 6121 §2", version: "", title: "Roster" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -29,8 +29,6 @@ use super::{Feature, Module, Spec, truncate_to_bytes};
 /// The module.
 pub(super) const MODULE: Search = Search;
 
-const SPEC: Spec = Spec { name: "search", document: "XEP-0055", version: "1.3", title: "Jabber Search" };
-
 /// Maximum number of directory entries that a search reads.
 const CANDIDATES: u64 = 1_000;
 
@@ -61,7 +59,7 @@ pub(super) struct Search;
 
 impl Module for Search {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "search", document: "XEP-0055", version: "1.3", title: "Jabber Search" }
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {

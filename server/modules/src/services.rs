@@ -30,9 +30,6 @@ use super::{Feature, Module, Spec, truncate_to_bytes};
 /// The module.
 pub(super) const MODULE: Services = Services;
 
-const SPEC: Spec =
-    Spec { name: "services", document: "XEP-0215", version: "1.0.0", title: "External Service Discovery" };
-
 /// Maximum length of the account in a username, in bytes. The rest is cut off, because a username in TURN has less than
 /// 513 bytes (RFC 5389 §15.3).
 const MAX_ACCOUNT: usize = 480;
@@ -41,7 +38,7 @@ pub(super) struct Services;
 
 impl Module for Services {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "services", document: "XEP-0215", version: "1.0.0", title: "External Service Discovery" }
     }
 
     fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {

@@ -8,14 +8,13 @@ use super::{Module, Spec};
 /// The module. The stream machine of RFC 6120 announces the feature, and marks it as optional.
 pub(super) const MODULE: Session = Session;
 
-const SPEC: Spec =
-    Spec { name: "session", document: "RFC 3921 §3", version: "", title: "Session Establishment (no-op)" };
-
 pub(super) struct Session;
 
 impl Module for Session {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "session", document: "RFC 3921 §3", version: "", title: "Session Establishment (no-op)"
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

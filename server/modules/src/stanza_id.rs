@@ -12,18 +12,16 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: StanzaId = StanzaId;
 
-const SPEC: Spec = Spec {
-    name: "stanza_id",
-    document: "XEP-0359",
-    version: "0.7.0",
-    title: "Unique and Stable Stanza IDs: forged ones are taken out",
-};
-
 pub(super) struct StanzaId;
 
 impl Module for StanzaId {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "stanza_id",
+            document: "XEP-0359",
+            version: "0.7.0",
+            title: "Unique and Stable Stanza IDs: forged ones are taken out",
+        }
     }
 
     /// §5: the rules apply to the server and to accounts.

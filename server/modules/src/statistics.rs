@@ -25,9 +25,6 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: StatisticsModule = StatisticsModule;
 
-const SPEC: Spec =
-    Spec { name: "statistics", document: "XEP-0039", version: "0.6.0", title: "Statistics Gathering" };
-
 const COMMANDS: &[&dyn Command] = &[&SimpleCommand {
     node: "urn:althing:commands:statistics",
     name: "Get Server Statistics",
@@ -45,7 +42,7 @@ pub(super) struct StatisticsModule;
 
 impl Module for StatisticsModule {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "statistics", document: "XEP-0039", version: "0.6.0", title: "Statistics Gathering" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -10,14 +10,11 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: StreamManagement = StreamManagement;
 
-const SPEC: Spec =
-    Spec { name: "stream_management", document: "XEP-0198", version: "1.6.3", title: "Stream Management" };
-
 pub(super) struct StreamManagement;
 
 impl Module for StreamManagement {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "stream_management", document: "XEP-0198", version: "1.6.3", title: "Stream Management" }
     }
 
     fn stream_features(&self) -> Vec<Element> {

@@ -9,13 +9,11 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Time = Time;
 
-const SPEC: Spec = Spec { name: "time", document: "XEP-0202", version: "2.0", title: "Entity Time" };
-
 pub(super) struct Time;
 
 impl Module for Time {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "time", document: "XEP-0202", version: "2.0", title: "Entity Time" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -23,8 +23,6 @@ use super::{Feature, Module, Spec, search};
 /// The module.
 pub(super) const MODULE: Vcard = Vcard;
 
-const SPEC: Spec = Spec { name: "vcard", document: "XEP-0054", version: "1.3.0", title: "vcard-temp" };
-
 /// How often [`edit`] tries a change if others change the vCard at the same time.
 const EDIT_ATTEMPTS: usize = 10;
 
@@ -32,7 +30,7 @@ pub(super) struct Vcard;
 
 impl Module for Vcard {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "vcard", document: "XEP-0054", version: "1.3.0", title: "vcard-temp" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -17,14 +17,11 @@ const CONTACTS: &str = "urn:xmpp:contacts";
 /// The module.
 pub(super) const MODULE: Vcard4 = Vcard4;
 
-const SPEC: Spec =
-    Spec { name: "vcard4", document: "XEP-0292", version: "0.12.0", title: "vCard4 Over XMPP" };
-
 pub(super) struct Vcard4;
 
 impl Module for Vcard4 {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "vcard4", document: "XEP-0292", version: "0.12.0", title: "vCard4 Over XMPP" }
     }
 
     fn features(&self, _: &View<'_>) -> Vec<Feature> {

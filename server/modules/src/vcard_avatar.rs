@@ -8,18 +8,16 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: VcardAvatar = VcardAvatar;
 
-const SPEC: Spec = Spec {
-    name: "vcard_avatar",
-    document: "XEP-0153",
-    version: "1.1.1",
-    title: "vCard-Based Avatars, put into presence by the server",
-};
-
 pub(super) struct VcardAvatar;
 
 // There is no feature to announce: XEP-0153 defines none, and the feature of XEP-0398 is for PEP.
 impl Module for VcardAvatar {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "vcard_avatar",
+            document: "XEP-0153",
+            version: "1.1.1",
+            title: "vCard-Based Avatars, put into presence by the server",
+        }
     }
 }

@@ -9,13 +9,11 @@ use super::{Feature, Module, Spec};
 /// The module.
 pub(super) const MODULE: Version = Version;
 
-const SPEC: Spec = Spec { name: "version", document: "XEP-0092", version: "1.1", title: "Software Version" };
-
 pub(super) struct Version;
 
 impl Module for Version {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "version", document: "XEP-0092", version: "1.1", title: "Software Version" }
     }
 
     fn interests(&self) -> &'static [Interest] {

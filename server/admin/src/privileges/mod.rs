@@ -24,15 +24,12 @@ use althing_proto::stanza::{Kind, Stanza, StanzaCondition, StanzaError};
 
 use crate::operations::{Caller, ErrorKind, Operation, Operations, Role, Scope};
 
-const SPEC: Spec =
-    Spec { name: "privileges", document: "XEP-0356", version: "0.4.1", title: "Privileged Entity" };
-
 /// The module.
 pub(crate) struct PrivilegesModule;
 
 impl Module for PrivilegesModule {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "privileges", document: "XEP-0356", version: "0.4.1", title: "Privileged Entity" }
     }
 
     fn interests(&self) -> &'static [Interest] {

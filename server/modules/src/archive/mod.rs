@@ -36,13 +36,6 @@ use search::{ArchiveOf, FULL_TEXT};
 /// The module.
 pub(super) const MODULE: Archive = Archive;
 
-const SPEC: Spec = Spec {
-    name: "archive",
-    document: "XEP-0313",
-    version: "1.1.3",
-    title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424",
-};
-
 /// §8: supports the fields `before-id`, `after-id` and `ids`, flipped pages and metadata.
 pub(super) const EXTENDED: &str = "urn:xmpp:mam:2#extended";
 /// §8: understands the field `include-groupchat`. It has no effect, because the archives of users contain no groupchat
@@ -55,7 +48,12 @@ pub(super) struct Archive;
 
 impl Module for Archive {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "archive",
+            document: "XEP-0313",
+            version: "1.1.3",
+            title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424",
+        }
     }
 
     fn stages(&self) -> &'static [Stage] {

@@ -29,13 +29,6 @@ use super::{Module, Spec, Stage};
 /// The module.
 pub(super) const MODULE: BlockListModule = BlockListModule;
 
-const SPEC: Spec = Spec {
-    name: "block_lists",
-    document: "XEP-0060",
-    version: "1.30.0",
-    title: "Publish-Subscribe, as a subscriber of real-time block lists",
-};
-
 /// Time between two checks whether a list has changed, or has to be read again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,7 +38,12 @@ pub(super) struct BlockListModule;
 
 impl Module for BlockListModule {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "block_lists",
+            document: "XEP-0060",
+            version: "1.30.0",
+            title: "Publish-Subscribe, as a subscriber of real-time block lists",
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -23,13 +23,11 @@ use super::{Feature, Module, Spec, Stage, reporting};
 /// The module.
 pub(super) const MODULE: Blocking = Blocking;
 
-const SPEC: Spec = Spec { name: "blocking", document: "XEP-0191", version: "1.3", title: "Blocking Command" };
-
 pub(super) struct Blocking;
 
 impl Module for Blocking {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "blocking", document: "XEP-0191", version: "1.3", title: "Blocking Command" }
     }
 
     fn stages(&self) -> &'static [Stage] {

@@ -30,14 +30,11 @@ use sessions::{NoSession, Waiting};
 /// The module.
 pub(super) const MODULE: Commands = Commands;
 
-const SPEC: Spec =
-    Spec { name: "commands", document: "XEP-0050", version: "1.3.0", title: "Ad-Hoc Commands" };
-
 pub(super) struct Commands;
 
 impl Module for Commands {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "commands", document: "XEP-0050", version: "1.3.0", title: "Ad-Hoc Commands" }
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {

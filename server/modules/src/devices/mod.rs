@@ -28,14 +28,11 @@ const SESSION_ID_PREFIX: &str = "session/";
 /// The module.
 pub(super) const MODULE: Devices = Devices;
 
-const SPEC: Spec =
-    Spec { name: "devices", document: "XEP-0494", version: "0.1.0", title: "Client Access Management" };
-
 pub(super) struct Devices;
 
 impl Module for Devices {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "devices", document: "XEP-0494", version: "0.1.0", title: "Client Access Management" }
     }
 
     fn interests(&self) -> &'static [Interest] {

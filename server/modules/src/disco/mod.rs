@@ -18,15 +18,13 @@ use super::{Discovered, Feature, Module, Spec, is_info};
 /// The module.
 pub(super) const MODULE: Disco = Disco;
 
-const SPEC: Spec = Spec { name: "disco", document: "XEP-0030", version: "2.5.0", title: "Service Discovery" };
-
 const EVERYWHERE: At = At::SERVER.or(At::OWN_ACCOUNT).or(At::OTHER_ACCOUNT);
 
 pub(super) struct Disco;
 
 impl Module for Disco {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "disco", document: "XEP-0030", version: "2.5.0", title: "Service Discovery" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -24,8 +24,6 @@ use conversations::{Conversation, Conversations, Selection};
 /// The module.
 pub(super) const MODULE: Inbox = Inbox;
 
-const SPEC: Spec = Spec { name: "inbox", document: "XEP-0430", version: "0.2.0", title: "Inbox" };
-
 /// §2.1.
 const INBOX: &str = "urn:xmpp:inbox:1";
 /// The namespace of `<at-least/>`, which marks numbers whose count has ended at a limit. The XEP has no way to say this.
@@ -35,7 +33,7 @@ pub(super) struct Inbox;
 
 impl Module for Inbox {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "inbox", document: "XEP-0430", version: "0.2.0", title: "Inbox" }
     }
 
     fn interests(&self) -> &'static [Interest] {

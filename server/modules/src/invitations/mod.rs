@@ -40,13 +40,6 @@ pub use reset::create_reset_link;
 /// The module.
 pub(super) const MODULE: Invitations = Invitations;
 
-const SPEC: Spec = Spec {
-    name: "invitations",
-    document: "XEP-0401",
-    version: "0.6.0",
-    title: "Ad-hoc Account Invitation Generation",
-};
-
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long an invitation is kept after it has expired, so that its page and the operator's list say what became of it.
@@ -56,7 +49,12 @@ pub(super) struct Invitations;
 
 impl Module for Invitations {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "invitations",
+            document: "XEP-0401",
+            version: "0.6.0",
+            title: "Ad-hoc Account Invitation Generation",
+        }
     }
 }
 

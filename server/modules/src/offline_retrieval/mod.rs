@@ -33,18 +33,16 @@ const PAGE: usize = 100;
 /// The module.
 pub(super) const MODULE: OfflineRetrieval = OfflineRetrieval;
 
-const SPEC: Spec = Spec {
-    name: "offline_retrieval",
-    document: "XEP-0013",
-    version: "1.3",
-    title: "Flexible Offline Message Retrieval",
-};
-
 pub(super) struct OfflineRetrieval;
 
 impl Module for OfflineRetrieval {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "offline_retrieval",
+            document: "XEP-0013",
+            version: "1.3",
+            title: "Flexible Offline Message Retrieval",
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -23,11 +23,6 @@ use super::{Module, Spec};
 /// The module.
 pub(super) const MODULE: Presence = Presence;
 
-const SPEC: Spec =
-    Spec {
-        name: "presence", document: "RFC 6121 §3, §4", version: "", title: "Presence and subscriptions"
-    };
-
 /// Maximum size of broadcast presence, in bytes. At each login, a client gets the presence of all its contacts at once.
 /// A few large ones would exceed the limit of what may wait for a client.
 const MAX_BROADCAST_BYTES: usize = 16 * 1024;
@@ -36,7 +31,12 @@ pub(super) struct Presence;
 
 impl Module for Presence {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "presence",
+            document: "RFC 6121 §3, §4",
+            version: "",
+            title: "Presence and subscriptions",
+        }
     }
 
     /// §3.4.1: announces that subscriptions can be approved in advance.

@@ -30,13 +30,11 @@ use rules::{GetRequest, SetRequest};
 /// The module.
 pub(super) const MODULE: Privacy = Privacy;
 
-const SPEC: Spec = Spec { name: "privacy", document: "XEP-0016", version: "1.7", title: "Privacy Lists" };
-
 pub(super) struct Privacy;
 
 impl Module for Privacy {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "privacy", document: "XEP-0016", version: "1.7", title: "Privacy Lists" }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -41,9 +41,6 @@ const BYTESTREAMS: &str = "http://jabber.org/protocol/bytestreams";
 /// The module.
 pub(super) const MODULE: Proxy65 = Proxy65;
 
-const SPEC: Spec =
-    Spec { name: "proxy65", document: "XEP-0065", version: "1.8.2", title: "SOCKS5 Bytestreams" };
-
 /// Delay before a component that has ended starts again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -57,7 +54,7 @@ pub(super) struct Proxy65;
 
 impl Module for Proxy65 {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "proxy65", document: "XEP-0065", version: "1.8.2", title: "SOCKS5 Bytestreams" }
     }
 
     fn start(&self, _config: &Config, state: &mut State) -> anyhow::Result<()> {

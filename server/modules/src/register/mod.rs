@@ -35,14 +35,11 @@ pub use removal::remove_account;
 /// The module.
 pub(super) const MODULE: Register = Register;
 
-const SPEC: Spec =
-    Spec { name: "register", document: "XEP-0077", version: "2.4", title: "In-Band Registration" };
-
 pub(super) struct Register;
 
 impl Module for Register {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "register", document: "XEP-0077", version: "2.4", title: "In-Band Registration" }
     }
 
     fn on_session_end(&self, node: &Arc<NodeContext>, user: &BareJid) {

@@ -70,13 +70,6 @@ pub use room::{ImportedRoom, RoomImportError};
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;
 
-const SPEC: Spec = Spec {
-    name: "rooms",
-    document: "XEP-0045",
-    version: "1.35.5",
-    title: "Multi-User Chat, with XEP-0313, XEP-0317, XEP-0410, XEP-0421, XEP-0424, XEP-0425 and XEP-0486 in rooms",
-};
-
 const SERVICE_NAME: &str = "Chat rooms";
 
 /// How many rooms are refreshed at the same time.
@@ -100,7 +93,12 @@ pub(super) fn options_in(settings: &[u8]) -> Option<options::Options> {
 
 impl Module for Rooms {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec {
+            name: "rooms",
+            document: "XEP-0045",
+            version: "1.35.5",
+            title: "Multi-User Chat, with XEP-0313, XEP-0317, XEP-0410, XEP-0421, XEP-0424, XEP-0425 and XEP-0486 in rooms",
+        }
     }
 
     fn interests(&self) -> &'static [Interest] {

@@ -86,8 +86,6 @@ use writer::DiskLedger;
 /// The module.
 pub(super) const MODULE: Upload = Upload;
 
-const SPEC: Spec = Spec { name: "upload", document: "XEP-0363", version: "1.2.0", title: "HTTP File Upload" };
-
 /// Pause before a service that has ended starts again, for example with a changed configuration.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -95,7 +93,7 @@ pub(super) struct Upload;
 
 impl Module for Upload {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "upload", document: "XEP-0363", version: "1.2.0", title: "HTTP File Upload" }
     }
 
     fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Rules for `server/modules/src`: each module is registered, has a `SPEC`, declares its stages and has a wire script.
+//! Rules for `server/modules/src`: each module is registered, has a `Spec`, declares its stages and has a wire script.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::{Finding, Tree};
 const FOLDER: &str = "server/modules/src/";
 const REGISTRY: &str = "server/modules/src/lib.rs";
 
-/// Each module (a file or folder) has a line in `modules!`, a `SPEC`, and a script `tests/wire/NAME.wire`.
+/// Each module (a file or folder) has a line in `modules!`, a `Spec`, and a script `tests/wire/NAME.wire`.
 pub fn registered(tree: &Tree, findings: &mut Vec<Finding>) {
     let names: BTreeSet<&str> = tree
         .rust()
@@ -27,8 +27,8 @@ pub fn registered(tree: &Tree, findings: &mut Vec<Finding>) {
         if !registry.contains(name) {
             findings.push(Finding::new(&place, format!("has no line in `modules!` of {REGISTRY}")));
         }
-        if !own.iter().any(|text| text.contains("const SPEC")) {
-            findings.push(Finding::new(&place, "has no `const SPEC`"));
+        if !own.iter().any(|text| text.contains("fn spec(")) {
+            findings.push(Finding::new(&place, "has no `fn spec`"));
         }
         for (method, stage) in STAGES {
             if own.iter().any(|text| text.contains(method)) && !own.iter().any(|text| text.contains(stage)) {
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn a_whole_module_is_in_order() {
         let files =
-            [(REGISTRY, ONE), ("server/modules/src/ping.rs", "const SPEC: u8"), ("tests/wire/ping.wire", "")];
+            [(REGISTRY, ONE), ("server/modules/src/ping.rs", "fn spec()"), ("tests/wire/ping.wire", "")];
         assert!(found(&files).is_empty());
     }
 
@@ -86,7 +86,7 @@ mod tests {
     fn a_folder_is_one_module() {
         let files = [
             (REGISTRY, "\nmodules! {\n    pub presence,\n}\n"),
-            ("server/modules/src/presence/mod.rs", "pub const SPEC: u8"),
+            ("server/modules/src/presence/mod.rs", "fn spec()"),
             ("server/modules/src/presence/probe.rs", ""),
             ("tests/wire/presence.wire", ""),
         ];

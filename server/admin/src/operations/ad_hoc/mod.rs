@@ -63,9 +63,6 @@ pub const REGISTRY: &[&dyn Module] = &{
     all
 };
 
-const SPEC: Spec =
-    Spec { name: "admin", document: "XEP-0133", version: "1.3.1", title: "Service Administration" };
-
 /// The `FORM_TYPE` of all forms of these commands.
 const FORM_TYPE: &str = "http://jabber.org/protocol/admin";
 
@@ -109,7 +106,7 @@ struct Admin;
 
 impl Module for Admin {
     fn spec(&self) -> Spec {
-        SPEC
+        Spec { name: "admin", document: "XEP-0133", version: "1.3.1", title: "Service Administration" }
     }
 
     fn commands(&self) -> &'static [&'static dyn Command] {

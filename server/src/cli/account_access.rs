@@ -2,11 +2,13 @@
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use serde::de::DeserializeOwned;
 
-use althing_admin::control::protocol::{Answer, DataUsage, Reached, Request};
+use althing_admin::control::protocol::{Answer, DataUsage, OperationInput, Reached, Request};
 use althing_admin::control::remote::RemoteServer;
 use althing_admin::control::users::UserDetails;
 use althing_admin::control::{AdminClient, account_address};
+use althing_admin::operations::Operation;
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -106,6 +108,16 @@ impl AccountAccess {
     /// Sends a request of the admin socket.
     pub(super) async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
         self.source.ask(request).await
+    }
+
+    /// Runs the operation `O`. `input` is an object with its fields.
+    pub(super) async fn run<O>(&mut self, input: serde_json::Value) -> anyhow::Result<O::Output>
+    where
+        O: Operation<Output: DeserializeOwned>,
+    {
+        let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
+        let Answer::Operation { output } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        Ok(serde_json::from_value(output)?)
     }
 
     /// Requests a change. Returns whether anything has changed.

@@ -13,6 +13,7 @@ mod check_config;
 mod cluster;
 mod console;
 mod database;
+mod delete_user;
 mod dev;
 mod devices;
 mod directory;

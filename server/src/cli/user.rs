@@ -42,7 +42,7 @@ pub(super) enum UserCommand {
     /// Revoke the login tokens of one device or of all, and end their sessions
     Revoke(super::devices::RevokeArgs),
     /// Delete an account with its data. The user's messages stay in rooms and with their recipients
-    Delete(AccountArgs),
+    Delete(super::delete_user::DeleteArgs),
     /// Delete an account, and remove what its user has written in rooms and to other users of this server
     Erase(super::erase::EraseArgs),
     /// Remove one message from a user's archive, and from the other party's archive on this server
@@ -172,15 +172,7 @@ pub(super) async fn user(command: &UserCommand) -> anyhow::Result<()> {
             access.close().await?;
             outcome?;
         }
-        UserCommand::Delete(account) => {
-            let mut access = AccountAccess::open(&account.config).await?;
-            let outcome = access.delete(&account.jid).await;
-            access.close().await?;
-            if !outcome? {
-                bail!("{}: no such account", account.jid);
-            }
-            print_line(format_args!("{}: deleted", account.jid))?;
-        }
+        UserCommand::Delete(args) => super::delete_user::delete(args).await?,
         UserCommand::Erase(args) => super::erase::erase(args).await?,
         UserCommand::RemoveMessage(args) => super::erase::remove_user_message(args).await?,
         UserCommand::ResetLink(args) => super::reset_link::create(args).await?,

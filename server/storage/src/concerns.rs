@@ -228,6 +228,7 @@ concerns! {
     } {
         170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems, 176 GetConfiguredNode since 4,
         177 GetNodeOptions since 4, 178 GetPubsubPosition since 4, 179 FindExpiredItems since 4,
+        182 ListServiceAffiliations since 6,
     }
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }

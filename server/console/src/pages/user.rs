@@ -6,8 +6,8 @@ use althing_admin::operations::contacts::{Contact, ContactSubscription, ListBloc
 use althing_admin::operations::rooms::ListUserRooms;
 use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
 use althing_admin::operations::users::{
-    CreateResetLink, DeleteUser, GetDelivery, GetUser, ListDevices, PutUser, RevokeDevices, User, UserAction,
-    UserDelivery,
+    CreateResetLink, DeleteUser, GetDelivery, GetOwnership, GetUser, ListDevices, OwnedItem, PutUser,
+    RevokeDevices, TransferOwnership, User, UserAction, UserDelivery,
 };
 use althing_admin::operations::values::Time;
 
@@ -259,6 +259,27 @@ pub(super) async fn reset_link(visit: &Visit, user: String) -> Answer {
     Ok(shown_once("Password link", &content, &url("/console/user", &[("user", &link.user)])))
 }
 
+/// The second step of deleting a user who is the only owner of rooms or pubsub nodes.
+fn offer_transfer(visit: &Visit, user: &str, owned: &[OwnedItem], back: &str) -> Reply {
+    let rows = owned.iter().map(|item| {
+        html! {
+            td { @if let Some(node) = &item.node { (node) " at " (item.address) } @else { (room_link(&item.address)) } }
+            td { @if item.kept { "Kept without an owner" } @else { "Deleted, because no other user has access" } }
+        }
+    });
+    let delete = form(user, "delete-owner", "Delete user")
+        .fields(ui::input("New owner (optional)", "to", "text", ""))
+        .confirm("Enter another user's address to transfer them before the deletion.")
+        .command("althing user delete {user}")
+        .options(&["--transfer-to {to}"]);
+    let content = html! {
+        p { "The user has not been deleted yet, and is the only owner of these rooms and pubsub nodes." }
+        (listing(&["Room or node", "Without a new owner"], rows, ""))
+        (delete.inline(visit))
+    };
+    shown_once(&format!("Delete {user}"), &ui::card("Ownership", content), back)
+}
+
 pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let user = visit.field("user");
@@ -266,7 +287,15 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let silent = || Error::unavailable("a node is not responding, so a session may still be open: try again");
     let notice = match visit.field("task").as_str() {
         "reset" => return reset_link(visit, user).await,
-        "delete" => {
+        task @ ("delete" | "delete-owner") => {
+            if let Some(to) = visit.optional("to") {
+                visit.run(TransferOwnership { user: user.clone(), to }).await?;
+            } else if task == "delete" {
+                let owned = visit.run(GetOwnership { user: user.clone() }).await?.items;
+                if !owned.is_empty() {
+                    return Ok(offer_transfer(visit, &user, &owned, &here));
+                }
+            }
             visit.run(DeleteUser { user }).await?;
             return Ok(Reply::done(url("/console/users", &[]), "User deleted."));
         }

@@ -67,6 +67,7 @@ use super::roster::storage_failed;
 use super::{Discovered, Feature, Module, Spec};
 pub(super) use last_items::last_items_for;
 pub(super) use removal::remove_user;
+pub use removal::{OwnedNode, owned_nodes, transfer_node};
 pub(super) use request::Request;
 use request::{ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer};
 

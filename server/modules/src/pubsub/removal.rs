@@ -1,39 +1,49 @@
-//! The removal of a user from the publish-subscribe services, with notifications to the subscribers. The store removes the user
-//! from all other nodes together with the account.
+//! The service nodes of a departing user: lists them, transfers them, and ends the user's affiliations. The store removes the user's
+//! subscriptions, and affiliations with the nodes of other accounts, together with the account.
 
 use std::sync::Arc;
 
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::Effects;
 use althing_proto::jid::BareJid;
-use althing_proto::pubsub::{Affiliation, Event};
+use althing_proto::pubsub::{AccessModel, Affiliation};
 use althing_storage::{
-    ChangeSubscriptions, FindSubscriptions, GetPubsubNode, ListPubsubNodes, PubsubNode, PutPubsubNode,
-    StorageError,
+    ListPubsubNodes, ListServiceAffiliations, NodeName, PubsubNode, PutPubsubNode, Query, StorageError,
 };
 
-use super::notify::subscribers;
-use super::order::Order;
 use super::store::StoredNode;
 use super::{ATTEMPTS, is_anonymous};
 
-/// Deletes the nodes that only this user owns, and ends the user's other affiliations and subscriptions. Returns the notifications.
-///
-/// # Errors
-/// [`StorageError`]. The rest is left as it was.
-pub(crate) async fn remove_user(node: &Arc<NodeContext>, user: &BareJid) -> Result<Effects, StorageError> {
-    let mut effects = Effects::new();
-    if is_anonymous(node, &user.clone().into()) {
-        // Such a user can have nothing there.
-        return Ok(effects);
+/// A service node with a single owner.
+#[derive(Debug)]
+pub struct OwnedNode {
+    /// The service and the node.
+    pub name: NodeName,
+    /// Whether it survives the deletion of its owner.
+    pub is_kept: bool,
+}
+
+fn is_sole_owner(state: &PubsubNode, user: &BareJid) -> bool {
+    let owners = state.affiliations.iter().filter(|(_, affiliation)| *affiliation == Affiliation::Owner);
+    owners.map(|(owner, _)| owner).eq([user])
+}
+
+fn admits_others(state: &PubsubNode, user: &BareJid) -> bool {
+    state.config.access != AccessModel::Whitelist
+        || state
+            .affiliations
+            .iter()
+            .any(|(other, affiliation)| other != user && *affiliation != Affiliation::Outcast)
+}
+
+/// The service nodes with which `user` has an affiliation.
+async fn affiliated_nodes(node: &NodeContext, user: &BareJid) -> Result<Vec<NodeName>, StorageError> {
+    let query = ListServiceAffiliations { user: user.clone(), after: None };
+    if node.links.spoken() >= Query::from(query.clone()).since() {
+        return node.storage.list(query).await;
     }
-    // The deletion of the account would end all subscriptions to one of its nodes in a single change.
-    for (name, state) in node.storage.list(ListPubsubNodes::of(user)).await? {
-        StoredNode { context: node, owner: user, name: &name }.end_many_subscriptions(&state).await?;
-    }
-    let config = Arc::clone(&node.config());
+    let (config, mut found) = (Arc::clone(&node.config()), Vec::new());
     let services = config.xmpp.domains.iter().filter_map(|host| config.pubsub_service(host));
-    for service in services.filter_map(|service| BareJid::new(&service).ok()) {
+    for service in Vec::from_iter(services.filter_map(|service| BareJid::new(&service).ok())) {
         let mut after = None;
         loop {
             let query = ListPubsubNodes { after, ..ListPubsubNodes::of(&service) };
@@ -41,62 +51,93 @@ pub(crate) async fn remove_user(node: &Arc<NodeContext>, user: &BareJid) -> Resu
             let Some((last, _)) = nodes.last() else { break };
             after = Some(last.clone());
             for (name, state) in nodes {
-                effects.extend(leave_node(node, (&service, &name), state, user).await?);
+                if state.affiliations.iter().any(|(member, _)| member == user) {
+                    found.push(NodeName { owner: service.clone(), node: name });
+                }
             }
         }
     }
-    Ok(effects)
+    Ok(found)
 }
 
-async fn leave_node(
-    node: &Arc<NodeContext>,
-    (service, name): (&BareJid, &str),
-    mut state: PubsubNode,
+/// The service nodes whose only owner is `user`.
+///
+/// # Errors
+/// The store has failed.
+pub async fn owned_nodes(node: &NodeContext, user: &BareJid) -> Result<Vec<OwnedNode>, StorageError> {
+    let mut owned = Vec::new();
+    for name in affiliated_nodes(node, user).await? {
+        let state = StoredNode { context: node, owner: &name.owner, name: &name.node }.find().await?;
+        if let Some(state) = state.filter(|state| is_sole_owner(state, user)) {
+            owned.push(OwnedNode { name, is_kept: admits_others(&state, user) });
+        }
+    }
+    Ok(owned)
+}
+
+/// Makes `successor` the owner of a service node, and `user` a member.
+///
+/// # Errors
+/// The store has failed, or the node has too many affiliations.
+pub async fn transfer_node(
+    node: &NodeContext,
+    name: &NodeName,
     user: &BareJid,
-) -> Result<Effects, StorageError> {
-    let (owner, of_node) = (service.clone(), name.to_owned());
+    successor: &BareJid,
+) -> Result<(), StorageError> {
+    let stored = StoredNode { context: node, owner: &name.owner, name: &name.node };
+    set_affiliations(stored, &[(user, Some(Affiliation::Member)), (successor, Some(Affiliation::Owner))])
+        .await
+}
+
+/// Ends the user's affiliations with service nodes, and deletes the nodes that no other user can access.
+///
+/// # Errors
+/// [`StorageError`]. The account must then not be deleted, because the store would delete the remaining ownerless nodes with it.
+pub(crate) async fn remove_user(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), StorageError> {
+    if is_anonymous(node, &user.clone().into()) {
+        // Such a user can have nothing there.
+        return Ok(());
+    }
+    // The deletion of the account would end all subscriptions to one of its nodes in a single change.
+    for (name, state) in node.storage.list(ListPubsubNodes::of(user)).await? {
+        StoredNode { context: node, owner: user, name: &name }.end_many_subscriptions(&state).await?;
+    }
+    for NodeName { owner: service, node: name } in affiliated_nodes(node, user).await? {
+        let stored = StoredNode { context: node, owner: &service, name: &name };
+        let Some(state) = stored.find().await? else { continue };
+        if admits_others(&state, user) {
+            set_affiliations(stored, &[(user, None)]).await?;
+        } else {
+            stored.delete(&state).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn set_affiliations(
+    stored: StoredNode<'_>,
+    changes: &[(&BareJid, Option<Affiliation>)],
+) -> Result<(), StorageError> {
     for _ in 0..ATTEMPTS {
-        let is_affiliated = state.affiliations.iter().any(|(member, _)| member == user);
-        state.affiliations.retain(|(member, _)| member != user);
-        let is_owned = state.affiliations.iter().any(|(_, affiliation)| *affiliation == Affiliation::Owner);
-        if !is_owned {
-            let receivers = subscribers(node, (service, name), &state, true).await?;
-            let deleted = StoredNode { context: node, owner: service, name }.delete(&state).await?;
-            let message = Event::Deleted { redirect: None }.message(service, name);
-            return Ok(receivers.notify(node, &message, Order::of(deleted.position, &state.config)));
+        let Some(mut state) = stored.find().await? else { return Ok(()) };
+        for &(user, affiliation) in changes {
+            state.affiliations.retain(|(member, _)| member != user);
+            state.affiliations.extend(affiliation.map(|affiliation| (user.clone(), affiliation)));
         }
         let change = PutPubsubNode {
-            owner: owner.clone(),
-            node: of_node.clone(),
+            owner: stored.owner.clone(),
+            node: stored.name.to_owned(),
             seen: Some(state.revision),
-            config: state.config.clone(),
-            affiliations: state.affiliations.clone(),
+            config: state.config,
+            affiliations: state.affiliations,
             creator: None,
             limit: u32::MAX,
             most_items: u32::MAX,
         };
-        if is_affiliated && !node.storage.run(change).await? {
-            let query = GetPubsubNode { owner: owner.clone(), node: of_node.clone() };
-            let Some(now) = node.storage.ask(query).await? else { break };
-            state = now;
-            continue;
+        if stored.context.storage.run(change).await? {
+            return Ok(());
         }
-        if state.subscriptions > 0 {
-            let (owner, nodes, user) = (owner.clone(), vec![of_node.clone()], user.clone());
-            let own = node.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
-            if !own.is_empty() {
-                let change = ChangeSubscriptions {
-                    owner: service.clone(),
-                    node: of_node,
-                    seen: state.revision + u64::from(is_affiliated),
-                    changes: own.into_iter().map(|own| (own.jid, None)).collect(),
-                    limit: u32::MAX,
-                    bytes: u64::MAX,
-                };
-                node.storage.run(change).await?;
-            }
-        }
-        break;
     }
-    Ok(Effects::new())
+    Err(StorageError::Unavailable { why: "a pubsub node is being changed concurrently".to_owned() })
 }

@@ -68,10 +68,7 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
     if timeout(NOTIFY_CONTACTS_TIMEOUT, routing::drive(node, told.collect())).await.is_err() {
         tracing::warn!(jid = %user, "not all contacts of a removed account could be told in time");
     }
-    match remove_user(node, user).await {
-        Ok(notifications) => routing::drive(node, notifications).await,
-        Err(error) => tracing::warn!(jid = %user, %error, "a removed user may be left in pubsub nodes"),
-    }
+    remove_user(node, user).await?;
     let rooms = rooms::rooms_of(node, user).await;
     let deleted = node.storage.delete_account(user, node.now()).await;
     rooms::refresh(node, &rooms).await;

@@ -16,6 +16,7 @@
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
+//! | `ownership.rs` | finds the rooms that have no other owner than one user |
 //! | `purge.rs` | removes all messages of one user |
 //! | `erasure.rs` | removes one user from all rows of a room |
 //! | `export.rs` | PURE: the settings of a room for an export |
@@ -30,6 +31,7 @@ mod mentions;
 pub mod operator;
 mod options;
 mod other_servers;
+pub mod ownership;
 mod private_copies;
 mod publisher;
 pub mod purge;

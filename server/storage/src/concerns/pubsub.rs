@@ -26,6 +26,7 @@ use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
+pub use memberships::ListServiceAffiliations;
 pub use oldest::{ITEMS_PER_STEP, TrimItems};
 pub use options::{
     ConfigureNode, ExpiredNodes, FindExpiredItems, GetConfiguredNode, GetNodeOptions, NodeName,

@@ -10,6 +10,7 @@ mod get_delivery;
 mod get_usage;
 mod list;
 mod list_devices;
+mod ownership;
 mod purge_messages;
 mod put;
 mod remove_message;
@@ -29,6 +30,7 @@ pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessa
 pub use get_usage::{GetUsage, StoredData, UserUsage};
 pub use list::{ListUsers, ListedUser};
 pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices};
+pub use ownership::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
 pub use put::{PutUser, UserAction, UserChange};
 pub use remove_message::RemoveUserMessage;
@@ -40,6 +42,8 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<EraseUser>(),
+    Entry::of::<GetOwnership>(),
+    Entry::of::<TransferOwnership>(),
     Entry::of::<CreateLoginToken>(),
     Entry::of::<CreateResetLink>(),
     Entry::of::<CheckPassword>(),

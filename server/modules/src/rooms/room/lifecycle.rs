@@ -48,6 +48,11 @@ impl Settings {
     pub(crate) fn is_in_use(&self) -> bool {
         matches!(self.phase, Phase::Locked(_) | Phase::Open)
     }
+
+    /// Whether a persistent room ends with its last member, because no user could enter it any more.
+    pub(crate) fn needs_members(&self) -> bool {
+        self.options.is_members_only && !self.is_managed
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,7 +296,7 @@ impl Room {
         self.review_all();
     }
 
-    /// Whether the rows of the room are to be deleted. A persistent room of users ends with the last account of its members.
+    /// Whether the rows of the room are to be deleted.
     pub(super) fn is_abandoned(&self) -> bool {
         self.occupants.is_empty()
             && match self.settings.phase {
@@ -299,7 +304,7 @@ impl Room {
                 Phase::Locked(_) | Phase::Destroyed(_) => true,
                 Phase::Open => {
                     !self.settings.options.is_persistent
-                        || !self.settings.is_managed && self.members.values().all(Member::is_banned)
+                        || self.settings.needs_members() && self.members.values().all(Member::is_banned)
                 }
             }
     }

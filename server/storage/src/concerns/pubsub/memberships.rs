@@ -1,12 +1,14 @@
 //! For each user, the nodes that name this user as a subscriber or with an affiliation. Both end with the account, so that the next
 //! user of the name does not get them.
 
+use std::ops::Bound::Excluded;
+
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::Affiliation;
 use serde::{Deserialize, Serialize};
 
-use super::{NODES, PubsubNode, Used, delete_node, node_key, write_node};
-use crate::concern::{Fault, ReadRows, Tx};
+use super::{NODES, NODES_PER_PAGE, NodeName, PubsubNode, Used, delete_node, node_key, write_node};
+use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tx, decode};
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
 
@@ -82,7 +84,8 @@ pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Res
     Ok(true)
 }
 
-/// Ends a membership at the node. A node of a service is deleted with its last owner.
+/// Ends a membership at the node. A node of a service is deleted if it has no owner then, so the server ends the affiliations with
+/// nodes that are to stay before it deletes an account.
 fn leave(rows: &mut Tx<'_, '_>, user: &BareJid, membership: &Membership) -> Result<(), Fault> {
     let Membership { owner, node: name, subscriber } = membership;
     let Some(mut node) = rows.read::<PubsubNode>(&node_key(owner, name))? else { return Ok(()) };
@@ -101,6 +104,53 @@ fn leave(rows: &mut Tx<'_, '_>, user: &BareJid, membership: &Membership) -> Resu
     }
     write_node(rows, (owner, name), node.creator.as_ref(), used, Some(&node))?;
     Ok(())
+}
+
+/// The nodes of pubsub services with which a user has an affiliation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListServiceAffiliations {
+    /// The user.
+    pub user: BareJid,
+    /// The last node of the previous page.
+    pub after: Option<NodeName>,
+}
+
+impl Lookup for ListServiceAffiliations {
+    type Answer = Page<NodeName>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let prefix = MEMBERSHIPS.of(&self.user);
+        let start = match self.after.clone() {
+            Some(NodeName { owner, node }) => Membership { owner, node, subscriber: None }.key(&self.user),
+            None => prefix.clone(),
+        };
+        Page::read(u64::MAX, NODES_PER_PAGE, |limit| {
+            let mut found = Vec::new();
+            for row in rows.tree().rest_of_prefix(&prefix, Excluded(start)).expecting(limit) {
+                let (key, value) = row?;
+                let Membership { owner, node, subscriber } = decode(&key, &value)?;
+                if owner.node().is_none() && subscriber.is_none() {
+                    found.push(NodeName { owner, node });
+                }
+                if found.len() == limit {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+}
+
+impl Paginate for ListServiceAffiliations {
+    type Row = NodeName;
+
+    fn after(self, last: Option<&NodeName>, _limit: u64) -> Self {
+        ListServiceAffiliations { user: self.user, after: last.cloned().or(self.after) }
+    }
+
+    fn limit(&self) -> u64 {
+        u64::MAX
+    }
 }
 
 #[cfg(test)]
@@ -159,6 +209,11 @@ mod tests {
         let node = async |owner: &BareJid, node: &str| {
             storage.ask(GetPubsubNode { owner: owner.clone(), node: node.to_owned() }).await.unwrap()
         };
+        let listed =
+            storage.list(ListServiceAffiliations { user: juliet.clone(), after: None }).await.unwrap();
+        assert_eq!(Vec::from_iter(listed.iter().map(|it| it.node.as_str())), ["tomb", "feast"]);
+        let rest = ListServiceAffiliations { user: juliet.clone(), after: listed.first().cloned() };
+        assert_eq!(storage.list(rest).await.unwrap(), listed[1..]);
         assert_eq!(storage.run(DeleteAccount { user: juliet.clone() }).await, Ok(true));
         assert_eq!(node(&service, "tomb").await, None, "nobody else owns it");
         assert_eq!(node(&service, "feast").await.unwrap().affiliations, [(romeo.clone(), owned)]);

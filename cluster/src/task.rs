@@ -532,6 +532,9 @@ cluster_tasks! {
         account: BareJid,
     } -> Vec<(BindIndex, DeviceId)>, since 4, Aside;
 
+    /// Makes the node end the sessions of revoked API keys. The reply is the error of the store, if any.
+    215 EndKeySessions {} -> Result<(), String>, since 6, Aside;
+
     /// Ends a session because the tokens of its device were revoked.
     141 EndRevokedSession {
         /// The full JID of the session.

@@ -70,7 +70,14 @@ mod tests {
         ] {
             let address = ip.parse().unwrap();
             let framing = althing_proto::stream::Framing::Tcp;
-            let connection = ClientConnection { address, port, framing, is_encrypted: true, device: None };
+            let connection = ClientConnection {
+                address,
+                port,
+                framing,
+                is_encrypted: true,
+                device: None,
+                rights: Default::default(),
+            };
             let expected = format!("<address xmlns='urn:xmpp:sic:1'>{expected}</address>");
             assert_eq!(super::address(&connection), expected.parse().unwrap());
         }

@@ -28,6 +28,7 @@ use althing_engine::auth;
 use althing_engine::auth::anonymous;
 use althing_engine::auth::slowdown::Attempt;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::rights::Rights;
 use althing_engine::session::account_rates::AccountRates;
 use althing_engine::session::bans;
 use althing_engine::session::bind::bind;
@@ -113,6 +114,8 @@ struct Connection {
     /// The user whose login is in progress.
     claimant: LoginUser,
     token: ConnectionToken,
+    /// The rights of the login.
+    rights: Rights,
     /// The invitation that the client has presented for a registration.
     preauth: Option<Box<modules::invitations::Preauth>>,
     began: Instant,
@@ -224,6 +227,7 @@ impl Connection {
             port,
             claimant: LoginUser::default(),
             token: ConnectionToken::default(),
+            rights: Rights::default(),
             preauth: None,
             began,
             outbox,
@@ -487,6 +491,9 @@ impl Connection {
         let check = auth::check_login(&self.node, user, password).await;
         self.claimant = LoginUser::new(user.clone(), check.is_known);
         self.token.stamp = check.stamp;
+        if check.verdict == PasswordVerdict::Right {
+            self.rights = check.rights;
+        }
         let is_released = attempt.release(check.verdict == PasswordVerdict::Wrong).await;
         if is_released { Input::PasswordChecked(check.verdict) } else { Input::Throttled }
     }
@@ -503,6 +510,7 @@ impl Connection {
             framing: self.machine.framing(),
             is_encrypted: self.machine.is_encrypted(),
             device: self.token.device,
+            rights: self.rights,
         }
     }
 

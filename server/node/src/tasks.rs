@@ -392,6 +392,10 @@ impl NodeExecutor {
             ClusterTask::DescribePresences(task) => {
                 TaskReply::DescribePresences(overview::presences_here(node, &task.sessions))
             }
+            ClusterTask::EndKeySessions(_) => {
+                let ended = Box::pin(althing_engine::auth::key_sessions::end_here(node)).await;
+                TaskReply::EndKeySessions(ended.map_err(|error| error.to_string()))
+            }
             ClusterTask::ReloadBans(_) => {
                 let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
                 TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))

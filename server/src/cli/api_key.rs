@@ -22,8 +22,17 @@ pub(super) enum ApiKeyCommand {
     Create(CreateArgs),
     /// List the keys, with their last use
     List(ListArgs),
-    /// Revoke a key immediately on all nodes
-    Revoke(NameArgs),
+    /// Revoke a key immediately on all nodes, with its login tokens and their sessions
+    Revoke(RevokeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RevokeArgs {
+    #[command(flatten)]
+    key: NameArgs,
+    /// Keep users logged in, for a routine rotation; the key stays listed as expired until you revoke it again
+    #[arg(long)]
+    keep_sessions: bool,
 }
 
 #[derive(Debug, Args)]
@@ -65,8 +74,14 @@ pub(super) async fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
     match command {
         ApiKeyCommand::Create(args) => create(args).await,
         ApiKeyCommand::List(args) => list(args).await,
-        ApiKeyCommand::Revoke(NameArgs { name, node_options }) => {
-            node_options.connect().await?.run::<RevokeKey>(json!({ "name": name })).await?;
+        ApiKeyCommand::Revoke(RevokeArgs { key: NameArgs { name, node_options }, keep_sessions }) => {
+            // Older nodes reject the field.
+            let input = if keep_sessions {
+                json!({ "name": name, "keep_sessions": true })
+            } else {
+                json!({ "name": name })
+            };
+            node_options.connect().await?.run::<RevokeKey>(input).await?;
             Ok(print_line(format_args!("{name}: revoked"))?)
         }
     }

@@ -253,7 +253,8 @@ concerns! {
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
     push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }
-    api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse } { 420 GetApiKey, 421 ListApiKeys }
+    api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse, 423 RetireApiKey since 6 }
+        { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {} { 425 ListConversations, 426 CountUnread }
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     events since 5 {
@@ -265,7 +266,7 @@ concerns! {
     reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }
     block_lists since 5 { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
     last_backup since 5 { 525 RecordBackup } { 525 GetLastBackup }
-    reset_links since 5 { 520 PutResetLink, 521 UseResetLink } { 520 GetResetLink }
+    reset_links since 5 { 520 PutResetLink, 521 UseResetLink, 522 PutKeyResetLink since 6 } { 520 GetResetLink }
     console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
     directories since 5 { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
         { 530 GetEntryLink, 531 ListEntryLinks, 532 GetDirectoryState, 533 ListDirectoryGroups }

@@ -125,6 +125,11 @@ impl Caller {
         Caller { role: Role::Administrator, name, ..Caller::operator() }
     }
 
+    /// The id of the caller's API key, if it has used one.
+    pub(crate) fn key(&self) -> Option<u64> {
+        if let Role::Key { id } = self.role { Some(id) } else { None }
+    }
+
     /// The name that events have for the changes of the caller: that of its API key, if it is one.
     pub(crate) fn cause(&self) -> Option<String> {
         matches!(self.role, Role::Key { .. }).then(|| self.name.clone())

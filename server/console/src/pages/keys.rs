@@ -22,7 +22,7 @@ async fn show(visit: Visit) -> Answer {
     let rows = keys.items.iter().map(|key| {
         let revoke = post_form("/console/keys", "revoke", "Revoke")
             .hidden("name", &key.name)
-            .confirm(format!("Revoke {}? Applications using this key will stop working.", key.name))
+            .confirm(format!("Revoke {}? Applications using this key will stop working, and their users will be logged out.", key.name))
             .command("althing api-key revoke {name}");
         html! {
             td { (key.name) }
@@ -80,7 +80,7 @@ async fn act(visit: Visit) -> Answer {
             Ok(shown_once("New key", &secret(&about, &visit.run(create).await?.key), &here))
         }
         "revoke" => {
-            visit.run(RevokeKey { name }).await?;
+            visit.run(RevokeKey { name, keep_sessions: false }).await?;
             Ok(Reply::done(here, "Key revoked."))
         }
         _ => Err(unknown_action()),

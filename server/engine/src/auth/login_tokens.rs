@@ -1,30 +1,51 @@
 //! Short-lived tokens that an application gets from the API, and that the user's client sends in place of a password.
 //!
 //! A token is `althing.CLAIMS.SIGNATURE`. Nothing is stored: the signature has a key that all nodes share, and also covers the
-//! account's address, creation and password. So a new password or a new owner of the name makes it void.
+//! account's address, creation and password. So a new password or a new owner of the name makes it void. The claims name the API key
+//! that issued the token, and its access. Tokens of 0.4.0 have neither claim.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
-use serde_json::Map;
+use serde_json::{Map, Value};
 
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Secret, oauth};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_proto::time::Timestamp;
-use althing_storage::{Account, GetAccountStatus};
+use althing_storage::{Account, GetAccountStatus, GetApiKey};
 
 use super::{PasswordCheck, login_bar};
 use crate::core::context::NodeContext;
+use crate::core::rights::{Access, Rights};
 
 const PREFIX: &str = "althing.";
 /// The claim with the end of validity, in milliseconds since 1970.
 const EXPIRES: &str = "until_ms";
+/// The claim with the id of the API key.
+const API_KEY: &str = "api_key";
+/// The claim that is present if the token has [`Access::Chat`].
+const CHAT_ONLY: &str = "chat_only";
+
+/// The first protocol version whose nodes enforce [`Rights`]. Older nodes ignore these claims.
+pub const RIGHTS_VERSION: u16 = 6;
 
 /// Makes a token for `account`, which belongs to `user`. Returns `None` until the node has read the shared secret.
 #[must_use]
-pub fn issue(node: &NodeContext, user: &BareJid, account: &Account, expires: Timestamp) -> Option<Secret> {
+pub fn issue(
+    node: &NodeContext,
+    user: &BareJid,
+    account: &Account,
+    expires: Timestamp,
+    rights: Rights,
+) -> Option<Secret> {
     let mut claims = Map::new();
+    if let Some(id) = rights.key {
+        claims.insert(API_KEY.to_owned(), id.into());
+    }
+    if rights.access == Access::Chat {
+        claims.insert(CHAT_ONLY.to_owned(), true.into());
+    }
     // OAUTHBEARER takes the user from this claim.
     if let Some(issuer) = node.config().sources.jwt.iter().find(|it| it.domain == user.domain().as_str()) {
         claims.insert(issuer.user_claim.clone(), user.as_str().into());
@@ -38,7 +59,10 @@ pub fn issue(node: &NodeContext, user: &BareJid, account: &Account, expires: Tim
 /// Checks a login with a token. Returns `None` if `secret` does not have the form of one.
 pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -> Option<PasswordCheck> {
     let token = Some(secret.expose()).filter(|token| token.starts_with(PREFIX))?;
-    let expires = Timestamp::from_millis(oauth::unverified_claims(token)?.get(EXPIRES)?.as_u64()?);
+    let claims = oauth::unverified_claims(token)?;
+    let expires = Timestamp::from_millis(claims.get(EXPIRES)?.as_u64()?);
+    let access = if claims.contains_key(CHAT_ONLY) { Access::Chat } else { Access::Token };
+    let rights = Rights { access, key: claims.get(API_KEY).and_then(Value::as_u64) };
     let (head, signature) = token.rsplit_once('.')?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
     let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await;
@@ -57,8 +81,24 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         }
         (Ok(_), Some(_)) => PasswordVerdict::Wrong,
     };
+    let verdict = match (verdict, rights.key) {
+        (PasswordVerdict::Right, Some(id)) => check_api_key(node, id).await,
+        _ => verdict,
+    };
     // Without a stamp the client gets no token for its device (XEP-0484), which would outlive this one.
-    Some(PasswordCheck { verdict, is_known, stamp: None })
+    Some(PasswordCheck { verdict, is_known, stamp: None, rights })
+}
+
+/// The token of a revoked key counts as expired, so that its client fetches a new one and is not throttled for a failed login.
+async fn check_api_key(node: &NodeContext, id: u64) -> PasswordVerdict {
+    match node.storage.ask(GetApiKey { id }).await {
+        Ok(Some(key)) if !key.is_retired() => PasswordVerdict::Right,
+        Ok(_) => PasswordVerdict::Barred(AccountRestriction::Expired),
+        Err(error) => {
+            tracing::warn!(%error, "storage could not answer: a login fails");
+            PasswordVerdict::Unavailable
+        }
+    }
 }
 
 fn key(node: &NodeContext) -> Option<hmac::Key> {

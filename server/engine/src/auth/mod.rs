@@ -2,6 +2,7 @@
 
 pub mod anonymous;
 pub mod devices;
+pub mod key_sessions;
 pub mod login_tokens;
 pub mod slowdown;
 pub mod sources;
@@ -18,6 +19,7 @@ use althing_storage::{
 };
 
 use crate::core::context::NodeContext;
+use crate::core::rights::Rights;
 use crate::session::ending;
 use crate::session::ending::Ending;
 
@@ -165,6 +167,8 @@ pub struct PasswordCheck {
     pub is_known: bool,
     /// The stamp of the keys that the password was checked against, if the server has keys.
     pub stamp: Option<PasswordStamp>,
+    /// The rights that the login gives, if it succeeds.
+    pub rights: Rights,
 }
 
 /// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], or else a password.
@@ -177,15 +181,21 @@ pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
+    let rights = Rights::default();
     if let Some(source) = sources::source_of(node, user) {
         let (verdict, is_known) = Box::pin(source.log_in(node, user, &password)).await;
-        return PasswordCheck { verdict, is_known, stamp: None };
+        return PasswordCheck { verdict, is_known, stamp: None, rights };
     }
     let standing = match node.storage.ask(GetAccountStatus { user: user.clone() }).await {
         Ok(standing) => standing,
         Err(error) => {
             tracing::warn!(%error, "storage could not answer: a login fails");
-            return PasswordCheck { verdict: PasswordVerdict::Unavailable, is_known: false, stamp: None };
+            return PasswordCheck {
+                verdict: PasswordVerdict::Unavailable,
+                is_known: false,
+                stamp: None,
+                rights,
+            };
         }
     };
     let (secret, iterations) = (node.decoy_secret, node.config().auth.scram_iterations);
@@ -211,7 +221,7 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
     {
         tracing::warn!(jid = %user, %error, "an imported account does not get its missing keys yet");
     }
-    PasswordCheck { verdict, is_known, stamp }
+    PasswordCheck { verdict, is_known, stamp, rights }
 }
 
 /// Gives an imported account the keys for all mechanisms. Those that it has stay, since clients may have stored keys for their salt.

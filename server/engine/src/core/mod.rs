@@ -17,5 +17,6 @@ pub mod offer;
 pub mod own_requests;
 pub mod pipeline;
 pub mod priority;
+pub mod rights;
 pub mod screening;
 pub mod statistics;

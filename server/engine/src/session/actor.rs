@@ -195,6 +195,8 @@ impl Session {
         (since, connection): (Timestamp, Option<ClientConnection>),
     ) -> Arc<SessionHandle> {
         self.device = connection.map_or(self.device, |connection| connection.device);
+        let rights = self.state.rights().resumed_by(connection.map(|it| it.rights).unwrap_or_default());
+        self.state.set_rights(rights);
         let start = SessionStart { jid, index, losses: self.losses, since, connection, device: self.device };
         let (pressure, shown) = (Arc::clone(self.outbox.pressure()), Arc::clone(&self.shown));
         shown.set_last_active(since);
@@ -203,7 +205,9 @@ impl Session {
             ctx.set_mailbox_capacity(self.node.config().limits.mailbox_stanzas);
             self
         });
-        Arc::new(SessionHandle::new(start, actor.clone(), pressure, shown).with_counter(actor.recipient()))
+        let mut handle = SessionHandle::new(start, actor.clone(), pressure, shown);
+        handle.rights = rights;
+        Arc::new(handle.with_counter(actor.recipient()))
     }
 
     /// Processes work of the client until it is done or has to wait.

@@ -38,6 +38,7 @@ use super::stream_management::handover::{Claim, TransferError, TransferredSessio
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
+use crate::core::rights::Rights;
 use crate::core::screening::Screening;
 
 /// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
@@ -89,6 +90,8 @@ pub struct ClientConnection {
     pub is_encrypted: bool,
     /// The device, if the client has logged in with a token or has got one (XEP-0484).
     pub device: Option<DeviceId>,
+    /// The rights of the login.
+    pub rights: Rights,
 }
 
 /// Defines the trait of the actor behind a handle, with one method for each message that the actor accepts.
@@ -164,6 +167,8 @@ pub struct SessionHandle {
     pub connection: Option<ClientConnection>,
     /// The device of its last connection. The session ends when this device is revoked.
     pub device: Option<DeviceId>,
+    /// The rights of the session.
+    pub rights: Rights,
     actor: Box<dyn SessionActor>,
     /// The same actor. Other crates implement [`SessionActor`], also through `Handler`s, so it cannot gain messages.
     counter: Option<Recipient<CountReceived>>,
@@ -209,6 +214,7 @@ impl SessionHandle {
             since,
             connection,
             device,
+            rights: Rights::default(),
             actor: Box::new(actor),
             counter: None,
             pressure,

@@ -38,6 +38,7 @@ use althing_storage::ArchivePreferences;
 use super::state::roster_pushes::{Next, Pushes};
 use super::stream_management::acknowledgements::AckGuard;
 use crate::core::effect::{Audience, Effect, RosterChanged, SessionChange, UserEvent};
+use crate::core::rights::Rights;
 use carbons::Carbons;
 use directed::Directed;
 pub use directed::{MAX_DIRECTED, MAX_DIRECTED_BYTES};
@@ -56,6 +57,7 @@ pub struct SessionState {
     jid: FullJid,
     account: BareJid,
     index: BindIndex,
+    rights: Rights,
     /// The last available presence that was broadcast, as other users got it.
     presence: Option<Stanza>,
     /// The roster version that the client has.
@@ -119,6 +121,7 @@ impl SessionState {
             jid,
             account,
             index,
+            rights: Rights::default(),
             presence: None,
             pushes: Pushes::new(version),
             client_presence: None,
@@ -154,6 +157,16 @@ impl SessionState {
     #[must_use]
     pub fn advertised(&self, presence: &Stanza) -> Stanza {
         published_presence::advertise(presence, &self.avatar)
+    }
+
+    /// The rights that the session has from its login.
+    #[must_use]
+    pub fn rights(&self) -> Rights {
+        self.rights
+    }
+
+    pub(super) fn set_rights(&mut self, rights: Rights) {
+        self.rights = rights;
     }
 
     /// The session's full JID.

@@ -5,18 +5,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use althing_engine::auth;
+use althing_engine::auth::login_tokens::RIGHTS_VERSION;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetResetLink, InvitationHash, InvitationRefusal, PutResetLink, ResetLink, StorageError, UseResetLink,
+    GetResetLink, InvitationHash, InvitationRefusal, PutKeyResetLink, PutResetLink, ResetLink, StorageError,
+    UseResetLink,
 };
 
 use super::registration::derive_keys;
 use super::{InvitationError, Links, Preauth, Token};
 
-/// Creates a link for `user`, which replaces the older one.
+/// Creates a link for `user`, which replaces the older one. It is valid only until the API key `key` is revoked.
 ///
 /// # Errors
 /// There is no such account, or the store does not answer.
@@ -24,9 +26,15 @@ pub async fn create_reset_link(
     node: &NodeContext,
     user: &BareJid,
     expires: Timestamp,
+    key: Option<u64>,
 ) -> Result<Links, InvitationError> {
     let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);
-    if !node.storage.run(PutResetLink { hash: token.hash(), user: user.clone(), expires }).await? {
+    let link = PutResetLink { hash: token.hash(), user: user.clone(), expires };
+    let is_stored = match key.filter(|_| node.storage.engine.has_version(RIGHTS_VERSION)) {
+        Some(key) => node.storage.run(PutKeyResetLink { link, key }).await?,
+        None => node.storage.run(link).await?,
+    };
+    if !is_stored {
         return Err(StorageError::UnknownUser { user: user.clone() }.into());
     }
     Ok(Links::of_reset(&node.config(), user, &token))

@@ -202,13 +202,14 @@ impl Client {
     /// the last items of those that it has not asked for before.
     async fn use_nodes(self, node: &Arc<NodeContext>, nodes: Arc<[String]>) {
         let Some(session) = node.sessions.get(self.index) else { return };
+        let nodes = Vec::from_iter(nodes.iter().filter(|name| session.rights.may_read_node(name)).cloned());
         let new: Vec<String> = {
             let latest = session.shown().latest_capabilities();
             if !self.is_pending(&session, &latest) {
                 return;
             }
             let before = session.shown().interests();
-            session.shown().set_interests(Interests { capabilities: latest.clone(), nodes: nodes.to_vec() });
+            session.shown().set_interests(Interests { capabilities: latest.clone(), nodes: nodes.clone() });
             nodes.iter().filter(|name| !before.nodes.contains(name)).cloned().collect()
         };
         if !new.is_empty() {

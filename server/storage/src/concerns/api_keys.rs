@@ -17,7 +17,10 @@ pub const MAX_API_KEYS: usize = 1_000;
 /// Maximum size of the name, the scopes and the domains of a key, in bytes.
 const MAX_KEY_BYTES: usize = 1_000;
 
-fn row_key(id: u64) -> Vec<u8> {
+/// The hash of a retired key. No secret has it.
+const NO_HASH: [u8; 32] = [0; 32];
+
+pub(super) fn api_key_row(id: u64) -> Vec<u8> {
     [&[KEYS.kind()], id.to_be_bytes().as_slice()].concat()
 }
 
@@ -40,6 +43,14 @@ pub struct ApiKey {
     pub expires: Option<Timestamp>,
     /// The last time that [`NoteApiKeyUse`] has recorded.
     pub last_used: Option<Timestamp>,
+}
+
+impl ApiKey {
+    /// Whether the key was revoked by [`RetireApiKey`].
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.hash == NO_HASH
+    }
 }
 
 /// Stores a key. Returns `false` if another one has its name or id.
@@ -71,7 +82,7 @@ impl Apply for CreateApiKey {
         if others >= MAX_API_KEYS {
             return Err(StorageError::Full { what: "API keys", limit: MAX_API_KEYS as u64 }.into());
         }
-        rows.put(row_key(self.key.id), &self.key)?;
+        rows.put(api_key_row(self.key.id), &self.key)?;
         Ok(true)
     }
 }
@@ -98,6 +109,32 @@ impl Apply for RemoveApiKey {
     }
 }
 
+/// Revokes a key except for the sessions of its login tokens, which last until it is removed. Returns `false` if no key has this name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetireApiKey {
+    /// The name of the key.
+    pub name: String,
+    /// The current time.
+    pub at: Timestamp,
+}
+
+impl Apply for RetireApiKey {
+    type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        for (row, value) in rows.rows(&[KEYS.kind()])? {
+            let key: ApiKey = decode(&row, &value)?;
+            if key.name == self.name {
+                let expires = Some(key.expires.map_or(self.at, |expires| expires.min(self.at)));
+                rows.put(api_key_row(key.id), &ApiKey { hash: NO_HASH, expires, ..key })?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
 /// Records that a key was used, if it still exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteApiKeyUse {
@@ -112,9 +149,9 @@ impl Apply for NoteApiKeyUse {
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
-        let Some(mut key) = rows.read::<ApiKey>(&row_key(self.id))? else { return Ok(()) };
+        let Some(mut key) = rows.read::<ApiKey>(&api_key_row(self.id))? else { return Ok(()) };
         key.last_used = key.last_used.max(Some(self.at));
-        Ok(rows.put(row_key(self.id), &key)?)
+        Ok(rows.put(api_key_row(self.id), &key)?)
     }
 }
 
@@ -129,7 +166,7 @@ impl Lookup for GetApiKey {
     type Answer = Option<ApiKey>;
 
     fn read(&self, rows: &Rows) -> Result<Option<ApiKey>, Fault> {
-        rows.read(&row_key(self.id))
+        rows.read(&api_key_row(self.id))
     }
 }
 
@@ -187,9 +224,10 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let created = format!("01a4010161{}0103616c6c00010000", "01".repeat(32));
-        let commands: [(&str, Command); 3] = [
+        let commands: [(&str, Command); 4] = [
             (&created, CreateApiKey { key: key(1, "a") }.into()),
             ("01a50161", RemoveApiKey { name: "a".to_owned() }.into()),
+            ("01a7016102", RetireApiKey { name: "a".to_owned(), at: Timestamp::from_millis(2) }.into()),
             ("01a60102", NoteApiKeyUse { id: 1, at: Timestamp::from_millis(2) }.into()),
         ];
         assert_golden!(Command, commands);

@@ -10,12 +10,13 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, DISABLED, SetCredentials};
+use super::api_keys::{ApiKey, api_key_row};
 use super::invitations::InvitationHash;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 use crate::outcomes::InvitationRefusal;
 
-/// `?` hash: the [`ResetLink`].
+/// `?` hash: the [`ResetLink`]. `?` hash `k`: the id of the API key that created it, if any.
 const LINKS: Keyspace = Keyspace::of_ids(b'?').with_private_keys();
 /// `;` user: the hash of the user's link.
 const BY_USER: Keyspace = Keyspace::of_users(b';').with_private_keys();
@@ -51,7 +52,11 @@ fn link_key(hash: &InvitationHash) -> Vec<u8> {
     [&[LINKS.kind()][..], hash].concat()
 }
 
-/// The link with this hash, unless its account is disabled or has got a password by other means.
+fn issuer_key(hash: &InvitationHash) -> Vec<u8> {
+    [&link_key(hash)[..], b"k"].concat()
+}
+
+/// The link with this hash, unless its API key is revoked, or its account is disabled or has got a password by other means.
 fn find(
     hash: &InvitationHash,
     get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
@@ -59,6 +64,14 @@ fn find(
     let key = link_key(hash);
     let Some(value) = get(&key)? else { return Ok(None) };
     let link: ResetLink = decode(&key, &value)?;
+    let key = issuer_key(hash);
+    if let Some(id) = get(&key)? {
+        let key = api_key_row(decode(&key, &id)?);
+        let issuer = get(&key)?.map(|value| decode::<ApiKey>(&key, &value)).transpose()?;
+        if issuer.is_none_or(|issuer| issuer.is_retired()) {
+            return Ok(None);
+        }
+    }
     let key = ACCOUNTS.of(&link.user);
     let (account, disabled) = (get(&key)?, get(&DISABLED.of(&link.user))?);
     let (Some(account), None) = (account, disabled) else { return Ok(None) };
@@ -74,6 +87,9 @@ pub(crate) fn end_reset_link(rows: &mut Tx<'_, '_>, key: &[u8]) -> Result<bool, 
     }
     if let Some(hash) = rows.read::<InvitationHash>(key)? {
         rows.remove(link_key(&hash));
+        if rows.get(&issuer_key(&hash))?.is_some() {
+            rows.remove(issuer_key(&hash));
+        }
     }
     Ok(true)
 }
@@ -102,6 +118,29 @@ impl Apply for PutResetLink {
         let link = ResetLink { user, expires, stamp: account.credentials.stamp(), is_used: false };
         rows.put(link_key(&hash), &link)?;
         Ok(true)
+    }
+}
+
+/// As [`PutResetLink`], for a link that is valid only until an API key is revoked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutKeyResetLink {
+    /// The link.
+    pub link: PutResetLink,
+    /// The id of the API key.
+    pub key: u64,
+}
+
+impl Apply for PutKeyResetLink {
+    type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let issuer = issuer_key(&self.link.hash);
+        let is_stored = self.link.apply(rows)?;
+        if is_stored {
+            rows.put(issuer, &self.key)?;
+        }
+        Ok(is_stored)
     }
 }
 
@@ -215,7 +254,9 @@ mod tests {
         let (hash, time) = ([1; 32], Timestamp::from_millis(4));
         let keys = || ScramKeys { iterations: 4096, salt: vec![1], stored_key: vec![2], server_key: vec![3] };
         let credentials = Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
-        let commands: [(&str, Command); 2] = [
+        let link = PutResetLink { hash, user: jid("j@d"), expires: time };
+        let commands: [(&str, Command); 3] = [
+            (hex("020a HASH 036a4064 04 05"), PutKeyResetLink { link, key: 5 }.into()),
             (hex("0208 HASH 036a4064 04"), PutResetLink { hash, user: jid("j@d"), expires: time }.into()),
             (hex("0209 HASH 04 KEYS KEYS KEYS"), UseResetLink { hash, presented: time, credentials }.into()),
         ];

@@ -61,7 +61,7 @@
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
 //!   has begun.
 //! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used.
-//! - `PutResetLink` writes the same link again. `UseResetLink` finds that it is used.
+//! - `PutResetLink` and `PutKeyResetLink` write the same link again. `UseResetLink` finds that it is used.
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.

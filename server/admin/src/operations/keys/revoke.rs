@@ -3,19 +3,26 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use althing_storage::RemoveApiKey;
+use althing_engine::auth::key_sessions;
+use althing_engine::auth::login_tokens::RIGHTS_VERSION;
+use althing_storage::{RemoveApiKey, RetireApiKey};
 
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Revoke a key
 ///
-/// Once this call returns, no node accepts new requests with the key.
+/// Once this call returns, no node accepts new requests with the key. Its login tokens and password reset links become invalid,
+/// and the sessions of its tokens end.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeKey {
     /// The name of the key.
     pub name: String,
+    /// Whether the sessions of its login tokens continue, for a routine rotation. The key then stays in the list as expired, and
+    /// revoking it again without this option ends them.
+    #[serde(default)]
+    pub keep_sessions: bool,
 }
 
 impl Operation for RevokeKey {
@@ -25,12 +32,23 @@ impl Operation for RevokeKey {
         Spec::delete("revoke_key", "/v1/keys/{name}", Scope::All).example(r#"{"name": "shop"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        if !call.node.storage.run(RemoveApiKey { name: self.name.clone() }).await? {
+        let (storage, name) = (&call.node.storage, self.name.clone());
+        if self.keep_sessions && !storage.engine.has_version(RIGHTS_VERSION) {
+            return Err(Error::unavailable("sessions can be kept once all nodes run this release"));
+        }
+        let is_found = match self.keep_sessions {
+            true => storage.run(RetireApiKey { name, at: call.node.now() }).await?,
+            false => storage.run(RemoveApiKey { name }).await?,
+        };
+        if !is_found {
             return Err(Error::not_found(format!("no key is named {}", self.name)));
         }
         // Not earlier: an unknown name may be the secret, given by mistake.
         call.name_target(&self.name);
         tracing::info!(key = self.name, "API key revoked by {}", call.caller.role);
+        if !self.keep_sessions {
+            Box::pin(key_sessions::end_everywhere(call.node)).await;
+        }
         Ok(Changed { changed: true })
     }
 }

@@ -16,7 +16,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::SendKey;
 
 use super::values::Time;
-use super::{Call, Entry, Error, ErrorKind, Role, parse_address};
+use super::{Call, Entry, Error, ErrorKind, parse_address};
 
 pub use retract::RetractMessage;
 pub use send::{SendMessage, SendType};
@@ -109,7 +109,7 @@ impl Parties {
 
 /// The number of the caller's API key; 0 for other callers.
 fn application(call: &Call<'_>) -> u64 {
-    if let Role::Key { id } = call.caller.role { id } else { 0 }
+    call.caller.key().unwrap_or(0)
 }
 
 /// Identifies a request by its `Idempotency-Key`, and by `content`, which has all its other fields.

@@ -23,7 +23,8 @@ const MAX_VALID_S: u64 = 7 * DEFAULT_VALID_S;
 /// Create a password reset link
 ///
 /// The single-use link sets a new password, which invalidates the user's tokens and ends all sessions. Until then, the old
-/// password works. The link is returned only in this response. A newer link or another password change invalidates it.
+/// password works. The link is returned only in this response. A newer link, another password change or revoking the API key
+/// invalidates it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateResetLink {
@@ -78,10 +79,13 @@ impl Operation for CreateResetLink {
             ));
         }
         let expires = node.now().after(Duration::from_secs(valid_s));
-        let links = create_reset_link(node, &user, expires).await.map_err(|error| match error {
-            InvitationError::Storage(error) => error.into(),
-            error => Error::unavailable(error),
-        })?;
+        let links =
+            create_reset_link(node, &user, expires, call.caller.key()).await.map_err(
+                |error| match error {
+                    InvitationError::Storage(error) => error.into(),
+                    error => Error::unavailable(error),
+                },
+            )?;
         tracing::info!(jid = %user, "reset link created by {}", call.caller.role);
         Ok(ResetLink {
             user: user.into_inner(),

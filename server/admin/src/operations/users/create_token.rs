@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_engine::auth::login_tokens;
+use althing_engine::core::rights::{Access, Rights};
 use althing_storage::GetAccountStatus;
 
 use super::no_account;
@@ -18,7 +19,8 @@ const MAX_LIFETIME_S: u64 = 86_400;
 /// Create a login token
 ///
 /// The user's app sends it as the password of SASL PLAIN, to any node, as often as it needs to. SCRAM cannot use it. It becomes
-/// invalid when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast it.
+/// invalid when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast its
+/// expiry. Revoking the API key invalidates the token and ends its sessions.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateLoginToken {
@@ -27,6 +29,18 @@ pub struct CreateLoginToken {
     /// Lifetime in seconds. The default is 300.
     #[schemars(range(min = 1, max = MAX_LIFETIME_S))]
     pub lifetime_s: Option<u64>,
+    /// The rights of its sessions. The default is `full`.
+    pub access: Option<TokenAccess>,
+}
+
+/// The rights of a login token. `full` allows everything except managing credentials and deleting the account. `chat` allows only
+/// messages, history, uploads and joining existing rooms.
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
+pub enum TokenAccess {
+    Full,
+    Chat,
 }
 
 /// A login token.
@@ -56,6 +70,14 @@ impl Operation for CreateLoginToken {
             return Err(Error::conflict("no client could use the token: add PLAIN to auth.mechanisms"));
         }
         drop(config);
+        let access = match self.access {
+            None | Some(TokenAccess::Full) => Access::Token,
+            Some(TokenAccess::Chat) => Access::Chat,
+        };
+        if access == Access::Chat && !call.node.storage.engine.has_version(login_tokens::RIGHTS_VERSION) {
+            return Err(Error::unavailable("chat tokens are available once all nodes run this release"));
+        }
+        let rights = Rights { access, key: call.caller.key() };
         call.provide(&user).await?;
         let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
         let standing = standing.ok_or_else(|| no_account(&user))?;
@@ -63,7 +85,7 @@ impl Operation for CreateLoginToken {
             return Err(Error::conflict(format!("{user} is disabled")));
         }
         let expires = call.node.now().after(Duration::from_secs(lifetime_s));
-        let token = login_tokens::issue(call.node, &user, &standing.account, expires);
+        let token = login_tokens::issue(call.node, &user, &standing.account, expires, rights);
         let token =
             token.ok_or_else(|| Error::unavailable("this node has not read the key of tokens yet"))?;
         tracing::info!(jid = %user, "login token issued by {}", call.caller.role);

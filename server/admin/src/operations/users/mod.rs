@@ -22,7 +22,7 @@ use super::{Entry, Error};
 
 pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};
-pub use create_token::{CreateLoginToken, LoginToken};
+pub use create_token::{CreateLoginToken, LoginToken, TokenAccess};
 pub use delete::{DeleteUser, UserDeletion};
 pub use erase::{EraseUser, UserErasure};
 pub use get::{GetUser, User};

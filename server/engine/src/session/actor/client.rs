@@ -432,6 +432,11 @@ impl Session {
         let span = stanza_span(&stanza, Some(self.state.jid()));
         let _in_span = span.enter();
         debug!(stop = "session.actor", pass = "outbound", to = stanza.to().map(tracing::field::display));
+        let (rights, config) = (self.state.rights(), self.node.config());
+        if let Some(error) = rights.refusal(&config, &stanza) {
+            self.node.metrics.stanza_error(error.condition);
+            return stanza.error(error).map(Effect::Deliver).into_iter().collect();
+        }
         let stanza = match filters::enforce(&self.node, stanza, screening) {
             Ok(stanza) => stanza,
             Err(None) => return Effects::new(),
@@ -440,7 +445,7 @@ impl Session {
                 return vec![Effect::Deliver(error)];
             }
         };
-        let packet = Packet::new(stanza, Pass::Outbound);
+        let packet = Packet::new(rights.restrict(&config, stanza), Pass::Outbound);
         pipeline::run(&self.node.modules, &packet, &self.view())
     }
 

@@ -18,8 +18,8 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::{
-    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, LoadOwnRoster, Login, LoginData,
-    OwnRoster, Query, StorageError,
+    GetApiKey, GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, LoadOwnRoster, Login,
+    LoginData, OwnRoster, Query, StorageError,
 };
 
 use super::background::IncomingStanza;
@@ -332,6 +332,7 @@ impl Session {
     pub(crate) fn load_roster(&self, ctx: &mut Context<Self>) {
         let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
         let device = self.device;
+        let key = Vec::from_iter(self.state.rights().key.map(|id| GetApiKey { id }));
         let load = async move {
             let login = Login { user: account.clone(), documents: published_presence::login_documents() };
             let device =
@@ -340,10 +341,12 @@ impl Session {
             let is_known = node.storage.engine.has_version(Query::from(own.clone()).since());
             let (last, own) =
                 (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
-            let ((login, last), (device, mut own)) = node.storage.ask(((login, last), (device, own))).await?;
+            let ((login, last), ((device, key), mut own)) =
+                node.storage.ask(((login, last), ((device, key), own))).await?;
             let shared = with_groups(&node, &account, own.pop().flatten()).await?;
             let is_revoked =
-                device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()));
+                device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()))
+                    || key.iter().any(Option::is_none);
             Ok::<_, StorageError>((login, shared, last, is_revoked))
         };
         ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
@@ -351,7 +354,7 @@ impl Session {
             Ok((LoginData { account: false, .. }, ..)) => {
                 drop(session.end(&EndReason::Error(StreamCondition::NotAuthorized.into())));
             }
-            // The device was revoked between login and bind.
+            // The device or the API key was revoked between login and bind.
             Ok((.., true)) => drop(session.end(&EndReason::Error(ending::revoked()))),
             Ok((LoginData { mut roster, documents, privacy, archive, .. }, shared, last, false)) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
@@ -366,6 +369,7 @@ impl Session {
                 if let Some((own, groups)) = &shared {
                     state.set_groups(own, groups);
                 }
+                state.set_rights(session.state.rights());
                 state.set_carbons(session.state.wants_carbons());
                 session.state = state.with_avatar(shown);
                 session.state.set_privacy(privacy);

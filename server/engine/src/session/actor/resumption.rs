@@ -142,6 +142,10 @@ impl Session {
         session.resumption.ticket = Some(handed.ticket());
         session.resumption.since = Some(since);
         session.device = handed.device;
+        session.state.set_rights(handed.rights);
+        if let Some(connection) = connection {
+            handed.more.interests.nodes.retain(|name| connection.rights.may_read_node(name));
+        }
         session.restore_sleep(handed.sleep.take());
         session.record();
         session.shown.set_interests(std::mem::take(&mut handed.more.interests));
@@ -311,6 +315,7 @@ impl Session {
             TransferredSession::new((from, since), ticket, (handled, acknowledged), unsent.clone(), carried);
         handed.more.last = self.order.position();
         handed.device = self.device;
+        handed.rights = self.state.rights();
         handed.rooms = self.state.occupancies();
         handed.remote = self.state.remote().clone();
         let (queued, to_forward) = self.take_queued_for_transfer();

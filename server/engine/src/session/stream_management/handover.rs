@@ -22,6 +22,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::time::Timestamp;
 
+use crate::core::rights::Rights;
 use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::remote::Remote;
 
@@ -161,8 +162,11 @@ pub struct LaterFields {
 /// The first protocol version with other servers, whose state is encoded after the rooms.
 const KNOWS_SERVERS: u16 = 4;
 
-/// The first protocol version with [`SleepFields`], which are encoded last.
+/// The first protocol version with [`SleepFields`], which are encoded next.
 const KNOWS_SLEEP: u16 = 5;
+
+/// The first protocol version with [`Rights`], which are encoded last.
+const KNOWS_RIGHTS: u16 = 6;
 
 /// The state of a sleeping session in a transfer. This type never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +220,9 @@ pub struct TransferredSession {
     /// `None` if one of the two nodes runs 0.2.0 or 0.3.0.
     #[serde(skip)]
     pub sleep: Option<SleepFields>,
+    /// The rights of the session. An older node drops them, and then those of the resuming login apply.
+    #[serde(skip)]
+    pub rights: Rights,
     /// The rest.
     pub carried: Carried,
 }
@@ -250,6 +257,7 @@ impl TransferredSession {
             queued: Vec::new(),
             device: None,
             sleep: None,
+            rights: Rights::default(),
             carried,
         }
     }
@@ -289,6 +297,9 @@ impl TransferredSession {
         }
         if let Some(sleep) = sleep {
             bytes.extend(wire::encode(sleep)?);
+            if version >= KNOWS_RIGHTS {
+                bytes.extend(wire::encode(&self.rights)?);
+            }
         }
         Ok(bytes.into())
     }
@@ -303,8 +314,12 @@ impl TransferredSession {
         let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
         let ((remote, queued, device), sleep): ((Remote, Vec<Bytes>, Option<DeviceId>), _) =
             if remote.is_empty() { Default::default() } else { wire::decode_first(remote)? };
-        let sleep = if sleep.is_empty() { None } else { Some(wire::decode(sleep)?) };
-        Ok(TransferredSession { more, rooms, remote, queued, device, sleep, ..handed })
+        let (sleep, rights) = match sleep.is_empty() {
+            true => (None, sleep),
+            false => wire::decode_first::<SleepFields>(sleep).map(|(sleep, rest)| (Some(sleep), rest))?,
+        };
+        let rights = if rights.is_empty() { Rights::default() } else { wire::decode(rights)? };
+        Ok(TransferredSession { more, rooms, remote, queued, device, sleep, rights, ..handed })
     }
 }
 
@@ -317,6 +332,7 @@ pub fn presence(carried: Option<&Bytes>) -> Option<Stanza> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::rights::Access;
     use crate::session::state::occupants::OccupantHash;
 
     fn jid(text: &str) -> FullJid {
@@ -390,6 +406,11 @@ mod tests {
         assert_eq!(handed.encode(4).unwrap(), longer);
         let longest = handed.encode(5).unwrap();
         assert!(longest.ends_with(&[1, 3, 1, 4, 0, 1, 1, 1, 2, 1, 0]), "{longest:?}");
-        assert_eq!(TransferredSession::decode(&longest), Ok(handed));
+        assert_eq!(TransferredSession::decode(&longest).as_ref(), Ok(&handed));
+        let handed = TransferredSession { rights: Rights { access: Access::Token, key: Some(9) }, ..handed };
+        assert_eq!(handed.encode(5).unwrap(), longest);
+        let newest = handed.encode(6).unwrap();
+        assert_eq!(newest[longest.len()..], [1, 1, 9]);
+        assert_eq!(TransferredSession::decode(&newest), Ok(handed));
     }
 }

@@ -1,6 +1,7 @@
 //! PURE: presence to a room: entering (§7.2), changes of the nickname (§7.6) and the status (§7.7), and leaving (§7.14).
 
 use althing_base::rules::room_events::{Event, Notice};
+use althing_engine::core::rights::JOIN_ONLY;
 use althing_engine::routing::rooms::rates::Cost;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::muc::{self, Affiliation, Status};
@@ -40,7 +41,7 @@ fn is_blank(letter: char) -> bool {
 
 /// The content of a presence that the others get (§17.3).
 fn reflected(presence: &Stanza) -> Element {
-    let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY];
+    let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY, JOIN_ONLY];
     let mut element = filtered(presence, |child| !reserved.iter().any(|namespace| child.has_ns(*namespace)));
     element.unset(name!("id"));
     element
@@ -155,7 +156,8 @@ impl Room {
                 return Err(self.absence());
             }
             require(
-                sender.may_create,
+                sender.may_create
+                    && !incoming.stanza.element().children().any(|child| child.has_ns(JOIN_ONLY)),
                 StanzaCondition::NotAllowed,
                 "the room does not exist, and you cannot create it",
             )?;

@@ -15,7 +15,7 @@ use althing_storage::MAX_MESSAGE_BYTES;
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
 use crate::operations::values::check_text;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 /// XEP-0335.
 const JSON: &str = "urn:xmpp:json:0";
@@ -47,6 +47,7 @@ pub struct SendMessage {
     /// Any JSON value, sent in a XEP-0335 container. It is archived like a text message.
     pub json: Option<Value>,
     /// Further child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
+    /// Carbon copies, archive results and pubsub events are rejected.
     pub xml: Option<String>,
     /// The `id` attribute, to which receipts, corrections and retractions refer. Up to 255 bytes, and unique in the
     /// conversation. The default is the `id` of the response.
@@ -149,6 +150,13 @@ impl SendMessage {
                 if child.has_ns(DISPLAYED_STATE) {
                     return Err(Error::invalid(format!("only clients can send {DISPLAYED_STATE}")));
                 }
+                // XEP-0356 §5 exists so that a component can provide PEP for the server.
+                if is_reserved_for_server(child) && !matches!(call.caller.role, Role::Component { .. }) {
+                    let (name, namespace) = (child.name(), child.ns());
+                    return Err(Error::invalid(format!(
+                        "only the server can send <{name} xmlns='{namespace}'/>"
+                    )));
+                }
                 message.append_child(child.clone());
             }
         }
@@ -161,6 +169,14 @@ impl SendMessage {
         }
         Ok(message)
     }
+}
+
+/// Whether clients trust `child` in a message from a bare address, which otherwise only the server can use: a carbon copy
+/// (XEP-0280), an archive result (XEP-0313), a conversation (XEP-0430) or a PEP event (XEP-0163), in any version.
+fn is_reserved_for_server(child: &Element) -> bool {
+    let namespace = child.ns();
+    (namespace.starts_with("urn:xmpp:carbons:") && child.name() != "private")
+        || ["urn:xmpp:mam:", "urn:xmpp:inbox:", ns::PUBSUB_EVENT].iter().any(|it| namespace.starts_with(it))
 }
 
 /// Parses `xml` as the content of a client's message. Returns this message.

@@ -2,7 +2,7 @@
 //! these reports to this module.
 //!
 //! Reports wait in a stored queue until they are closed, together with those of filter rules. The *readers* are the accounts of
-//! this server in `contact.abuse`, or those in `xmpp.admins` if there are none. Each reader gets a message for the report of a
+//! this server in `contact.abuse`, or the administrators if there are none. Each reader gets a message for the report of a
 //! user, and a command shows the queue. Neither the server of the reported user nor third parties get reports, so the options of
 //! §5 have no effect.
 
@@ -18,6 +18,7 @@ use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::wire;
 use althing_engine::core::command::{Call, NoteKind, Step};
 use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::directory_admins::DirectoryAdmins;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::RuleReport;
 use althing_engine::core::pipeline::{At, Effects, View};
@@ -63,7 +64,7 @@ const MAX_OPEN_REPORTS: u32 = 10_000;
 /// Maximum number of reports that the command shows at once.
 const SHOWN: usize = 50;
 
-/// Maximum number of readers.
+/// Maximum number of readers from the configuration, and from directories.
 const MOST_READERS: usize = 10;
 
 pub(super) struct Reporting;
@@ -210,7 +211,12 @@ pub fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
         return named.into_iter().take(MOST_READERS).collect();
     }
     let admins = config.xmpp.admins.iter().filter_map(|admin| jid::parse(admin).ok());
-    admins.map(Jid::into_bare).take(MOST_READERS).collect()
+    let of_directories = node.state::<DirectoryAdmins>().all();
+    admins
+        .map(Jid::into_bare)
+        .take(MOST_READERS)
+        .chain(of_directories.iter().take(MOST_READERS).cloned())
+        .collect()
 }
 
 /// Adds a report to the queue, unless it has `limit` reports.

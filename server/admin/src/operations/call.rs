@@ -6,6 +6,7 @@ use std::sync::Arc;
 use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::new_accounts::Lookup;
+use althing_modules::reporting::readers;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 use althing_storage::{GetAccount, StorageError};
 
@@ -56,6 +57,14 @@ impl Call<'_> {
             let explain = |error: Error| Error::new(error.kind, format!("{user} is in xmpp.admins: {error}"));
             self.caller.need(Scope::All).map_err(explain)?;
         }
+        // The same holds for the abuse reports of all domains.
+        if self.method != Method::Get
+            && !is_limited
+            && self.caller.need(Scope::All).is_err()
+            && readers(self.node).contains(user)
+        {
+            return Err(reports_error(user, "the scope all that is not limited to domains"));
+        }
         let has_all = self.caller.scopes.contains(&Scope::All);
         if self.method != Method::Get
             && !is_limited
@@ -66,6 +75,22 @@ impl Call<'_> {
             return Err(Error::new(super::ErrorKind::Forbidden, detail));
         }
         Ok(())
+    }
+
+    /// As [`account`](Self::account), for an operation that reads the account's messages.
+    ///
+    /// # Errors
+    /// Also if the account receives abuse reports of a domain that the caller may not act on.
+    pub fn archive_owner(&self, text: &str) -> Result<BareJid, Error> {
+        let user = self.account(text)?;
+        let has_all_domains = self.node.config().xmpp.domains.iter().all(|it| self.caller.has_domain(it));
+        // Administrators have received the reports from before `contact.abuse` was set.
+        if !has_all_domains
+            && (readers(self.node).contains(&user) || self.node.is_admin(&user.clone().into()))
+        {
+            return Err(reports_error(&user, "access to all domains"));
+        }
+        Ok(user)
     }
 
     /// Creates the account of a user who has never logged in, if the source of accounts of the domain knows the user.
@@ -141,4 +166,9 @@ impl Call<'_> {
             false => self.caller.need_domain(parse_address(text)?.domain().as_str()),
         }
     }
+}
+
+fn reports_error(user: &BareJid, needed: &str) -> Error {
+    let detail = format!("{user} can read the abuse reports of all domains: this needs a key with {needed}");
+    Error::new(super::ErrorKind::Forbidden, detail)
 }

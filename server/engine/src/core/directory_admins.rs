@@ -16,6 +16,12 @@ impl DirectoryAdmins {
         self.0.store(Arc::new(admins));
     }
 
+    /// The administrators of all directories.
+    #[must_use]
+    pub fn all(&self) -> Arc<Vec<BareJid>> {
+        self.0.load_full()
+    }
+
     pub(super) fn has(&self, account: &str) -> bool {
         self.0.load().iter().any(|admin| admin.as_str() == account)
     }

@@ -169,6 +169,14 @@ impl Filter {
             | Fact::AccountEnabled(user)
             | Fact::PasswordChanged(user)
             | Fact::RosterChanged { user, .. } => has(user.domain().as_str()),
+            // A message from a hosted domain itself, such as an abuse report, belongs to that domain.
+            Fact::MessageStored { from, .. } | Fact::MessageUndelivered { room: None, from, .. }
+                if from.node().is_none()
+                    && config.serves(from.domain().as_str())
+                    && !has(from.domain().as_str()) =>
+            {
+                false
+            }
             Fact::MessageStored { users, .. }
             | Fact::MessageRetracted { users, .. }
             | Fact::MessageUndelivered { room: None, users, .. } => {

@@ -63,7 +63,7 @@ impl Operation for ListConversations {
         .example(r#"{"user": "ann@example.org", "limit": 20}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ConversationPage, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.archive_owner(&self.user)?;
         let selection = Selection {
             after: self.after.map(|after| after.parse()).transpose().map_err(Error::invalid)?,
             limit: self.limit.0,

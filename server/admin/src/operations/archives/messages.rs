@@ -116,7 +116,7 @@ impl Operation for ListUserMessages {
         .example(r#"{"user": "ann@example.org", "with": "ben@example.org", "order": "newest_first"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ArchivedMessage>, Error> {
-        let (user, selection) = (call.account(&self.user)?, self.selection()?);
+        let (user, selection) = (call.archive_owner(&self.user)?, self.selection()?);
         call.need_existing(&user).await?;
         selection.read(call, ArchiveOf::User(&user)).await
     }

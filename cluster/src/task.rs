@@ -543,6 +543,15 @@ cluster_tasks! {
         owner: BindIndex,
     } -> SessionFound, since 4, Aside;
 
+    /// Ends a session if it has logged in with a login token, because the account's credentials were revoked. The reply is whether
+    /// it has ended.
+    216 EndTokenSession {
+        /// The full JID of the session.
+        jid: FullJid,
+        /// Its bind index.
+        owner: BindIndex,
+    } -> bool, since 6, Aside;
+
     /// Passes an HTTP request to a BOSH session of the node (XEP-0124). Its answer follows in [`AnswerBoshRequest`].
     145 ForwardBoshRequest {
         /// The number of the request on the sending node.

@@ -30,6 +30,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("00d7", EndKeySessions {}.into()),
         ("00bf", ReloadDomains {}.into()),
         ("008c036a4064", FindDeviceSessions { account: jid().to_bare() }.into()),
+        ("00d8056a40642f7207", EndTokenSession { jid: jid(), owner }.into()),
         ("008d056a40642f7207", EndRevokedSession { jid: jid(), owner }.into()),
         (
             "009107017301043c612f3e",
@@ -216,6 +217,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("00b40161", TaskReply::ReadHistory(Bytes::from_static(b"a"))),
         ("00b50000", TaskReply::DrainFor(Ok(None))),
         ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
+        ("00d801", TaskReply::EndTokenSession(true)),
         ("008d00", TaskReply::EndRevokedSession(SessionFound::Done)),
         ("0091", TaskReply::ForwardBoshRequest(())),
         ("0092", TaskReply::AnswerBoshRequest(())),

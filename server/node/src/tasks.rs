@@ -323,6 +323,14 @@ impl NodeExecutor {
             ClusterTask::EndRevokedSession(task) => {
                 TaskReply::EndRevokedSession(end(node, &task.jid, task.owner, ending::revoked()).await)
             }
+            ClusterTask::EndTokenSession(task) => {
+                let has_token =
+                    session(node, &task.jid, task.owner).is_some_and(|it| it.rights.is_of_token());
+                TaskReply::EndTokenSession(
+                    has_token
+                        && end(node, &task.jid, task.owner, ending::revoked()).await == SessionFound::Done,
+                )
+            }
             ClusterTask::TakeStream(task) => {
                 let to = (source.node, source.incarnation);
                 TaskReply::TakeStream(hand_over(node, to, &task).await)
@@ -465,6 +473,7 @@ fn bind_of(task: &ClusterTask) -> BindIndex {
         ClusterTask::EndSession(task) => task.owner,
         ClusterTask::EndSessionWithReason(task) => task.owner,
         ClusterTask::EndRevokedSession(task) => task.owner,
+        ClusterTask::EndTokenSession(task) => task.owner,
         ClusterTask::TakeStream(task) => task.owner,
         ClusterTask::GiveStream(task) => task.owner,
         ClusterTask::NotifyMessage(task) => task.owed.iter().copied().max().unwrap_or(BindIndex(0)),

@@ -14,7 +14,7 @@ use tracing::warn;
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{
-    DescribeSessions, EndRevokedSession, FindDeviceSessions, SessionFound, TaskReply,
+    DescribeSessions, EndRevokedSession, EndTokenSession, FindDeviceSessions, SessionFound, TaskReply,
 };
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::DeviceId;
@@ -209,7 +209,7 @@ pub async fn revoke(
     Ok(Revoked { devices, sessions, unanswered })
 }
 
-/// Ends the sessions of one revoked device of `user`, or of all devices. The session with the address `except` goes on.
+/// Ends the sessions of one revoked device of `user`, or of all devices and login tokens. The session `except` continues.
 pub(super) async fn end_sessions(
     node: &NodeContext,
     user: &BareJid,
@@ -218,16 +218,23 @@ pub(super) async fn end_sessions(
 ) -> Ended {
     let mut sessions = find_sessions(node, user).await;
     let mut ended = Ended { sessions: 0, unanswered: sessions.iter().filter(|it| !it.is_known).count() };
-    sessions.retain(|it| it.device.is_some() && (device.is_none() || it.device == device));
+    sessions.retain(|it| it.is_known && (device.is_none() || it.device == device));
     sessions.retain(|it| Some(&it.jid) != except);
     let asked = sessions.iter().map(|session| {
-        let task = EndRevokedSession { jid: session.jid.clone(), owner: session.route.index };
-        node.links.ask(session.route.node, task.into(), ANSWER_TIMEOUT)
+        let (jid, owner) = (session.jid.clone(), session.route.index);
+        let task = match session.device {
+            Some(_) => EndRevokedSession { jid, owner }.into(),
+            None => EndTokenSession { jid, owner }.into(),
+        };
+        node.links.ask(session.route.node, task, ANSWER_TIMEOUT)
     });
     for reply in join_all(asked).await {
         match reply {
-            Ok(TaskReply::EndRevokedSession(SessionFound::Done)) => ended.sessions += 1,
-            Ok(_) => {}
+            Ok(TaskReply::EndRevokedSession(SessionFound::Done) | TaskReply::EndTokenSession(true)) => {
+                ended.sessions += 1
+            }
+            // An older release does not know which sessions have login tokens.
+            Ok(_) | Err(LinkError::TooOld { .. }) => {}
             Err(_) => ended.unanswered += 1,
         }
     }

@@ -60,6 +60,12 @@ impl Rights {
         Rights { access: self.access.min(login.access), key: login.key.or(self.key) }
     }
 
+    /// Whether the session has used a login token.
+    #[must_use]
+    pub fn is_of_token(self) -> bool {
+        self.access < Access::Owner
+    }
+
     /// Whether the session may read the PEP node `name`, and be notified of its items.
     #[must_use]
     pub fn may_read_node(self, name: &str) -> bool {

@@ -117,6 +117,9 @@ def play(directory: Directory, node: Node, other: Node) -> None:
     assert joe.ask("get", nick, jid("ann")).findtext(".//{*}nick") == "Ann \u00c5 <&>"
     ben = available(other, jid("ben"), PASSWORD)
     assert is_admin(ben) and not is_admin(joe)
+    report = "<item jid='pest@far.test'><report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'/></item>"
+    ben.send(f"<iq type='set' id='report'><block xmlns='urn:xmpp:blocking'>{report}</block></iq>")
+    ben.wait_for(".//{urn:xmpp:reporting:1}report")
 
     # The mover gets other colleagues, and loses the room and the rights. A bot and a user's own title stay.
     node.run("user", "add", jid("bot"), "--password-stdin", stdin="of the bot")

@@ -1,0 +1,244 @@
+"""The limits of API keys and their login tokens, on three nodes."""
+
+import secrets
+import signal
+
+import pytest
+
+from harness import xmpp
+from harness.api import API, Api, create_key
+from harness.client import Client, session
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster
+from harness.wait import until
+from harness.xmpp import outcome
+
+OTHER, ADMIN, READER = "other.test", f"root@{DOMAIN}", f"abuse@{DOMAIN}"
+CONFIG = f"""{API}
+xmpp.domains = ["{DOMAIN}", "{OTHER}"]
+xmpp.admins = ["{ADMIN}"]
+contact.abuse = ["xmpp:{READER}"]
+invitations.enabled = true
+"""
+MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
+BLOCK_LIST = "<blocklist xmlns='urn:xmpp:blocking'/>"
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("tokens"), CONFIG) as started:
+        yield started.nodes
+
+
+@pytest.fixture(scope="module")
+def api(nodes):
+    return Api(nodes[0])
+
+
+def create(api, jid=None):
+    account = Account(jid, "secret") if jid else Account.unique("user")
+    api.put(f"/v1/users/{account.jid}", {"password": account.password})
+    return account
+
+
+def new_key(api):
+    name = secrets.token_hex(4)
+    return name, Api(api.node, api.post("/v1/keys", {"name": name, "scopes": ["users:login", "users:write"]})["key"])
+
+
+def token(api, account, **body):
+    return Account(account.jid, api.post(f"/v1/users/{account.jid}/tokens", body)["token"])
+
+
+def login(node, account):
+    return Client(node).open().send_password(account).result()
+
+
+def online(node, account):
+    return session(node, account, xmpp.bind2(xmpp.ENABLE))
+
+
+def stream_id(client):
+    return client.sasl_result.find(".//{*}enabled").get("id")
+
+
+def resume(node, account, previous):
+    client = session(node, account, xmpp.resume(previous))
+    assert "resumed" in xmpp.names(client.sasl_result)
+    return client
+
+
+def is_logged_out(client):
+    return xmpp.name(client.stream_error()[0]) == "not-authorized"
+
+
+def reset_link(api, account):
+    return api.post(f"/v1/users/{account.jid}/reset-link", {})["uri"].partition("preauth=")[2]
+
+
+def opens(node, link):
+    return outcome(Client(node).open().ask("set", f"<preauth xmlns='urn:xmpp:pars:0' token='{link}'/>")) == "result"
+
+
+def command(node):
+    return f"<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"
+
+
+def publish(node):
+    item = "<item id='a@b.test'><displayed xmlns='urn:xmpp:mds:displayed:0'/></item>"
+    return f"<pubsub xmlns='{PUBSUB}'><publish node='{node}'>{item}</publish></pubsub>"
+
+
+def test_tokens_sessions_and_reset_links_end_with_their_key(nodes, api):
+    (name, key), account = new_key(api), create(api)
+    lost, link = token(key, account), reset_link(key, account)
+    awake, unbound = online(nodes[1], lost), Client(nodes[2]).open().authenticate(lost)
+    online(nodes[2], lost).drop()
+    moved = resume(nodes[2], account, stream_id(online(nodes[1], lost)))
+    others = [online(nodes[1], account), online(nodes[1], token(api, account))]
+    assert opens(nodes[1], link)
+
+    api.delete(f"/v1/keys/{name}")
+    assert [login(node, lost) for node in nodes] == ["credentials-expired"] * 3
+    assert is_logged_out(awake) and is_logged_out(moved) and is_logged_out(unbound.bind())
+    assert not opens(nodes[1], link)
+    until(lambda: api.get(f"/v1/users/{account.jid}")["sessions"] == len(others))
+    for client in others:
+        client.sync()
+    assert opens(nodes[1], reset_link(api, account))
+
+
+def test_a_rotation_keeps_sessions_until_the_key_is_revoked_again(nodes, api):
+    (name, key), account = new_key(api), create(api)
+    old, link = token(key, account), reset_link(key, account)
+    staying, moving = online(nodes[1], old), online(nodes[1], old)
+    nodes[0].run("api-key", "revoke", name, "--keep-sessions")
+    assert key.request("POST", f"/v1/users/{account.jid}/tokens", {}).status == 401
+    assert login(nodes[2], old) == "credentials-expired" and not opens(nodes[2], link)
+    # Any revocation makes the nodes check all sessions.
+    api.delete(f"/v1/keys/{new_key(api)[0]}")
+    staying.sync()
+    moved = resume(nodes[2], token(api, account), stream_id(moving))
+    nodes[0].run("api-key", "revoke", name)
+    assert is_logged_out(staying)
+    moved.sync()
+
+
+@pytest.mark.parametrize("method, rest, body", [("DELETE", "/devices", None), ("PUT", "", {"password": "new"})])
+def test_tokens_and_their_sessions_end_with_the_credentials(nodes, api, method, rest, body):
+    account = create(api)
+    old = token(api, account)
+    client = online(nodes[1], old)
+    assert api.request(method, f"/v1/users/{account.jid}{rest}", body).status == 200
+    assert is_logged_out(client) and login(nodes[2], old) == "not-authorized"
+    online(nodes[2], token(api, account)).sync()
+
+
+def test_a_token_cannot_manage_credentials(nodes, api):
+    account = create(api, ADMIN)
+    client, owner = online(nodes[1], token(api, account)), online(nodes[1], account)
+    for payload in (
+        xmpp.registration(Account(account.jid, "chosen by the page")),
+        "<query xmlns='jabber:iq:register'><remove/></query>",
+        "<revoke xmlns='urn:xmpp:cam:0' id='0123456789abcdef'/>",
+    ):
+        for to in (None, DOMAIN, OTHER, account.jid):
+            assert outcome(client.ask("set", payload, to)) == "forbidden", (payload, to)
+    for node in (
+        "urn:althing:commands:devices-revoke",
+        "urn:althing:commands:user-devices-revoke",
+        "http://jabber.org/protocol/admin#change-user-password",
+        "http://jabber.org/protocol/admin#delete-user",
+    ):
+        assert [outcome(it.ask("set", command(node), DOMAIN)) for it in (client, owner)] == ["forbidden", "result"]
+    assert outcome(client.ask("get", BLOCK_LIST)) == "result"
+    assert login(nodes[2], account) == "success"
+
+
+def test_a_chat_token_only_chats(nodes, api):
+    account, peer = create(api), online(nodes[2], create(api))
+    client = online(nodes[1], token(api, account, access="chat"))
+    client.chat(peer.jid, "hello")
+    assert peer.body() == "hello"
+    for kind, payload, expected in [
+        ("get", "<query xmlns='jabber:iq:roster'/>", "result"),
+        ("get", "<inbox xmlns='urn:xmpp:inbox:1'/>", "result"),
+        ("set", "<query xmlns='urn:xmpp:mam:2'/>", "result"),
+        ("set", "<enable xmlns='urn:xmpp:carbons:2'/>", "result"),
+        ("set", publish("urn:xmpp:mds:displayed:0"), "result"),
+        ("set", publish("urn:xmpp:omemo:2:devices"), "forbidden"),
+        ("get", f"<pubsub xmlns='{PUBSUB}'><items node='urn:xmpp:bookmarks:1'/></pubsub>", "forbidden"),
+        ("set", "<query xmlns='jabber:iq:roster'><item jid='a@b.test'/></query>", "forbidden"),
+        ("set", "<prefs xmlns='urn:xmpp:mam:2' default='never'/>", "forbidden"),
+        ("set", "<vCard xmlns='vcard-temp'/>", "forbidden"),
+        ("set", f"<enable xmlns='urn:xmpp:push:0' jid='{peer.jid}' node='n'/>", "forbidden"),
+        ("set", xmpp.registration(account), "forbidden"),
+    ]:
+        assert outcome(client.ask(kind, payload)) == expected, payload
+    for stanza in (
+        f"<presence type='subscribed' to='{READER}'/>",
+        f"<presence to='{DOMAIN}'/>",
+        f"<message to='a@conference.{DOMAIN}'><x xmlns='{MUC}#user'><invite to='{READER}'/></x></message>",
+    ):
+        client.send(stanza)
+        assert outcome(client.wait_for("{*}error")) == "forbidden", stanza
+
+
+def test_a_chat_token_joins_rooms_but_creates_none(nodes, api):
+    chat, room = token(api, create(api), access="chat"), f"support@conference.{DOMAIN}"
+    join = f"<presence to='{room}/me'><x xmlns='{MUC}'/></presence>"
+    for node in nodes:
+        client = online(node, chat)
+        client.send(join)
+        assert outcome(client.next("presence")) == "not-allowed"
+    api.put(f"/v1/rooms/{room}", {})
+    api.put(f"/v1/rooms/{room}/members/{chat.jid}", {"affiliation": "owner"})
+    client.send(join, f"<message to='{room}' type='groupchat'><body>hello</body></message>")
+    assert "join-only" not in xmpp.names(client.wait_for(".//{*}status[@code='110']"))
+    assert outcome(client.wait_for("{*}body")) == "groupchat"
+    assert outcome(client.ask("set", f"<query xmlns='{MUC}#owner'><destroy/></query>", room)) == "forbidden"
+
+
+def test_a_key_cannot_speak_as_the_server(api):
+    user = create(api).jid
+    for xml, error in [
+        ("<received xmlns='urn:xmpp:carbons:2'/>", "invalid"),
+        ("<c:sent xmlns:c='urn:xmpp:carbons:2'/>", "invalid"),
+        ("<result xmlns='urn:xmpp:mam:1'/>", "invalid"),
+        ("<entry xmlns='urn:xmpp:inbox:1'/>", "invalid"),
+        (f"<event xmlns='{PUBSUB}#event'/>", "invalid"),
+        ("<private xmlns='urn:xmpp:carbons:2'/>", None),
+    ]:
+        assert api.request("POST", "/v1/messages", {"from": user, "to": user, "body": "a", "xml": xml}).error == error
+
+
+def test_a_key_does_not_see_the_abuse_reports_of_other_domains(nodes, api):
+    create(api, READER)
+    nodes[0].run("events", "enable", "all")
+    key = Api(nodes[0], create_key(nodes[0], "--scope", "all", "--domain", DOMAIN))
+    for domain, text in [(OTHER, "foreign words"), (DOMAIN, "own words")]:
+        report = f"<report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'><text>{text}</text></report>"
+        block = f"<block xmlns='urn:xmpp:blocking'><item jid='lee@{domain}'>{report}</item></block>"
+        online(nodes[1], create(api, f"kim@{domain}")).ask("set", block)
+        until(lambda text=text: text in str(api.get("/v1/events", kinds="message")))
+    seen = str(key.get("/v1/events", kinds="message"))
+    assert "own words" in seen and "foreign words" not in seen
+    for method, rest in [("GET", "messages"), ("GET", "conversations"), ("POST", "tokens"), ("POST", "reset-link")]:
+        path, body = f"/v1/users/{READER}/{rest}", {} if method == "POST" else None
+        assert [it.request(method, path, body).status for it in (key, api)] == [403, 200], rest
+
+
+def test_a_resumption_takes_the_lesser_rights(nodes, api):
+    """Stops a node, so it comes last."""
+    account = create(api)
+    chat = token(api, account, access="chat")
+    for first, second, expected in [
+        (account, chat, "forbidden"),
+        (chat, account, "forbidden"),
+        (account, account, "result"),
+    ]:
+        client = resume(nodes[0], second, stream_id(online(nodes[1], first)))
+        assert outcome(client.ask("get", BLOCK_LIST)) == expected
+    handed_over = online(nodes[2], chat)
+    nodes[2].end(signal.SIGTERM)
+    assert outcome(resume(nodes[0], account, stream_id(handed_over)).ask("get", BLOCK_LIST)) == "forbidden"

@@ -7,6 +7,8 @@ use serde::Serialize;
 use althing_admin::control::AdminClient;
 use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_admin::control::protocol::{Answer, Request};
+use althing_proto::jid::DomainPart;
+use althing_storage::GroupName;
 
 use super::backup::{Progress, note};
 use super::console::{Format, print_json_lines, print_line, print_next};
@@ -33,8 +35,17 @@ pub(super) enum GroupCommand {
 pub(super) struct GroupArgs {
     /// Name of the group, as users see it in their contact lists
     group: String,
+    /// Domain that the group belongs to; omit it for a server-wide group
+    #[arg(long)]
+    domain: Option<String>,
     #[command(flatten)]
     node_options: NodeOptions,
+}
+
+impl GroupArgs {
+    fn name(&self) -> GroupName<'_> {
+        GroupName { domain: self.domain.as_deref(), name: &self.group }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -48,6 +59,9 @@ pub(super) struct MemberArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
+    /// List only the groups that belong to this domain
+    #[arg(long)]
+    domain: Option<String>,
     #[command(flatten)]
     node_options: NodeOptions,
     #[command(flatten)]
@@ -87,28 +101,29 @@ async fn ask(node: &mut AdminClient, action: GroupRequest) -> anyhow::Result<Gro
     }
 }
 
-async fn members(node: &mut AdminClient, group: &str) -> anyhow::Result<Vec<ListedMember>> {
-    match ask(node, GroupRequest::Show { group: group.to_owned() }).await? {
+async fn members(node: &mut AdminClient, group: GroupName<'_>) -> anyhow::Result<Vec<ListedMember>> {
+    match ask(node, GroupRequest::Show { group: group.key() }).await? {
         GroupAnswer::Members { members } => Ok(members),
         _ => bail!(OTHER_ANSWER),
     }
 }
 
-async fn create(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<()> {
-    let answer =
-        ask(&mut node_options.connect().await?, GroupRequest::Create { group: group.clone() }).await?;
+async fn create(args: GroupArgs) -> anyhow::Result<()> {
+    let (group, node_options) = (args.name(), &args.node_options);
+    let answer = ask(&mut node_options.connect().await?, GroupRequest::Create { group: group.key() }).await?;
     let GroupAnswer::Done { changed } = answer else { bail!(OTHER_ANSWER) };
     Ok(print_line(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
 }
 
-async fn delete(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<()> {
+async fn delete(args: GroupArgs) -> anyhow::Result<()> {
+    let (group, node_options) = (args.name(), &args.node_options);
     let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
-    let mut left = members(&mut node, &group).await?.len();
+    let mut left = members(&mut node, group).await?.len();
     // Each request removes members for some seconds.
-    while ask(&mut node, GroupRequest::Delete { group: group.clone() }).await?
+    while ask(&mut node, GroupRequest::Delete { group: group.key() }).await?
         != (GroupAnswer::Done { changed: true })
     {
-        let before = std::mem::replace(&mut left, members(&mut node, &group).await?.len());
+        let before = std::mem::replace(&mut left, members(&mut node, group).await?.len());
         ensure!(left < before, "the group is not deleted, because it still has members; repeat the command");
         progress.report(|| format!("{left} members are left"));
     }
@@ -118,12 +133,12 @@ async fn delete(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.
 async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
-    let MemberArgs { of: GroupArgs { group, node_options }, users } = args;
+    let (group, node_options, users) = (args.of.name(), &args.of.node_options, &args.users);
     let (mut node, mut failed) = (node_options.connect().await?, 0);
     // Reports a missing group once.
-    members(&mut node, &group).await?;
-    for jid in &users {
-        let request = GroupRequest::SetMember { group: group.clone(), jid: jid.clone(), is_member };
+    members(&mut node, group).await?;
+    for jid in users {
+        let request = GroupRequest::SetMember { group: group.key(), jid: jid.clone(), is_member };
         let (changed, skipped) = match ask(&mut node, request).await {
             Ok(GroupAnswer::Member { changed, skipped }) => (changed, skipped),
             Ok(_) => bail!(OTHER_ANSWER),
@@ -154,20 +169,33 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
+async fn list(ListArgs { domain, node_options, format }: ListArgs) -> anyhow::Result<()> {
+    let only = match domain {
+        Some(text) => match DomainPart::new(&text) {
+            Ok(domain) => Some(domain.as_str().to_owned()),
+            Err(error) => bail!("\"{text}\" is not a domain: {error}"),
+        },
+        None => None,
+    };
     let (mut node, mut table, mut after) =
         (node_options.connect().await?, Table::new(&["GROUP", "MEMBERS"]), None);
     loop {
-        let GroupAnswer::Groups { groups, more } = ask(&mut node, GroupRequest::List { after }).await? else {
+        let GroupAnswer::Groups { mut groups, more } = ask(&mut node, GroupRequest::List { after }).await?
+        else {
             bail!(OTHER_ANSWER);
         };
+        after =
+            groups.last().map(|last| GroupName { domain: last.domain.as_deref(), name: &last.name }.key());
+        groups.retain(|group| only.is_none() || group.domain == only);
         if format.json {
             print_json_lines(&groups)?;
         } else {
-            let rows = groups.iter().map(|group| vec![group.name.clone(), group.members.to_string()]);
+            let rows = groups.into_iter().map(|group| {
+                let name = GroupName { domain: group.domain.as_deref(), name: &group.name };
+                vec![name.to_string(), group.members.to_string()]
+            });
             print_next(table.part(rows).trim_end())?;
         }
-        after = groups.into_iter().next_back().map(|group| group.name);
         if !more || after.is_none() {
             return Ok(());
         }
@@ -175,7 +203,7 @@ async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()>
 }
 
 async fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
-    let members = members(&mut of.node_options.connect().await?, &of.group).await?;
+    let members = members(&mut of.node_options.connect().await?, of.name()).await?;
     format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })

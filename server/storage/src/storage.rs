@@ -281,7 +281,7 @@ impl Storage {
     #[must_use]
     pub fn has_domain_groups(&self) -> bool {
         let create = crate::CreateDomainGroup { domain: String::new(), name: String::new() };
-        self.engine.has_version(crate::Command::from(create).since())
+        self.engine.has_version(Command::from(create).since())
     }
 
     /// Whether all nodes run a release that has the event log.

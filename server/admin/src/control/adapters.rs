@@ -14,11 +14,11 @@ use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::{copy_restored, read_for_backup};
 use althing_proto::jid::{BareJid, Jid};
 use althing_services::backup::file::PIECE_BYTES;
-use althing_storage::{Group, Query, RestoreRows};
+use althing_storage::{GroupName, Query, RestoreRows};
 
 use super::bans::{BanAnswer, BanRequest};
 use super::gate::Gate;
-use super::groups::{GroupAnswer, GroupRequest, ListedMember};
+use super::groups::{GroupAnswer, GroupRequest, GroupSummary, ListedMember};
 use super::invitations::{InvitationAnswer, InvitationRequest};
 use super::protocol::{Answer, ListedDetails, ListedSession, Reached, Request, SESSIONS_IN_PAGE, USERS};
 use super::{certificates, domain_check, moving, restore, setup};
@@ -309,29 +309,42 @@ async fn ban(gate: &Gate<'_>, request: BanRequest) -> Result<BanAnswer, Error> {
 }
 
 async fn group(gate: &Gate<'_>, request: GroupRequest) -> Result<GroupAnswer, Error> {
+    let split = |key: String| {
+        let group = GroupName::from_key(&key);
+        (group.name.to_owned(), group.domain.map(str::to_owned))
+    };
     Ok(match request {
         GroupRequest::Create { group } => {
-            GroupAnswer::Done { changed: gate.run(groups::CreateGroup { group }).await?.changed }
+            let (group, domain) = split(group);
+            GroupAnswer::Done { changed: gate.run(groups::CreateGroup { group, domain }).await?.changed }
         }
         GroupRequest::Delete { group } => {
-            let progress = gate.run(groups::DeleteGroup { group }).await?;
+            let (group, domain) = split(group);
+            let progress = gate.run(groups::DeleteGroup { group, domain }).await?;
             GroupAnswer::Done { changed: progress.waiting_for.is_none() }
         }
         GroupRequest::SetMember { group, jid, is_member: true } => {
-            let added = gate.run(groups::AddGroupMember { group, user: jid }).await?;
+            let (group, domain) = split(group);
+            let added = gate.run(groups::AddGroupMember { group, domain, user: jid }).await?;
             GroupAnswer::Member { changed: added.changed, skipped: added.skipped }
         }
         GroupRequest::SetMember { group, jid, is_member: false } => {
-            let removed = gate.run(groups::RemoveGroupMember { group, user: jid }).await?;
+            let (group, domain) = split(group);
+            let removed = gate.run(groups::RemoveGroupMember { group, domain, user: jid }).await?;
             GroupAnswer::Member { changed: removed.changed, skipped: 0 }
         }
         GroupRequest::List { after } => {
-            let page = gate.run(groups::ListGroups { after, limit: Limit(Limit::MAX) }).await?;
-            let groups = page.items.into_iter().map(|item| Group { name: item.group, members: item.members });
+            let page = gate.run(groups::ListGroups { domain: None, after, limit: Limit(Limit::MAX) }).await?;
+            let groups = page.items.into_iter().map(|item| GroupSummary {
+                name: item.group,
+                domain: item.domain,
+                members: item.members,
+            });
             GroupAnswer::Groups { groups: groups.collect(), more: page.next.is_some() }
         }
         GroupRequest::Show { group } => {
-            let members = gate.run(groups::GetGroup { group }).await?.members.into_iter();
+            let (group, domain) = split(group);
+            let members = gate.run(groups::GetGroup { group, domain }).await?.members.into_iter();
             let members = members.map(|member| ListedMember { jid: member.user, state: member.state });
             GroupAnswer::Members { members: members.collect() }
         }

@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use althing_storage::Group;
-
-/// A request about groups.
+/// A request about groups. It names them by their [keys](althing_storage::GroupName::key), so a node that does not support a domain's
+/// groups rejects the name instead of changing a server-wide group.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GroupRequest {
@@ -57,8 +56,8 @@ pub enum GroupAnswer {
     },
     /// Some groups.
     Groups {
-        /// The groups, sorted by name.
-        groups: Vec<Group>,
+        /// The groups, sorted by key.
+        groups: Vec<GroupSummary>,
         /// Whether more may follow.
         more: bool,
     },
@@ -67,6 +66,18 @@ pub enum GroupAnswer {
         /// The members.
         members: Vec<ListedMember>,
     },
+}
+
+/// A group in a list.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupSummary {
+    /// The name that users see.
+    pub name: String,
+    /// The domain that it belongs to. Absent for a server-wide group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    /// The number of members.
+    pub members: u32,
 }
 
 /// A member of a group.

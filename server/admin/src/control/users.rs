@@ -41,7 +41,7 @@ pub async fn describe(
             last_login: summary.last_login.map(Timestamp::to_xep0082),
             sessions: sessions(user),
             contacts: summary.contacts,
-            groups: summary.groups,
+            groups: crate::operations::groups::names_of(&summary.groups),
         })
     });
     Ok(described.collect())

@@ -1,8 +1,10 @@
 //! Shared groups, and the members of one.
 
+use althing_admin::operations::ErrorKind;
 use althing_admin::operations::groups::{
     AddGroupMember, CreateGroup, DeleteGroup, GetGroup, ListGroups, RemoveGroupMember,
 };
+use althing_storage::GroupName;
 
 use super::parts::{listing, more, post_form, unknown_action, user_link};
 use crate::prelude::*;
@@ -14,8 +16,18 @@ pub(super) const SECTION: Section = Section {
     routes: &[get!("/console/groups", show), post!("/console/groups", act)],
 };
 
-fn form(group: &str, action: &'static str, label: &str) -> Form {
-    post_form("/console/groups", action, label).hidden("group", group)
+fn form(group: GroupName<'_>, action: &'static str, label: &str) -> Form {
+    let form = post_form("/console/groups", action, label).hidden("group", group.name);
+    match group.domain {
+        Some(domain) => form.hidden("domain", domain).options(&["--domain {domain}"]),
+        None => form,
+    }
+}
+
+fn group_url(name: &str, domain: Option<&str>) -> String {
+    let mut fields = vec![("group", name)];
+    fields.extend(domain.map(|domain| ("domain", domain)));
+    url("/console/groups", &fields)
 }
 
 async fn show(visit: Visit) -> Answer {
@@ -23,20 +35,30 @@ async fn show(visit: Visit) -> Answer {
     if let Some(group) = visit.optional("group") {
         return show_group(visit, &group).await;
     }
-    let groups = visit.read(ListGroups { after: visit.optional("after"), limit: Limit(50) }).await?;
+    let groups =
+        visit.read(ListGroups { domain: None, after: visit.optional("after"), limit: Limit(50) }).await?;
     let rows = groups.items.iter().map(|it| {
-        html! { td { a href=(url("/console/groups", &[("group", &it.group)])) { (it.group) } } td { (it.members) } }
+        html! {
+            td { a href=(group_url(&it.group, it.domain.as_deref())) { (it.group) } }
+            td { (it.members) }
+            td { (it.domain.as_deref().unwrap_or("server-wide")) }
+        }
     });
+    let served = visit.node.config().xmpp.domains.clone();
+    let mut domains = vec![("", "Server-wide")];
+    domains.extend(served.iter().map(|domain| (domain.as_str(), domain.as_str())));
     let create = post_form("/console/groups", "create", "Create group")
         .fields(html! {
             (ui::required("Name", "group", "text"))
+            (ui::select("Domain", "domain", &domains, ""))
         })
-        .command("althing group create {group}");
+        .command("althing group create {group}")
+        .options(&["--domain {domain}"]);
     Ok(Reply::page(
         SECTION.title,
         html! {
             (ui::card("Shared groups", html! {
-                (listing(&["Group", "Members"], rows, "There are no groups. Group members automatically become each other's contacts."))
+                (listing(&["Group", "Members", "Domain"], rows, "There are no groups. Group members automatically become each other's contacts."))
                 (more(visit, "/console/groups", &[], "after", groups.next.as_deref()))
             }))
             @if visit.may_change() { (ui::card("New group", create.inline(visit))) }
@@ -45,8 +67,16 @@ async fn show(visit: Visit) -> Answer {
 }
 
 async fn show_group(visit: &Visit, group: &str) -> Answer {
-    let members = visit.read(GetGroup { group: group.to_owned() }).await?.members;
-    let rows = members.iter().map(|member| {
+    let found = match visit.read(GetGroup { group: group.to_owned(), domain: visit.optional("domain") }).await
+    {
+        // The links on a user's page carry the user's domain, also for server-wide groups.
+        Err(error) if error.kind == ErrorKind::NotFound => {
+            visit.read(GetGroup { group: group.to_owned(), domain: None }).await?
+        }
+        other => other?,
+    };
+    let group = GroupName { domain: found.domain.as_deref(), name: group };
+    let rows = found.members.iter().map(|member| {
         let remove = form(group, "remove", "Remove").hidden("user", &member.user);
         html! {
             td { (user_link(visit, &member.user)) }
@@ -63,7 +93,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
         .confirm(format!("Delete {group}? Its members will lose the contacts they gained through it."))
         .command("althing group delete {group}");
     Ok(Reply::page(
-        group,
+        group.to_string(),
         html! {
             (ui::card("Members", html! {
                 (listing(&["User", "State", ""], rows, "The group has no members. Add one below."))
@@ -77,21 +107,22 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
 async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let (group, user) = (visit.field("group"), visit.field("user"));
-    let here = url("/console/groups", &[("group", &group)]);
+    let domain = visit.optional("domain");
+    let here = group_url(&group, domain.as_deref());
     let notice = match visit.field("task").as_str() {
-        "create" => match visit.run(CreateGroup { group }).await?.changed {
+        "create" => match visit.run(CreateGroup { group, domain }).await?.changed {
             true => "Group created.",
             false => "The group already exists.",
         },
-        "add" => match visit.run(AddGroupMember { group, user }).await?.skipped {
+        "add" => match visit.run(AddGroupMember { group, user, domain }).await?.skipped {
             0 => "Member added.",
             _ => "Member added, but some contacts are missing because a contact list is full.",
         },
         "remove" => {
-            visit.run(RemoveGroupMember { group, user }).await?;
+            visit.run(RemoveGroupMember { group, user, domain }).await?;
             "Member removed."
         }
-        "delete" => match visit.run(DeleteGroup { group }).await?.waiting_for {
+        "delete" => match visit.run(DeleteGroup { group, domain }).await?.waiting_for {
             None => return Ok(Reply::done(url("/console/groups", &[]), "Group deleted.")),
             Some(_) => "Some members are left. Delete the group again to continue.",
         },

@@ -106,9 +106,10 @@ pub(super) async fn show(visit: Visit) -> Answer {
 
 fn summary(visit: &Visit, account: &User) -> Markup {
     let user = account.user.as_str();
+    let domain = user.split_once('@').map_or("", |(_, domain)| domain);
     let groups = html! {
         @if account.groups.is_empty() { "none" }
-        @for group in &account.groups { a href=(url("/console/groups", &[("group", group)])) { (group) } " " }
+        @for group in &account.groups { a href=(url("/console/groups", &[("group", group), ("domain", domain)])) { (group) } " " }
     };
     let switch = match account.disabled {
         true => form(user, "enable", "Enable").command("althing user enable {user}"),

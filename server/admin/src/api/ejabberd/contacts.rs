@@ -2,6 +2,9 @@
 
 use serde_json::{Value, json};
 
+use althing_modules::groups::has_group;
+use althing_storage::GroupName;
+
 use super::arguments::{Arguments, address, word};
 use super::{Answer, Context, PAGE, YES, if_found, unfinished};
 use crate::operations::contacts::{Contact, ListContacts, PutContact, RemoveContact};
@@ -73,17 +76,21 @@ pub(super) async fn delete_rosteritem(context: &Context, arguments: Arguments) -
     Ok(YES.into())
 }
 
-/// Checks the domain of a group. Groups belong to all domains of the server.
-fn check_host(context: &Context, host: &str) -> Result<(), Error> {
+/// The domain of a group: its host, if that has such a group or the caller cannot use server-wide groups.
+async fn domain_of(context: &Context, name: &str, host: &str) -> Result<Option<String>, Error> {
+    let node = &context.operations.node;
     context.caller.need_domain(parse_address(host)?.domain().as_str())?;
-    parse_domain(host, &context.operations.node.config().xmpp.domains).map(drop)
+    let domain = parse_domain(host, &node.config().xmpp.domains)?.as_str().to_owned();
+    let has_all = node.config().xmpp.domains.iter().all(|domain| context.caller.has_domain(domain));
+    let key = GroupName { domain: Some(&domain), name }.key();
+    Ok((!has_all || has_group(node, &key).await?).then_some(domain))
 }
 
 pub(super) async fn srg_create(context: &Context, mut arguments: Arguments) -> Answer {
     let shown = arguments.list("display", &['\n'])?;
     let [group, host, label, description] =
         arguments.alias("name", "label").texts(["group", "host", "label", "description"])?;
-    check_host(context, &host)?;
+    let domain = domain_of(context, &group, &host).await?;
     let refusal = if shown != [group.as_str()] && shown != [format!("{group}@{host}")] {
         "the members of a group see each other, and no other group: display must name only the group itself"
     } else if !label.is_empty() && label != group {
@@ -91,16 +98,17 @@ pub(super) async fn srg_create(context: &Context, mut arguments: Arguments) -> A
     } else if !description.is_empty() {
         "groups have no description: it must be empty"
     } else {
-        return context.change(CreateGroup { group }).await;
+        return context.change(CreateGroup { group, domain }).await;
     };
     Err(Error::invalid(refusal).into())
 }
 
 pub(super) async fn srg_delete(context: &Context, arguments: Arguments) -> Answer {
     let [group, host] = arguments.texts(["group", "host"])?;
-    check_host(context, &host)?;
+    let domain = domain_of(context, &group, &host).await?;
     for _ in 0..MAX_DELETION_STEPS {
-        let progress = if_found(context.run(DeleteGroup { group: group.clone() }).await)?;
+        let progress =
+            if_found(context.run(DeleteGroup { group: group.clone(), domain: domain.clone() }).await)?;
         if progress.is_none_or(|progress| progress.waiting_for.is_none()) {
             return Ok(YES.into());
         }
@@ -110,12 +118,12 @@ pub(super) async fn srg_delete(context: &Context, arguments: Arguments) -> Answe
 
 pub(super) async fn srg_user_add(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, group, group_host] = arguments.texts(["user", "host", "group", "grouphost"])?;
-    check_host(context, &group_host)?;
-    context.change(AddGroupMember { group, user: address(&user, &host)? }).await
+    let domain = domain_of(context, &group, &group_host).await?;
+    context.change(AddGroupMember { group, domain, user: address(&user, &host)? }).await
 }
 
 pub(super) async fn srg_user_del(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, group, group_host] = arguments.texts(["user", "host", "group", "grouphost"])?;
-    check_host(context, &group_host)?;
-    context.change(RemoveGroupMember { group, user: address(&user, &host)? }).await
+    let domain = domain_of(context, &group, &group_host).await?;
+    context.change(RemoveGroupMember { group, domain, user: address(&user, &host)? }).await
 }

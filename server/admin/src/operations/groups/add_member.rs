@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_modules::groups::{MemberChanged, change_member};
 
-use super::{need_all_domains, need_members};
+use super::{find, need_members};
 use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add a member to a shared group
@@ -19,6 +19,8 @@ pub struct AddGroupMember {
     pub group: String,
     /// The address of the account.
     pub user: String,
+    /// The domain that the group belongs to. Omit it for a server-wide group.
+    pub domain: Option<String>,
 }
 
 /// The result of adding a member to a shared group.
@@ -41,13 +43,12 @@ impl Operation for AddGroupMember {
     async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
         call.name_target(&self.group);
         let (user, roster_group) = (call.account(&self.user)?, self.group.as_str());
-        need_all_domains(call)?;
+        let key = find(call, &self.group, self.domain.as_deref()).await?;
         if call.caller.need(Scope::All).is_err() {
-            need_members(call, roster_group).await?;
+            need_members(call, &key).await?;
         }
         call.provide(&user).await?;
-        let MemberChanged { is_changed, skipped } =
-            change_member(call.node, roster_group, &user, true).await?;
+        let MemberChanged { is_changed, skipped } = change_member(call.node, &key, &user, true).await?;
         if is_changed {
             tracing::info!(jid = %user, roster_group, "member added to a group by {}", call.caller.role);
         }

@@ -3,21 +3,23 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use althing_modules::groups::check_name;
+use althing_modules::groups::create_group;
 
-use super::need_all_domains;
+use super::{exact_key, find};
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Create a shared group
 ///
-/// The members of a group have each other as contacts, and see each other's presence. Groups belong to no domain, so
-/// their operations need a key for all domains of the server.
+/// The members of a group have each other as contacts, and see each other's presence. A group with a `domain` accepts only
+/// users of that domain, and each domain has its own group names. A server-wide group needs a key for all domains.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateGroup {
     /// The name that users see in their contact lists: up to 128 bytes, without control characters or leading or trailing spaces.
     pub group: String,
+    /// The domain that the group belongs to. Omit it for a server-wide group.
+    pub domain: Option<String>,
 }
 
 impl Operation for CreateGroup {
@@ -28,10 +30,16 @@ impl Operation for CreateGroup {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         call.name_target(&self.group);
-        need_all_domains(call)?;
-        check_name(&self.group)?;
-        let changed =
-            call.node.storage.run(althing_storage::CreateGroup { name: self.group.clone() }).await?;
+        if let Some(domain) = &self.domain {
+            call.domain(domain)?;
+        }
+        // With a single domain, a server-wide group would only hide the directory's group of the same name.
+        let has_one_domain = call.node.config().xmpp.domains.len() == 1;
+        let key = match has_one_domain {
+            true => find(call, &self.group, self.domain.as_deref()).await?,
+            false => exact_key(call, &self.group, self.domain.as_deref())?,
+        };
+        let changed = create_group(call.node, &key).await?;
         if changed {
             tracing::info!(roster_group = self.group, "group created by {}", call.caller.role);
         }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use althing_modules::groups::delete_group_until;
 
-use super::need_members;
+use super::{find, need_members};
 use crate::operations::values::Progress;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
@@ -23,6 +23,8 @@ const WORK_PER_REQUEST: Duration = Duration::from_secs(2);
 pub struct DeleteGroup {
     /// The name of the group.
     pub group: String,
+    /// The domain that the group belongs to. Omit it for a server-wide group.
+    pub domain: Option<String>,
 }
 
 impl Operation for DeleteGroup {
@@ -35,8 +37,9 @@ impl Operation for DeleteGroup {
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(&self.group);
         let (began, roster_group, role) = (Instant::now(), self.group.as_str(), &call.caller.role);
-        need_members(call, roster_group).await?;
-        if !delete_group_until(call.node, roster_group, Some(began + WORK_PER_REQUEST)).await? {
+        let key = find(call, &self.group, self.domain.as_deref()).await?;
+        need_members(call, &key).await?;
+        if !delete_group_until(call.node, &key, Some(began + WORK_PER_REQUEST)).await? {
             return Ok(Progress { waiting_for: Some("the removal of members".to_owned()) });
         }
         tracing::info!(roster_group, "group deleted by {role}");

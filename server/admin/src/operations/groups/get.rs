@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use althing_storage::GroupMember;
+use althing_storage::{GroupMember, GroupName};
 
-use super::read_members;
+use super::{find, read_members};
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Get a shared group with its members
@@ -14,6 +14,8 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 pub struct GetGroup {
     /// The name of the group.
     pub group: String,
+    /// The domain that the group belongs to. Omit it for a server-wide group.
+    pub domain: Option<String>,
 }
 
 /// A shared group.
@@ -21,6 +23,9 @@ pub struct GetGroup {
 pub struct Group {
     /// Its name.
     pub group: String,
+    /// The domain that it belongs to. Absent for a server-wide group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
     /// All its members, sorted by domain and name.
     pub members: Vec<ListedGroupMember>,
 }
@@ -54,7 +59,13 @@ impl Operation for GetGroup {
         Spec::get("get_group", "/v1/groups/{group}", Scope::UsersRead).example(r#"{"group": "Sales"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Group, Error> {
-        let members = read_members(call, &self.group).await?;
-        Ok(Group { group: self.group, members: members.into_iter().map(ListedGroupMember::from).collect() })
+        let key = find(call, &self.group, self.domain.as_deref()).await?;
+        let members = read_members(call, &key).await?;
+        let domain = GroupName::from_key(&key).domain.map(str::to_owned);
+        Ok(Group {
+            group: self.group,
+            domain,
+            members: members.into_iter().map(ListedGroupMember::from).collect(),
+        })
     }
 }

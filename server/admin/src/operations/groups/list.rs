@@ -3,18 +3,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use althing_modules::groups::check_name;
+use althing_modules::groups::check_key;
+use althing_storage::GroupName;
 
-use super::need_all_domains;
+use super::permitted_domain;
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List the shared groups
 ///
-/// Results are sorted by name.
+/// Results are sorted by domain and name, with server-wide groups last.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {
+    /// Lists only the groups that belong to this domain. Without it, the key must be valid for all domains.
+    pub domain: Option<String>,
     /// The value of `next` in the previous page.
     pub after: Option<String>,
     /// The maximum number of items.
@@ -27,6 +30,9 @@ pub struct ListGroups {
 pub struct ListedGroup {
     /// Its name.
     pub group: String,
+    /// The domain that it belongs to. Absent for a server-wide group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
     /// The number of its members.
     pub members: u32,
 }
@@ -37,12 +43,17 @@ impl Operation for ListGroups {
     const SPEC: Spec = Spec::get("list_groups", "/v1/groups", Scope::UsersRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedGroup>, Error> {
-        need_all_domains(call)?;
-        self.after.as_deref().map(check_name).transpose()?;
-        let list = althing_storage::ListGroups { after: self.after, limit: self.limit.0 as u64 };
-        let page = call.node.storage.ask(list).await?;
-        let next = page.rows.last().filter(|_| page.more).map(|last| last.name.clone());
-        let items = page.rows.into_iter().map(|row| ListedGroup { group: row.name, members: row.members });
-        Ok(Page { items: items.collect(), next })
+        let domain = permitted_domain(call, self.domain.as_deref())?;
+        self.after.as_deref().map(check_key).transpose()?;
+        let prefix = GroupName { domain: domain.as_deref(), name: "" }.key();
+        let after = self.after.max(domain.is_some().then(|| prefix.clone()));
+        let page =
+            call.node.storage.ask(althing_storage::ListGroups { after, limit: self.limit.0 as u64 }).await?;
+        let last = page.rows.last().filter(|last| page.more && last.name.starts_with(&prefix));
+        let items = page.rows.iter().filter(|row| row.name.starts_with(&prefix)).map(|row| {
+            let GroupName { domain, name } = GroupName::from_key(&row.name);
+            ListedGroup { group: name.to_owned(), domain: domain.map(str::to_owned), members: row.members }
+        });
+        Ok(Page { items: items.collect(), next: last.map(|last| last.name.clone()) })
     }
 }

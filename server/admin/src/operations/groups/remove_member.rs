@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use althing_modules::groups::change_member;
 
-use super::need_all_domains;
+use super::find;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, Operation, Scope, Spec, parse_account, parse_address};
 
@@ -19,6 +19,8 @@ pub struct RemoveGroupMember {
     pub group: String,
     /// The address of the account.
     pub user: String,
+    /// The domain that the group belongs to. Omit it for a server-wide group.
+    pub domain: Option<String>,
 }
 
 impl Operation for RemoveGroupMember {
@@ -35,8 +37,8 @@ impl Operation for RemoveGroupMember {
         let domain = parse_address(&self.user)?.domain().as_str().to_owned();
         let (user, roster_group) = (parse_account(&self.user, &[domain])?, self.group.as_str());
         call.need_account(&user)?;
-        need_all_domains(call)?;
-        let changed = change_member(call.node, roster_group, &user, false).await?.is_changed;
+        let key = find(call, &self.group, self.domain.as_deref()).await?;
+        let changed = change_member(call.node, &key, &user, false).await?.is_changed;
         if changed {
             tracing::info!(jid = %user, roster_group, "member removed from a group by {}", call.caller.role);
         }

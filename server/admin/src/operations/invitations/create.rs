@@ -12,7 +12,7 @@ use althing_proto::jid::BareJid;
 use althing_storage::{GetAccountStatus, InvitationPurpose, InvitationRefusal, MAX_GROUPS_OF_USER};
 
 use super::{ListedInvitation, listed, need_release};
-use crate::operations::groups::need_members;
+use crate::operations::groups::find_for_invitee;
 use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// The longest time for which an invitation can be valid, in seconds.
@@ -31,7 +31,7 @@ pub struct CreateInvitation {
     pub domain: Option<String>,
     /// The account whose contact the invitee becomes.
     pub contact: Option<String>,
-    /// The shared groups that the new account joins.
+    /// The shared groups that the new account joins. A group of its domain takes precedence over a server-wide one.
     #[serde(default)]
     pub groups: Vec<String>,
     /// Lifetime in seconds, up to 365 days. The default is `invitations.valid_days`.
@@ -58,7 +58,7 @@ impl Operation for CreateInvitation {
         .example(r#"{"user": "ann@example.org", "contact": "ben@example.org", "valid_s": 86400}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<NewInvitation, Error> {
-        let (node, draft) = (call.node, self.into_draft(call)?);
+        let (node, mut draft) = (call.node, self.into_draft(call)?);
         need_release(call)?;
         if !node.config().invitations.enabled {
             return Err(Error::conflict(
@@ -72,8 +72,8 @@ impl Operation for CreateInvitation {
                 return Err(Error::conflict(format!("the account {contact} is disabled")));
             }
         }
-        for group in &draft.groups {
-            need_members(call, group).await?;
+        for group in &mut draft.groups {
+            *group = find_for_invitee(call, group, draft.domain.domain().as_str()).await?;
         }
         let user = draft.user.clone();
         let Created { invitation, links } =

@@ -12,6 +12,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{Invitation, InvitationPurpose, InvitationRefusal};
 
+use super::groups::names_of;
 use super::values::Time;
 use super::{Call, Entry, Error};
 
@@ -70,7 +71,7 @@ fn listed(invitation: Invitation, now: Timestamp) -> ListedInvitation {
         user: user.map(BareJid::into_inner),
         creator: creator.map(BareJid::into_inner),
         contact: contact.map(BareJid::into_inner),
-        groups,
+        groups: names_of(&groups),
         created: created.to_xep0082(),
         expires: expires.to_xep0082(),
         used_by: used_by.map(BareJid::into_inner),

@@ -8,6 +8,7 @@ use althing_proto::ns;
 use althing_storage::{GetLogout, SummarizeAccounts};
 
 use super::no_account;
+use crate::operations::groups::names_of;
 use crate::operations::values::Time;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
@@ -65,7 +66,7 @@ impl Operation for GetUser {
             last_status: presence.and_then(|it| Some(it.element().get_child("status", ns::CLIENT)?.text())),
             sessions: call.node.routes.locate_account(&user).len(),
             contacts: summary.contacts,
-            groups: summary.groups,
+            groups: names_of(&summary.groups),
         })
     }
 }

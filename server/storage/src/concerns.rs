@@ -26,6 +26,7 @@ pub(crate) mod imports;
 pub(crate) mod inbox;
 pub(crate) mod invitations;
 pub(crate) mod last_backup;
+pub(crate) mod life_cycle;
 pub(crate) mod logins;
 pub(crate) mod logouts;
 pub(crate) mod messages;
@@ -197,7 +198,11 @@ concerns! {
     accounts since 1 {
         1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled,
         41 BeginDeletion since 4, 42 ContinueDeletion since 4,
-    } { 1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since 4 }
+    } {
+        1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since 4,
+        43 GetAccess since 6, 44 GetAccountIds since 6,
+    }
+    life_cycle since 6 { 43 WithLifeCycle, 44 ApplyLifeCycle } {}
     rosters since 1 { 4 ChangeRoster, 440 SetContact since 5 }
         { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews for GetRosterUpdates, 440 ListRosterItems since 5 }
     privacy since 1 { 30 ChangePrivacy } { 30 LoadPrivacy, 31 CheckPeer }

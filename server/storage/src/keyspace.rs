@@ -6,6 +6,7 @@
 
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 
+use crate::account_change::LifeCycle;
 use crate::embedded::fault::Fault;
 
 /// Converts a row of a backup for the server that restores it. The parameters are key, value and the number of the
@@ -28,12 +29,26 @@ pub(crate) enum LockScope {
     Queue,
 }
 
+/// How a kind of rows responds to the [`LifeCycle`] of an account.
+#[derive(Clone, Copy)]
+pub(crate) enum Holds {
+    /// The rows grant no access to an account. Only deletion and erasure affect them.
+    Data,
+    /// The rows grant access, and each use checks the current state of the account.
+    CheckedAccess,
+    /// The rows of a user grant access, and are deleted by each change for which the function returns `true`. That takes one
+    /// batch, so a user must have few of them.
+    AccessUntil(fn(LifeCycle) -> bool),
+}
+
 /// A kind of rows.
 ///
 /// Each concern declares its kinds. The declaration decides whether the rows are deleted with the account, and how they
 /// are restored from a backup.
 pub(crate) struct Keyspace {
     kind: u8,
+    /// See [`Holds`].
+    pub(crate) holds: Holds,
     /// Whether a user follows the kind in each key.
     pub(crate) of_users: bool,
     /// Whether the deletion of an account deletes these rows without further steps.
@@ -52,9 +67,10 @@ pub(crate) struct Keyspace {
 
 impl Keyspace {
     /// Rows of users that are deleted with the account. A backup restores them unchanged.
-    pub(crate) const fn of_users(kind: u8) -> Self {
+    pub(crate) const fn of_users(kind: u8, holds: Holds) -> Self {
         Keyspace {
             kind,
+            holds,
             of_users: true,
             goes_with_account: true,
             restored: as_it_is,
@@ -66,23 +82,23 @@ impl Keyspace {
     }
 
     /// Rows of users that the concern itself deletes with the account, together with the rows that refer to them.
-    pub(crate) const fn of_users_with_more(kind: u8) -> Self {
-        Keyspace { goes_with_account: false, ..Keyspace::of_users(kind) }
+    pub(crate) const fn of_users_with_more(kind: u8, holds: Holds) -> Self {
+        Keyspace { goes_with_account: false, ..Keyspace::of_users(kind, holds) }
     }
 
     /// Rows that belong to no user.
-    pub(crate) const fn of_nobody(kind: u8) -> Self {
-        Keyspace { scope: LockScope::Kind, ..Keyspace::of_addresses(kind) }
+    pub(crate) const fn of_nobody(kind: u8, holds: Holds) -> Self {
+        Keyspace { scope: LockScope::Kind, ..Keyspace::of_addresses(kind, holds) }
     }
 
     /// Rows that belong to no user, and whose keys begin with an address or with two domains.
-    pub(crate) const fn of_addresses(kind: u8) -> Self {
-        Keyspace { of_users: false, goes_with_account: false, ..Keyspace::of_users(kind) }
+    pub(crate) const fn of_addresses(kind: u8, holds: Holds) -> Self {
+        Keyspace { of_users: false, goes_with_account: false, ..Keyspace::of_users(kind, holds) }
     }
 
     /// Rows that belong to no user, and that changes find by their whole keys.
-    pub(crate) const fn of_ids(kind: u8) -> Self {
-        Keyspace::of_nobody(kind).locked_by(LockScope::Key)
+    pub(crate) const fn of_ids(kind: u8, holds: Holds) -> Self {
+        Keyspace::of_nobody(kind, holds).locked_by(LockScope::Key)
     }
 
     /// Sets which rows a change locks together.
@@ -150,7 +166,7 @@ impl Keyspace {
 }
 
 /// `a` user: the [`Account`](crate::Account). All other rows of a user depend on it.
-pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a');
+pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a', Holds::CheckedAccess);
 
 /// The number at the end of a key.
 pub(crate) fn number_in(key: &[u8]) -> Result<u64, Fault> {
@@ -191,7 +207,7 @@ pub(crate) fn left_out(_: &[u8], _: &[u8], _: u64) -> Result<Option<Vec<u8>>, Fa
 mod tests {
     use super::*;
 
-    const ROWS: Keyspace = Keyspace::of_users(b'z');
+    const ROWS: Keyspace = Keyspace::of_users(b'z', Holds::Data);
 
     fn jid(text: &str) -> BareJid {
         BareJid::new(text).unwrap()
@@ -205,7 +221,7 @@ mod tests {
         }
         assert_eq!(user(b"z"), None);
         assert_eq!(user(b"zexample.com\0juliet"), None);
-        assert!(ROWS.user(&Keyspace::of_users(b'y').of(&jid("a@b"))).is_err());
+        assert!(ROWS.user(&Keyspace::of_users(b'y', Holds::Data).of(&jid("a@b"))).is_err());
     }
 
     #[test]

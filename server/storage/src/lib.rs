@@ -26,6 +26,7 @@
 //! [`StorageError::UnknownUser`], so a change that races with the deletion of the account leaves no rows for the next
 //! owner of the name. Queries about such a user find nothing.
 
+mod account_change;
 mod backend;
 mod concern;
 mod concerns;
@@ -56,6 +57,7 @@ mod golden;
 #[cfg(test)]
 mod test_backends;
 
+pub use account_change::LifeCycle;
 pub use backend::StorageBackend;
 pub use concern::Page;
 pub use concerns::*;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::task::unconstrained;
 
 use crate::backend::StorageBackend;
-use crate::concerns::{Command, Query};
+use crate::concerns::{Command, LIFE_CYCLE_VERSION, Query, WithLifeCycle};
 use crate::metered::{Meter, Work, measure};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
@@ -109,8 +109,15 @@ impl Storage {
     /// # Errors
     /// The reason why the change was not made; [`StorageError::Unknown`] if it is unknown whether it was made.
     pub async fn run<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
-        let made = self.backend.run(Command::with_current_cause(change.into()));
+        let made = self.backend.run(self.wrap(change.into()));
         C::Outcome::of_reply(measure(self.meter.as_deref(), Work::Write, made).await?)
+    }
+
+    /// Adds the current cause to a command, and the rules of the life cycle once all nodes know them.
+    fn wrap(&self, command: Command) -> Command {
+        let has_life_cycle = command.has_life_cycle() && self.engine.has_version(LIFE_CYCLE_VERSION);
+        let command = command.with_current_cause();
+        if has_life_cycle { WithLifeCycle { change: Box::new(command) }.into() } else { command }
     }
 
     /// Answers a query. The answer never contains half of a change. It may contain a change for which
@@ -227,7 +234,7 @@ impl Storage {
 
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
-        let command = command.with_current_cause();
+        let command = self.wrap(command);
         // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
         // the future would yield before the message is queued, and the message would lose its position.
         let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {

@@ -1,5 +1,6 @@
 //! Accounts: credentials, and whether a user may log in.
 
+mod access;
 mod deletion;
 
 use althing_cluster::disk::SpaceLevel;
@@ -9,22 +10,25 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::events::{self, Fact};
+use crate::LifeCycle;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx};
 pub(crate) use crate::keyspace::ACCOUNTS;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
+pub use access::{Access, AccessGrant, AccountId, Denial, GetAccess, GetAccountIds, Identity};
+pub(crate) use access::{create_identity, update_generation};
 #[cfg(test)]
 pub(crate) use deletion::DELETIONS_PER_BATCH;
-pub(crate) use deletion::finish_deletion;
 pub use deletion::{BeginDeletion, ContinueDeletion, DeleteAccount, ListDeletions};
+pub(crate) use deletion::{end_relation, finish_deletion};
 
 /// `s` user: the time since which the account is disabled.
-pub(crate) const DISABLED: Keyspace = Keyspace::of_users(b's');
+pub(crate) const DISABLED: Keyspace = Keyspace::of_users(b's', Holds::Data);
 /// `x` user: a mark that rows of a deleted account have to be deleted.
-pub(crate) const DELETIONS: Keyspace = Keyspace::of_users_with_more(b'x');
+pub(crate) const DELETIONS: Keyspace = Keyspace::of_users_with_more(b'x', Holds::Data);
 /// `X` user: a mark that the account is being deleted in steps.
-const BEING_DELETED: Keyspace = Keyspace::of_users(b'X');
-pub(crate) const ROWS: &[Keyspace] = &[ACCOUNTS, DISABLED, DELETIONS, BEING_DELETED];
+pub(crate) const BEING_DELETED: Keyspace = Keyspace::of_users(b'X', Holds::Data);
+pub(crate) const ROWS: &[Keyspace] = &[ACCOUNTS, DISABLED, DELETIONS, BEING_DELETED, access::IDENTITIES];
 
 /// Maximum number of users on a page.
 const USERS_PER_PAGE: usize = 10_000;
@@ -63,6 +67,8 @@ impl Apply for CreateAccount {
         let vacant = !rows.has_account(&self.user)?;
         if vacant {
             rows.put(ACCOUNTS.of(&self.user), &self.account)?;
+            let created = self.account.created;
+            create_identity(rows, &self.user, AccountId(created.as_millis()), created)?;
             events::record(rows, || Fact::AccountCreated(self.user))?;
         }
         Ok(vacant)
@@ -83,6 +89,14 @@ impl Apply for SetCredentials {
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        rows.note_change(&self.user, LifeCycle::PasswordChanged);
+        self.replace_keys(rows)
+    }
+}
+
+impl SetCredentials {
+    /// Writes the keys. The caller notes the change of the life cycle, if it is one.
+    pub(crate) fn replace_keys(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = ACCOUNTS.of(&self.user);
         let Some(account) = rows.read::<Account>(&key)? else { return Ok(false) };
         super::imports::index_keys(rows, &self.user, &self.credentials)?;
@@ -118,6 +132,7 @@ impl Apply for SetDisabled {
             None => drop(rows.take(key)?),
         }
         if was_disabled != self.since.is_some() {
+            rows.note_change(&self.user, if was_disabled { LifeCycle::Enabled } else { LifeCycle::Disabled });
             let fact = if was_disabled { Fact::AccountEnabled } else { Fact::AccountDisabled };
             events::record(rows, || fact(self.user))?;
         }

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `!` key: the [`AcmeRow`].
-const ACME: Keyspace = Keyspace::of_nobody(b'!').with_private_keys();
+const ACME: Keyspace = Keyspace::of_nobody(b'!', Holds::Data).with_private_keys();
 pub(crate) const ROWS: &[Keyspace] = &[ACME];
 
 /// The key of the row with the answer to the open challenge: its key authorization (RFC 8555 §8.1).

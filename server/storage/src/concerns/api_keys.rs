@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `@` id: the [`ApiKey`].
-const KEYS: Keyspace = Keyspace::of_nobody(b'@');
+const KEYS: Keyspace = Keyspace::of_nobody(b'@', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[KEYS];
 
 /// Maximum number of keys.

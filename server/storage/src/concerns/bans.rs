@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `(` network: the [`Ban`].
-const BANS: Keyspace = Keyspace::of_nobody(b'(');
+const BANS: Keyspace = Keyspace::of_nobody(b'(', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[BANS];
 
 /// Maximum number of bans.

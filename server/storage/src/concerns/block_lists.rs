@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `]` list NUL byte: the entries that begin with this byte. `]` alone: the [`BlockListRevisions`].
-const BLOCK_LISTS: Keyspace = Keyspace::of_nobody(b']');
+const BLOCK_LISTS: Keyspace = Keyspace::of_nobody(b']', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[BLOCK_LISTS];
 
 /// Maximum number of added and of removed entries in one change.

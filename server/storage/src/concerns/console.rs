@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, left_out};
+use crate::keyspace::{Holds, Keyspace, left_out};
 
 /// `>` hash of the secret: the [`ConsoleLogin`]. A restore must not bring back a session that has ended.
-const LOGINS: Keyspace = Keyspace::of_nobody(b'>').restored(left_out);
+const LOGINS: Keyspace = Keyspace::of_nobody(b'>', Holds::CheckedAccess).restored(left_out);
 pub(crate) const ROWS: &[Keyspace] = &[LOGINS];
 
 /// Maximum number of sessions and links. A further one replaces the one that expires first.

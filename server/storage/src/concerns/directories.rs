@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{Account, CreateAccount, DISABLED, ListAccounts, SetDisabled};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `4` user: the [`EntryLink`].
-const LINKS: Keyspace = Keyspace::of_users(b'4');
+const LINKS: Keyspace = Keyspace::of_users(b'4', Holds::Data);
 /// `:` domain NUL 0: the [`DirectoryState`]. `:` domain NUL 1 name: the name of a roster group that the directory has filled.
-const DIRECTORIES: Keyspace = Keyspace::of_nobody(b':');
+const DIRECTORIES: Keyspace = Keyspace::of_nobody(b':', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LINKS, DIRECTORIES];
 
 /// Maximum length of the id of an entry, in bytes.

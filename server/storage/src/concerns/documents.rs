@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `d` user length(name, u16) name 0: the [`DocumentRow`]. `d` user length(name, u16) name 1 upload (u64) part (u32):
 /// the bytes of a part.
-const DOCUMENTS: Keyspace = Keyspace::of_users(b'd');
+const DOCUMENTS: Keyspace = Keyspace::of_users(b'd', Holds::Data);
 /// `w` domain NUL field word NUL local-part: what the directory shows of a user. The word has no NUL, since XML has
 /// none.
-const WORDS: Keyspace = Keyspace::of_users_with_more(b'w');
+const WORDS: Keyspace = Keyspace::of_users_with_more(b'w', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[DOCUMENTS, WORDS];
 
 /// Maximum size of the content of a document, in bytes.

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// A backtick and the name: the [`StoredDomain`].
-const DOMAINS: Keyspace = Keyspace::of_nobody(b'`');
+const DOMAINS: Keyspace = Keyspace::of_nobody(b'`', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[DOMAINS];
 
 /// Maximum number of stored domains.

@@ -17,9 +17,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
-use crate::keyspace::{Keyspace, LockScope, left_out};
+use crate::keyspace::{Holds, Keyspace, LockScope, left_out};
 
 pub use cause::{CausedChange, current_cause, with_cause, with_cause_now};
+pub(crate) use cause::{decode_change, encode_change};
 pub use cursor::{EventCursor, InvalidCursor};
 pub use facts::{AuditedAction, EventKind, EventKinds, Fact};
 pub use log::{
@@ -31,12 +32,12 @@ pub use waiting::{FindWaitingMessages, RecordUndelivered, WaitingMessage, Waitin
 pub(crate) use waiting::{watch_inbox, watch_room};
 
 /// `{`: the [`EventKinds`] that are on.
-const SWITCH: Keyspace = Keyspace::of_nobody(b'{').locked_by(LockScope::Store);
+const SWITCH: Keyspace = Keyspace::of_nobody(b'{', Holds::Data).locked_by(LockScope::Store);
 /// `|`: the [`EventLog`]. `|` lane number: a chunk of events.
-const LOG: Keyspace = Keyspace::of_nobody(b'|').restored(log::restored);
+const LOG: Keyspace = Keyspace::of_nobody(b'|', Holds::Data).restored(log::restored);
 /// `}`: the last position. `}` position: one [`Entry`] or several, which have no numbers yet.
 pub(crate) const EVENT_QUEUE: Keyspace =
-    Keyspace::of_nobody(b'}').locked_by(LockScope::Queue).restored(left_out);
+    Keyspace::of_nobody(b'}', Holds::Data).locked_by(LockScope::Queue).restored(left_out);
 pub(crate) const ROWS: &[Keyspace] = &[SWITCH, LOG, EVENT_QUEUE];
 
 pub(crate) const EVENT_SWITCH_KEY: &[u8] = &[SWITCH.kind()];

@@ -19,16 +19,16 @@ use serde::{Deserialize, Serialize};
 use super::rosters::{self, RosterLimits};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, push_user};
+use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
 pub use derived::*;
 pub use name::GroupName;
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
-const GROUPS: Keyspace = Keyspace::of_nobody(b'%');
+const GROUPS: Keyspace = Keyspace::of_nobody(b'%', Holds::Data);
 /// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`]. `&` user 2: the names of its derived groups.
-pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&');
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[GROUPS, MEMBERSHIPS];
 
 /// Maximum number of members of a group. Each of them gets all others in one stanza.

@@ -27,7 +27,7 @@ use super::messages::{
 };
 use super::{privacy, private, pubsub, rosters};
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::{Imported, OwnerOutcome};
 use crate::{
     ArchivePreferences, ChangePrivacy, ChangeSubscriptions, ConfigureNode, InboxDelivery, InboxQuota,
@@ -45,9 +45,9 @@ pub use updates::{
 };
 
 /// `+` user: empty. The account takes imported data. `+` user hash: the [`ImportMark`] of the data with this hash.
-const MARKS: Keyspace = Keyspace::of_users(b'+');
+const MARKS: Keyspace = Keyspace::of_users(b'+', Holds::Data);
 /// `,` hash: an account or a room was imported. The row outlasts it, so it does not contain the address. See also `rooms.rs`.
-const OWNERS: Keyspace = Keyspace::of_ids(b',');
+const OWNERS: Keyspace = Keyspace::of_ids(b',', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] =
     &[MARKS, OWNERS, keys::WITHOUT_SHA1, keys::WITHOUT_SHA256, keys::WITHOUT_SHA512];
 
@@ -232,7 +232,10 @@ impl ImportData {
                     ACCOUNTS.of(&owner),
                     &Account { created: created.unwrap_or(account.created), ..account },
                 )?;
-                disabled.map_or(Ok(()), |since| rows.put(DISABLED.of(&owner), &since))?;
+                if let Some(since) = disabled {
+                    rows.put(DISABLED.of(&owner), &since)?;
+                    rows.note_change(&owner, crate::LifeCycle::Disabled);
+                }
                 Imported::Added
             }
             ImportData::Keys(credentials) => {
@@ -336,6 +339,8 @@ impl ImportData {
 fn add_account(rows: &mut Tx<'_, '_>, user: &BareJid, created: Option<Timestamp>) -> Result<Imported, Fault> {
     if let Some(created) = created {
         rows.put(ACCOUNTS.of(user), &Account { credentials: Credentials::default(), created })?;
+        // Imported room messages have the occupant ids of the account id 0.
+        super::accounts::create_identity(rows, user, crate::AccountId::default(), created)?;
     }
     rows.put_bytes(MARKS.of(user), "");
     rows.put_bytes(owner_key("account", user), "");

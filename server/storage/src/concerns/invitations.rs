@@ -16,13 +16,13 @@ use super::groups::roster_item;
 use super::rosters::{ChangeRoster, RosterLimits};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, push_user};
+use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::{Changed, InvitationRefusal};
 
 /// `#` `i` hash: the [`Invitation`]. `#` `n` user: the [`Reservation`] of a name.
-const INVITATIONS: Keyspace = Keyspace::of_ids(b'#');
+const INVITATIONS: Keyspace = Keyspace::of_ids(b'#', Holds::CheckedAccess);
 /// `$` inviter hash: the time until which the invitation counts towards the limit of the inviter, if it does.
-const BY_INVITER: Keyspace = Keyspace::of_users(b'$');
+const BY_INVITER: Keyspace = Keyspace::of_users(b'$', Holds::CheckedAccess);
 pub(crate) const ROWS: &[Keyspace] = &[INVITATIONS, BY_INVITER];
 
 const INVITATION_PREFIX: [u8; 2] = [INVITATIONS.kind(), b'i'];

@@ -5,10 +5,10 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `_`: the time. A restore keeps it, so that the alert fires if the new server gets no backups.
-const LAST_BACKUP: Keyspace = Keyspace::of_nobody(b'_');
+const LAST_BACKUP: Keyspace = Keyspace::of_nobody(b'_', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LAST_BACKUP];
 
 /// Records that a backup is complete. It also replaces a later time, which a wrong clock may have written.

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `l` user: the last [`Logout`].
-const LOGOUTS: Keyspace = Keyspace::of_users(b'l');
+const LOGOUTS: Keyspace = Keyspace::of_users(b'l', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LOGOUTS];
 
 /// Maximum size of the logouts in one [`NoteLogouts`], in bytes.

@@ -18,7 +18,7 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::DISABLED;
+use super::accounts::{BEING_DELETED, DISABLED};
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
 use super::events::{self, Fact};
 use super::groups::{derived_groups_key, roster_item};
@@ -28,26 +28,26 @@ use super::retention::SweepRules;
 use super::rosters::item_key;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, ReadRows, Refusal, Tree, Tx, decode, within};
-use crate::keyspace::{Keyspace, push_user};
+use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::OwnerOutcome;
 
 /// `c` id: the [`BodyHead`] and the text.
-const MESSAGES: Keyspace = Keyspace::of_ids(b'c').cold();
+const MESSAGES: Keyspace = Keyspace::of_ids(b'c', Holds::Data).cold();
 /// `k` id: one bit for each owner that has deleted the message. So the large text is written only once.
-const RELEASED: Keyspace = Keyspace::of_ids(b'k');
+const RELEASED: Keyspace = Keyspace::of_ids(b'k', Holds::Data);
 /// `u` user: the [`MailboxTotals`].
-pub(crate) const MAILBOXES: Keyspace = Keyspace::of_users(b'u');
+pub(crate) const MAILBOXES: Keyspace = Keyspace::of_users(b'u', Holds::Data);
 /// `e` user number: an [`ArchiveRow`].
-pub(crate) const ARCHIVES: Keyspace = Keyspace::of_users_with_more(b'e').cold();
+pub(crate) const ARCHIVES: Keyspace = Keyspace::of_users_with_more(b'e', Holds::Data).cold();
 /// `f` user contact number: empty. The index of an archive by contact.
-pub(crate) const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f').cold();
+pub(crate) const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f', Holds::Data).cold();
 /// `n` user [`MessageName`] number: empty. The index of an archive by the `id` that the client chose.
-const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n').cold();
+const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n', Holds::Data).cold();
 /// `g` user: the [`ArchivePreferences`].
-pub(crate) const ARCHIVE_PREFERENCES: Keyspace = Keyspace::of_users(b'g');
+pub(crate) const ARCHIVE_PREFERENCES: Keyspace = Keyspace::of_users(b'g', Holds::Data);
 /// `i` user number: an [`InboxRow`].
 pub(crate) const INBOXES: Keyspace =
-    Keyspace::of_users_with_more(b'i').restored(restored_waiting).with_sessions();
+    Keyspace::of_users_with_more(b'i', Holds::Data).restored(restored_waiting).with_sessions();
 
 pub(crate) const ROWS: &[Keyspace] =
     &[MESSAGES, RELEASED, MAILBOXES, ARCHIVES, ARCHIVES_WITH, ARCHIVES_BY_NAME, ARCHIVE_PREFERENCES, INBOXES];
@@ -168,6 +168,11 @@ impl MessageName {
 }
 
 impl MessageOwner {
+    /// Whether the owner receives the message, and no session takes it. Only then can the account be disabled.
+    pub(crate) fn is_absent_recipient(&self) -> bool {
+        !self.outgoing && self.inbox.as_ref().is_none_or(|inbox| inbox.sessions.is_empty())
+    }
+
     /// Whether the owner's block list applies to the message. It does not apply to messages that the owner sent, nor to
     /// those of services.
     pub(crate) fn may_be_blocked(&self) -> bool {
@@ -219,7 +224,7 @@ impl Apply for StoreMessage {
         for owner in &self.owners {
             let user = &owner.owner;
             keys.push(MAILBOXES.of(user));
-            if !owner.outgoing && owner.inbox.as_ref().is_none_or(|inbox| inbox.sessions.is_empty()) {
+            if owner.is_absent_recipient() {
                 keys.push(DISABLED.of(user));
             }
             if owner.may_be_blocked() {
@@ -261,7 +266,9 @@ impl Scope<'_, '_, '_> {
                 outcomes.push(OwnerOutcome::UnknownUser);
                 continue;
             }
-            if !owner.outgoing && self.refuses(owner)? {
+            let is_disabled = owner.is_absent_recipient() && self.get(&DISABLED.of(user))?.is_some();
+            let is_notified = !owner.is_sender() && !is_disabled;
+            if !owner.outgoing && self.refuses(owner, is_disabled)? {
                 outcomes.push(OwnerOutcome::Refused);
                 continue;
             }
@@ -294,11 +301,11 @@ impl Scope<'_, '_, '_> {
             }
             if let Some(row) = waiting {
                 self.put(INBOXES.numbered(user, seq), &row)?;
-                if !owner.is_sender() {
+                if is_notified {
                     events::watch_inbox(self, *id, owner, seq)?;
                 }
             }
-            if !owner.is_sender() {
+            if is_notified {
                 super::push::owe_message(self, user, seq, *stamp)?;
             }
             body.owners.push((user.clone(), seq));
@@ -320,11 +327,10 @@ impl Scope<'_, '_, '_> {
         Ok(outcomes)
     }
 
-    /// Whether the owner refuses the message: the account is disabled and no session takes the message, or the owner
-    /// has blocked the sender.
-    fn refuses(&self, owner: &MessageOwner) -> Result<bool, Fault> {
-        let absent = owner.inbox.as_ref().is_none_or(|inbox| inbox.sessions.is_empty());
-        if absent && self.get(&DISABLED.of(&owner.owner))?.is_some() {
+    /// Whether the owner refuses the message: the account is being deleted, or has blocked the sender. Earlier releases refuse
+    /// it for every disabled account.
+    fn refuses(&self, owner: &MessageOwner, is_disabled: bool) -> Result<bool, Fault> {
+        if is_disabled && (!self.has_life_cycle || self.get(&BEING_DELETED.of(&owner.owner))?.is_some()) {
             return Ok(true);
         }
         Ok(owner.may_be_blocked() && denies_messages(self, &owner.owner, &owner.peer)?)

@@ -17,17 +17,17 @@ use super::messages::{MAX_PAGE, StoreMessage, number_of};
 use super::streams::{Handled, StreamChange, StreamRow, stream_key};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, number_in};
+use crate::keyspace::{Holds, Keyspace, number_in};
 use crate::outcomes::OwnerOutcome;
 
 /// `D` pair: the [`OutboxHead`].
-const HEADS: Keyspace = Keyspace::of_addresses(b'D').restored(restored_head);
+const HEADS: Keyspace = Keyspace::of_addresses(b'D', Holds::Data).restored(restored_head);
 /// `E` pair number: a [`StoredRow`].
-const OUTBOXES: Keyspace = Keyspace::of_addresses(b'E');
+const OUTBOXES: Keyspace = Keyspace::of_addresses(b'E', Holds::Data);
 /// `F` sender: its [`OutboxUsage`] in all outboxes. `F` sender pair: the same in one outbox.
-const SHARES: Keyspace = Keyspace::of_addresses(b'F');
+const SHARES: Keyspace = Keyspace::of_addresses(b'F', Holds::Data);
 /// `N`: the last number. `N` id: empty, while an outbox has the message with this id and no archive has it.
-const NUMBERS: Keyspace = Keyspace::of_ids(b'N');
+const NUMBERS: Keyspace = Keyspace::of_ids(b'N', Holds::Data);
 
 pub(crate) const ROWS: &[Keyspace] = &[HEADS, OUTBOXES, SHARES, NUMBERS];
 

@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::groups::roster_item;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, user};
+use crate::keyspace::{Holds, Keyspace, user};
 
 /// `b` user: the [`PrivacyHead`]. `b` user number (u32) `i`: the [`Item`]s of a list. `b` user number (u32) `e`
 /// address: an [`Entry`] of a list.
-pub(super) const PRIVACY: Keyspace = Keyspace::of_users(b'b').restored(restored).with_sessions();
+pub(super) const PRIVACY: Keyspace = Keyspace::of_users(b'b', Holds::Data).restored(restored).with_sessions();
 pub(crate) const ROWS: &[Keyspace] = &[PRIVACY];
 
 fn list_key(user: &BareJid, list: u32, part: u8) -> Vec<u8> {

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `p` user length(namespace, u16) namespace key: the value as given.
-const PRIVATE: Keyspace = Keyspace::of_users(b'p');
+const PRIVATE: Keyspace = Keyspace::of_users(b'p', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[PRIVATE];
 
 /// Maximum size of a value, in bytes. With larger values a single client could fill the disk.

@@ -24,7 +24,7 @@ use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
-use crate::keyspace::{Keyspace, push_user};
+use crate::keyspace::{Holds, Keyspace, push_user};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
 pub use memberships::ListServiceAffiliations;
 pub use oldest::{ITEMS_PER_STEP, TrimItems};
@@ -34,13 +34,13 @@ pub use options::{
 pub use positions::{ChangeItems, GetPubsubPosition, PubsubChange};
 
 /// `v` owner node: the [`PubsubNode`].
-pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v');
+pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v', Holds::Data);
 /// `y` owner length(node, u16) node number(u64): the [`PubsubItem`].
-pub(super) const ITEMS: Keyspace = Keyspace::of_users(b'y');
+pub(super) const ITEMS: Keyspace = Keyspace::of_users(b'y', Holds::Data);
 /// `j` owner length(node, u16) node id: the number of the item.
-const ITEM_NUMBERS: Keyspace = Keyspace::of_users(b'j');
+const ITEM_NUMBERS: Keyspace = Keyspace::of_users(b'j', Holds::Data);
 /// `C` owner creator: what the creator's nodes [use](Used).
-const USED: Keyspace = Keyspace::of_users(b'C');
+const USED: Keyspace = Keyspace::of_users(b'C', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
     NODES,
     ITEMS,

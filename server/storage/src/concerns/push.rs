@@ -16,12 +16,12 @@ use super::messages::{MAX_PAGE, MessageName};
 use super::private::namespace_key;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `5` user: the [`PushLedger`].
-pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5');
+pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5', Holds::CheckedAccess);
 /// `Z` user: the [`PushMark`].
-const MARKS: Keyspace = Keyspace::of_users(b'Z');
+const MARKS: Keyspace = Keyspace::of_users(b'Z', Holds::CheckedAccess);
 pub(crate) const ROWS: &[Keyspace] = &[LEDGERS, MARKS];
 
 /// The namespace of the private rows that are registrations.

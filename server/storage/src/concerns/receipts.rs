@@ -18,11 +18,11 @@ use super::shares::{InboxShares, is_stranger};
 use super::streams::{Handled, StoreStreamMessage, stream_key};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::OwnerOutcome;
 
 /// `"` user: the number of receipts in the inbox, unless it is 0.
-const COUNTS: Keyspace = Keyspace::of_users(b'"');
+const COUNTS: Keyspace = Keyspace::of_users(b'"', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[COUNTS];
 
 /// Maximum size of a receipt in bytes. A larger one counts as a message.

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::events::{self, Fact};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::{Keyspace, number_in};
+use crate::keyspace::{Holds, Keyspace, number_in};
 
 /// `[` number: an [`AbuseReport`]. `[` alone: the [`Counts`].
-const REPORTS: Keyspace = Keyspace::of_nobody(b'[');
+const REPORTS: Keyspace = Keyspace::of_nobody(b'[', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[REPORTS];
 
 /// Maximum size of the texts of a report together, in bytes.

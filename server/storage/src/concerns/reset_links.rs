@@ -12,15 +12,29 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{ACCOUNTS, Account, DISABLED, SetCredentials};
 use super::api_keys::{ApiKey, api_key_row};
 use super::invitations::InvitationHash;
+use crate::LifeCycle;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::InvitationRefusal;
 
 /// `?` hash: the [`ResetLink`]. `?` hash `k`: the id of the API key that created it, if any.
-const LINKS: Keyspace = Keyspace::of_ids(b'?').with_private_keys();
+const LINKS: Keyspace = Keyspace::of_ids(b'?', Holds::CheckedAccess).with_private_keys();
 /// `;` user: the hash of the user's link.
-const BY_USER: Keyspace = Keyspace::of_users(b';').with_private_keys();
+const BY_USER: Keyspace = Keyspace::of_users(b';', Holds::AccessUntil(ends_link)).with_private_keys();
 pub(crate) const ROWS: &[Keyspace] = &[LINKS, BY_USER];
+
+fn ends_link(change: LifeCycle) -> bool {
+    match change {
+        LifeCycle::Disabled
+        | LifeCycle::CredentialsRevoked
+        | LifeCycle::Deleted
+        | LifeCycle::Erased
+        | LifeCycle::DomainRemoved => true,
+        // The stamp voids an open link, and a used one stays to tell its visitor so.
+        LifeCycle::PasswordChanged | LifeCycle::PasswordReset => false,
+        LifeCycle::Enabled | LifeCycle::DeviceRevoked(_) => false,
+    }
+}
 
 /// A link that resets a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,7 +179,8 @@ impl Apply for UseResetLink {
         let Some(link) = found.filter(|link| link.check_open(presented).is_ok()) else { return Ok(false) };
         let user = link.user.clone();
         rows.put(link_key(&hash), &ResetLink { is_used: true, ..link })?;
-        SetCredentials { user, credentials }.apply(rows)
+        rows.note_change(&user, LifeCycle::PasswordReset);
+        SetCredentials { user, credentials }.replace_keys(rows)
     }
 }
 
@@ -241,7 +256,7 @@ mod tests {
         put(&storage, 4).await;
         for since in [Some(Timestamp::from_millis(1)), None] {
             storage.run(SetDisabled { user: juliet(), since }).await.unwrap();
-            assert_eq!(reset(&storage, 4, 1).await, since.is_none());
+            assert!(!reset(&storage, 4, 1).await);
         }
     }
 

@@ -25,7 +25,7 @@ use super::events::{self, Fact};
 use super::sends::SendRecord;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
-use crate::keyspace::{Keyspace, left_out, push_user};
+use crate::keyspace::{Holds, Keyspace, left_out, push_user};
 
 pub(crate) use archive::room_text_of;
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
@@ -36,35 +36,35 @@ pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
-const HEADS: Keyspace = Keyspace::of_addresses(b'H');
+const HEADS: Keyspace = Keyspace::of_addresses(b'H', Holds::Data);
 /// `G` room: the settings.
-const SETTINGS: Keyspace = Keyspace::of_addresses(b'G');
+const SETTINGS: Keyspace = Keyspace::of_addresses(b'G', Holds::Data);
 /// `W` room: the vCard.
-const VCARDS: Keyspace = Keyspace::of_addresses(b'W');
+const VCARDS: Keyspace = Keyspace::of_addresses(b'W', Holds::Data);
 /// `A` room user: an affiliation.
-const AFFILIATIONS: Keyspace = Keyspace::of_addresses(b'A');
+const AFFILIATIONS: Keyspace = Keyspace::of_addresses(b'A', Holds::Data);
 /// `O` room nickname: an occupant. No session survives the restore of a backup.
-const OCCUPANTS: Keyspace = Keyspace::of_addresses(b'O').restored(left_out).with_sessions();
+const OCCUPANTS: Keyspace = Keyspace::of_addresses(b'O', Holds::Data).restored(left_out).with_sessions();
 /// `L` room number: the events of one commit.
-const EVENTS: Keyspace = Keyspace::of_addresses(b'L').restored(left_out).with_sessions();
+const EVENTS: Keyspace = Keyspace::of_addresses(b'L', Holds::Data).restored(left_out).with_sessions();
 /// `M` room number: a [`RoomMessage`].
-const MESSAGES: Keyspace = Keyspace::of_addresses(b'M').cold();
+const MESSAGES: Keyspace = Keyspace::of_addresses(b'M', Holds::Data).cold();
 /// `P` room: the name of a public room.
-const DIRECTORY: Keyspace = Keyspace::of_addresses(b'P');
+const DIRECTORY: Keyspace = Keyspace::of_addresses(b'P', Holds::Data);
 /// `J` user room: a room in which the user has an affiliation that ends with the account.
-pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J', Holds::Data);
 /// `K` user room: empty. The user has created the room.
-const CREATED: Keyspace = Keyspace::of_users(b'K');
+const CREATED: Keyspace = Keyspace::of_users(b'K', Holds::Data);
 /// `7` user: how many rooms the user has created, and the tombstones of earlier ones.
-const CREATORS: Keyspace = Keyspace::of_users(b'7');
+const CREATORS: Keyspace = Keyspace::of_users(b'7', Holds::Data);
 /// `8` room: the number of a [`RoomTombstone`], and the tombstone.
-pub(super) const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8');
+pub(super) const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8', Holds::Data);
 /// `9` number: the room that has got the tombstone with this number. `9` alone: the range of these numbers.
-const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
+const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9', Holds::Data);
 /// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.
-const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6').restored(left_out).with_sessions();
+const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6', Holds::Data).restored(left_out).with_sessions();
 /// `0` room user: a [`RoomFollower`]. `0` room alone: the numbers of the messages that the followers are still to be notified of.
-const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0');
+const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,

@@ -11,13 +11,13 @@ use super::outbox::StoreOutbound;
 use super::shares::StoreOfflineMessage;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::OwnerOutcome;
 
 /// `<` name: a [`Row`].
-const RECORDS: Keyspace = Keyspace::of_ids(b'<');
+const RECORDS: Keyspace = Keyspace::of_ids(b'<', Holds::Data);
 /// `=` time name: a [`SendEntry`]. The index of the records by age.
-const BY_AGE: Keyspace = Keyspace::of_ids(b'=');
+const BY_AGE: Keyspace = Keyspace::of_ids(b'=', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[RECORDS, BY_AGE];
 
 fn record_key(name: StanzaId) -> Vec<u8> {
@@ -102,7 +102,7 @@ pub struct StoreMessageOnce {
 }
 
 impl StoreMessageOnce {
-    fn message(&self) -> &StoreMessage {
+    pub(super) fn message(&self) -> &StoreMessage {
         match &self.change {
             MessageChange::Plain(message)
             | MessageChange::Offline(StoreOfflineMessage { message, .. })

@@ -9,10 +9,10 @@ use super::pubsub::memberships::Membership;
 use super::pubsub::{PubsubNode, Used, node_key, row_bytes, within, write_node};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `S` owner length(node, u16) node subscriber: the [`SubscriptionState`].
-const SUBSCRIPTIONS: Keyspace = Keyspace::of_users(b'S');
+const SUBSCRIPTIONS: Keyspace = Keyspace::of_users(b'S', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[SUBSCRIPTIONS];
 
 /// Maximum number of subscriptions that one change contains.

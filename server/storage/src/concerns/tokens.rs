@@ -10,9 +10,9 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
+use crate::{LifeCycle, StorageError};
 
 pub use devices::{
     DeviceRecord, DeviceStatus, GetTokenDevice, GrantToken, ListTokenDevices, RecordTokenLogin,
@@ -21,8 +21,22 @@ pub use devices::{
 
 /// `o` user device: the [`Tokens`] of a device. Backups leave them out: whoever reads one could log in, and a restore would undo
 /// revocations.
-const TOKENS: Keyspace = Keyspace::of_users(b'o').with_private_keys();
+const TOKENS: Keyspace = Keyspace::of_users(b'o', Holds::AccessUntil(ends_device_tokens)).with_private_keys();
 pub(crate) const ROWS: &[Keyspace] = &[TOKENS, devices::DEVICES];
+
+fn ends_device_tokens(change: LifeCycle) -> bool {
+    match change {
+        LifeCycle::PasswordChanged
+        | LifeCycle::PasswordReset
+        | LifeCycle::CredentialsRevoked
+        | LifeCycle::Deleted
+        | LifeCycle::Erased => true,
+        // The tokens stand in for the password, which also works again afterwards.
+        LifeCycle::Disabled | LifeCycle::Enabled | LifeCycle::DomainRemoved => false,
+        // `RevokeDevices` deletes the rows of that device.
+        LifeCycle::DeviceRevoked(_) => false,
+    }
+}
 
 /// Maximum size of a device's name, in bytes.
 pub const MAX_DEVICE_BYTES: usize = 256;

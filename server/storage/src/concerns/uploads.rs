@@ -14,20 +14,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 pub use quota::{CheckUploadSpace, MIN_UPLOAD_BYTES, UploadLimit, UploadSpace, counted_upload_bytes};
 use quota::{count_step, space_for, write_upload};
 use slots::slot_key;
 pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 
 /// `U` user id: the [`Upload`].
-pub(crate) const UPLOADS: Keyspace = Keyspace::of_users(b'U');
+pub(crate) const UPLOADS: Keyspace = Keyspace::of_users(b'U', Holds::Data);
 /// `V` id: the user.
-const OWNERS: Keyspace = Keyspace::of_ids(b'V');
+const OWNERS: Keyspace = Keyspace::of_ids(b'V', Holds::Data);
 /// `T` user: the sums of the sizes, see `quota`.
-const TOTALS: Keyspace = Keyspace::of_users(b'T');
+const TOTALS: Keyspace = Keyspace::of_users(b'T', Holds::Data);
 /// `B` id: the [`UploadSlot`].
-const SLOTS: Keyspace = Keyspace::of_ids(b'B');
+const SLOTS: Keyspace = Keyspace::of_ids(b'B', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS, TOTALS, SLOTS];
 
 /// Maximum size of a file name and of a media type, in bytes.

@@ -10,12 +10,12 @@ use super::events::{EventCursor, EventKinds};
 use super::outbox::OutboxHolder;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `^` id: the [`Webhook`].
-const WEBHOOKS: Keyspace = Keyspace::of_nobody(b'^');
+const WEBHOOKS: Keyspace = Keyspace::of_nobody(b'^', Holds::Data);
 /// `~` id: its [`WebhookSecrets`]. Without them, a copy of a server that is restored for a trial sends nothing.
-const SECRETS: Keyspace = Keyspace::of_nobody(b'~').with_private_keys();
+const SECRETS: Keyspace = Keyspace::of_nobody(b'~', Holds::Data).with_private_keys();
 pub(crate) const ROWS: &[Keyspace] = &[WEBHOOKS, SECRETS];
 
 /// Maximum number of webhooks.

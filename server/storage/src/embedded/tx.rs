@@ -15,6 +15,7 @@ use super::fault::Fault;
 use super::tree::{MAX_KEY_BYTES, ReadRows, decode};
 use super::view::View;
 use crate::StorageError;
+use crate::account_change::LifeCycle;
 use crate::keyspace::{ACCOUNTS, Keyspace, number_in};
 use crate::reply::Refusal;
 
@@ -27,12 +28,28 @@ pub struct Tx<'a, 'v> {
     pub(crate) cause: Option<String>,
     /// Whether the change writes no events.
     pub(crate) is_silent: bool,
+    /// Whether the change is wrapped in [`WithLifeCycle`](crate::WithLifeCycle). If not, it must write what 0.4.0 writes.
+    pub(crate) has_life_cycle: bool,
+    /// See [`note_change`](Self::note_change).
+    pub(crate) noted: Vec<(BareJid, LifeCycle)>,
 }
 
 impl<'a, 'v> Tx<'a, 'v> {
     /// Begins a change without writes.
     pub(crate) fn new(view: &'a mut View<'v>) -> Self {
-        Tx { view, replaced: Vec::with_capacity(12), cause: None, is_silent: false }
+        Tx {
+            view,
+            replaced: Vec::with_capacity(12),
+            cause: None,
+            is_silent: false,
+            has_life_cycle: false,
+            noted: Vec::new(),
+        }
+    }
+
+    /// Notes a change of an account, which [`WithLifeCycle`](crate::WithLifeCycle) then applies to all kinds of rows.
+    pub(crate) fn note_change(&mut self, user: &BareJid, change: LifeCycle) {
+        self.noted.push((user.clone(), change));
     }
 
     /// Undoes all writes of the change.

@@ -50,7 +50,9 @@ fn is_shallow(query: &Query) -> bool {
         Query::Together(together) => together.queries.iter().all(is_shallow),
         Query::CheckPeer(_)
         | Query::FindNewEvents(_)
+        | Query::GetAccess(_)
         | Query::GetAccount(_)
+        | Query::GetAccountIds(_)
         | Query::GetApiKey(_)
         | Query::GetArchivePreferences(_)
         | Query::GetConfiguredNode(_)

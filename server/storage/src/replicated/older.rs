@@ -1,4 +1,4 @@
-//! Answers queries that replicas of release 0.2.0 do not know, by means of older ones.
+//! Answers queries that replicas of earlier releases do not know, by means of older ones.
 //!
 //! A node needs this during a rolling upgrade if it has no replica, or while its replica is behind. [`Together`](crate::Together)
 //! is taken apart for replicas of any release.
@@ -8,7 +8,8 @@ use futures_util::future::try_join_all;
 
 use super::{Replicated, unknown_elsewhere};
 use crate::{
-    Answer, Answers, Asked, GetInboxSummary, GetLastNumber, Mailbox, Query, StorageBackend as _, StorageError,
+    Access, AccountId, AccountStatus, Answer, Answers, Asked, GetAccountStatus, GetInboxSummary,
+    GetLastNumber, Identity, Mailbox, Query, StorageBackend as _, StorageError,
 };
 
 /// Number of accounts whose mailboxes are read from older replicas at the same time.
@@ -19,6 +20,16 @@ impl Replicated {
     pub(super) async fn ask_older_replicas(&self, query: Query) -> Result<Answer, StorageError> {
         match query {
             Query::GetMailboxes(query) => self.mailboxes(&query.users).await.map(Answer::GetMailboxes),
+            // No account has an identity until all nodes know them.
+            Query::GetAccess(query) => {
+                let status = self.answer_to(GetAccountStatus { user: query.user }).await?;
+                Ok(Answer::GetAccess(status.map(|AccountStatus { account, disabled }| {
+                    Box::new(Access { account, disabled, identity: Identity::default() })
+                })))
+            }
+            Query::GetAccountIds(query) => {
+                Ok(Answer::GetAccountIds(vec![AccountId::default(); query.users.len()]))
+            }
             Query::Together(together) => {
                 let reads: Vec<_> = together.queries.into_iter().map(|query| self.ask(query)).collect();
                 Ok(Answer::Together(Answers { answers: try_join_all(reads).await? }))

@@ -23,7 +23,7 @@ use crate::concerns::rosters::{self, ROSTERS};
 use crate::concerns::uploads::UPLOADS;
 use crate::embedded::batch::Batch;
 use crate::embedded::view::View;
-use crate::take_messages;
+use crate::{LifeCycle, take_messages};
 
 /// Maximum number of rows that are deleted in one batch. A larger batch would block readers for too long.
 pub(crate) const DELETIONS_PER_BATCH: usize = 1_000;
@@ -72,6 +72,7 @@ impl Apply for BeginDeletion {
         }
         rows.put(DISABLED.of(&self.user), &self.now)?;
         rows.put(BEING_DELETED.of(&self.user), &self.now)?;
+        rows.note_change(&self.user, LifeCycle::Deleted);
         Ok(true)
     }
 }
@@ -181,7 +182,7 @@ fn clear(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
 }
 
 /// Changes the rows of others that belong to a row of `user`. Returns whether the row is of a kind that has such rows.
-fn end_relation(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
+pub(crate) fn end_relation(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
     if ROSTERS.has(key)
         && key != ROSTERS.of(user)
         && let Some(item) = rows.read::<RosterItem>(key)?

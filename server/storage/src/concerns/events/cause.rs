@@ -40,11 +40,11 @@ pub struct CausedChange {
     pub(crate) change: Box<Command>,
 }
 
-fn encode_change<S: Serializer>(change: &Command, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn encode_change<S: Serializer>(change: &Command, serializer: S) -> Result<S::Ok, S::Error> {
     change.encode().map_err(S::Error::custom)?.serialize(serializer)
 }
 
-fn decode_change<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Command>, D::Error> {
+pub(crate) fn decode_change<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Command>, D::Error> {
     Command::decode(&Bytes::deserialize(deserializer)?).map(Box::new).map_err(D::Error::custom)
 }
 

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::accounts::{ACCOUNTS, Account, SetCredentials};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `*` user: empty. The account has keys, but none for SHA-1.
-pub(super) const WITHOUT_SHA1: Keyspace = Keyspace::of_users(b'*');
+pub(super) const WITHOUT_SHA1: Keyspace = Keyspace::of_users(b'*', Holds::Data);
 /// `-` user: the same for SHA-256.
-pub(super) const WITHOUT_SHA256: Keyspace = Keyspace::of_users(b'-');
+pub(super) const WITHOUT_SHA256: Keyspace = Keyspace::of_users(b'-', Holds::Data);
 /// `.` user: the same for SHA-512.
-pub(super) const WITHOUT_SHA512: Keyspace = Keyspace::of_users(b'.');
+pub(super) const WITHOUT_SHA512: Keyspace = Keyspace::of_users(b'.', Holds::Data);
 
 const fn without(hash: Hash) -> Keyspace {
     match hash {
@@ -60,7 +60,7 @@ impl Apply for CompleteKeys {
         if account.is_none_or(|account| account.credentials != *self.before) {
             return Ok(false);
         }
-        SetCredentials { user: self.user, credentials: *self.after }.apply(rows)
+        SetCredentials { user: self.user, credentials: *self.after }.replace_keys(rows)
     }
 }
 

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::{NODES, NODES_PER_PAGE, NodeName, PubsubNode, Used, delete_node, node_key, write_node};
 use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tx, decode};
 use crate::concerns::subscriptions;
-use crate::keyspace::{Keyspace, push_user};
+use crate::keyspace::{Holds, Keyspace, push_user};
 
 /// `R` user owner length(node, u16) node subscriber: the [`Membership`]. The subscriber is empty for an affiliation.
-pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'R');
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'R', Holds::Data);
 
 /// An affiliation or a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,10 +9,10 @@ use super::oldest::{self, Step};
 use super::{PubsubItem, PubsubNode, PutPubsubNode, item_key, node_key, within};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
-use crate::keyspace::{self, Keyspace};
+use crate::keyspace::{self, Holds, Keyspace};
 
 /// `2` owner length(node, u16) node: the [`NodeOptions`], unless they are the default ones.
-pub(super) const OPTIONS: Keyspace = Keyspace::of_users(b'2');
+pub(super) const OPTIONS: Keyspace = Keyspace::of_users(b'2', Holds::Data);
 
 /// Maximum number of nodes that one search for expired items looks at.
 const NODES_PER_SEARCH: usize = 500;

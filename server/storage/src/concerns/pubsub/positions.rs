@@ -11,11 +11,11 @@ use super::oldest::{self, Step};
 use super::{DeletePubsubNode, PublishItem, PubsubNode, RetractItems, node_key};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
-use crate::keyspace::{Keyspace, left_out};
+use crate::keyspace::{Holds, Keyspace, left_out};
 use crate::outcomes::ItemsChanged;
 
 /// `3`: the position of the last change. Only sessions compare positions, so a backup does not need it.
-pub(super) const POSITION: Keyspace = Keyspace::of_nobody(b'3').restored(left_out);
+pub(super) const POSITION: Keyspace = Keyspace::of_nobody(b'3', Holds::Data).restored(left_out);
 const KEY: [u8; 1] = [POSITION.kind()];
 
 /// A change that subscribers are notified of.

@@ -10,12 +10,14 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{DropTokens, IssueToken, MAX_TOKEN_DEVICES, Token, Tokens, UseToken, device_key};
+use crate::LifeCycle;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::concerns::accounts::{ACCOUNTS, Account, DISABLED};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Holds, Keyspace};
 
 /// `/` user device: a [`DeviceRecord`]. Backups leave it out, like the tokens.
-pub(super) const DEVICES: Keyspace = Keyspace::of_users(b'/').with_private_keys();
+pub(super) const DEVICES: Keyspace =
+    Keyspace::of_users(b'/', Holds::AccessUntil(super::ends_device_tokens)).with_private_keys();
 
 /// The record of a device that has got a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,6 +209,7 @@ impl Apply for RevokeDevices {
                 rows.remove(record_key(&user, id));
             }
         }
+        rows.note_change(&user, device.map_or(LifeCycle::CredentialsRevoked, LifeCycle::DeviceRevoked));
         DropTokens { user, device: device.map(|device| device.to_string()) }.apply(rows)?;
         Ok(revoked)
     }

@@ -1,0 +1,115 @@
+//! Applies the [`LifeCycle`] of an account to all kinds of rows, in the commit of the change that causes it.
+//!
+//! The commands that change accounts are older than the life cycle, and replicas of all releases must apply them alike. So they
+//! only note their change, and [`Storage`](crate::Storage) wraps them in [`WithLifeCycle`] once all nodes know it.
+
+use althing_cluster::disk::SpaceLevel;
+use althing_proto::jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::{end_relation, update_generation};
+use super::events::{decode_change, encode_change};
+use crate::concern::{Apply, Fault, Refusal, Tx};
+use crate::keyspace::{Holds, Keyspace};
+use crate::reply::Reply;
+use crate::{Command, LifeCycle, MessageOwner, StorageError, StoreMessage, keyspaces};
+
+pub(crate) const ROWS: &[Keyspace] = &[];
+
+/// The first version of the protocol between nodes that has the life cycle.
+pub const LIFE_CYCLE_VERSION: u16 = 6;
+
+fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Result<(), Fault> {
+    if !rows.has_account(user)? {
+        return Ok(());
+    }
+    update_generation(rows, user, change)?;
+    for kind in keyspaces().filter(|kind| matches!(kind.holds, Holds::AccessUntil(ends) if ends(change))) {
+        for key in rows.keys(&kind.of(user), usize::MAX)? {
+            end_relation(rows, user, &key)?;
+            rows.remove(key);
+        }
+    }
+    Ok(())
+}
+
+/// Applies a change that has no command of its own, such as [`LifeCycle::DomainRemoved`]. Does nothing without an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyLifeCycle {
+    /// The user.
+    pub user: BareJid,
+    /// The change.
+    pub change: LifeCycle,
+}
+
+impl Apply for ApplyLifeCycle {
+    type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        rows.has_life_cycle = true;
+        Ok(apply_change(rows, &self.user, self.change)?)
+    }
+}
+
+/// A command under the rules of the life cycle: new accounts get ids, revocations reach all rows, and disabled accounts keep
+/// their messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithLifeCycle {
+    #[serde(serialize_with = "encode_change", deserialize_with = "decode_change")]
+    pub(crate) change: Box<Command>,
+}
+
+impl Apply for WithLifeCycle {
+    type Outcome = Reply;
+
+    fn check(&self) -> Result<(), StorageError> {
+        Command::check(&self.change)
+    }
+
+    fn needed_space(&self) -> SpaceLevel {
+        Command::needed_space(&self.change)
+    }
+
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.extend(Command::wants(&self.change));
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
+        rows.has_life_cycle = true;
+        let reply = self.change.apply_to(rows)?;
+        for (user, change) in std::mem::take(&mut rows.noted) {
+            apply_change(rows, &user, change)?;
+        }
+        Ok(reply)
+    }
+}
+
+impl Command {
+    /// Whether [`WithLifeCycle`] can alter the effect of the command.
+    pub(crate) fn has_life_cycle(&self) -> bool {
+        let is_for_absent =
+            |message: &StoreMessage| message.owners.iter().any(MessageOwner::is_absent_recipient);
+        match self {
+            Command::CreateAccount(_)
+            | Command::RegisterInvitee(_)
+            | Command::LinkAccount(_)
+            | Command::MarkLeaver(_)
+            | Command::Import(_)
+            | Command::UpdateImport(_)
+            | Command::SetDisabled(_)
+            | Command::SetCredentials(_)
+            | Command::UseResetLink(_)
+            | Command::RevokeDevices(_)
+            | Command::BeginDeletion(_)
+            | Command::ContinueDeletion(_)
+            | Command::DeleteAccount(_) => true,
+            Command::StoreMessage(message) => is_for_absent(message),
+            Command::StoreStreamMessage(change) => is_for_absent(&change.message),
+            Command::StoreOfflineMessage(change) => is_for_absent(&change.message),
+            Command::StoreReceipt(change) => is_for_absent(&change.message),
+            Command::StoreMessageOnce(change) => is_for_absent(change.message()),
+            _ => false,
+        }
+    }
+}

@@ -65,11 +65,28 @@ impl Round<'_> {
         let stored = self.read_accounts().await?;
         let mut locked = BTreeMap::new();
         let mut active = Box::pin(self.read_people(source, &mut locked)).await?;
+        match Box::pin(self.apply_people(source, stored, &mut active, locked)).await {
+            Ok(gone) => Ok(Users { active, gone }),
+            Err(error) => {
+                Box::pin(self.revoke_admins(source, &active)).await?;
+                Err(error)
+            }
+        }
+    }
+
+    /// Removes from `active` the users whose account belongs to another entry. Returns the users who are gone.
+    async fn apply_people(
+        &mut self,
+        source: &Source,
+        stored: Stored,
+        active: &mut BTreeMap<BareJid, Person>,
+        mut locked: BTreeMap<BareJid, Vec<u8>>,
+    ) -> Result<BTreeSet<BareJid>, SyncError> {
         if active.is_empty() {
             return Err(SyncError::NoUsers);
         }
         self.counts.users = count(active.len());
-        for (user, person) in std::mem::take(&mut active) {
+        for (user, person) in std::mem::take(active) {
             if stored.excludes(&user, &person.id) {
                 self.note(format_args!(
                     "{user} belongs to an earlier entry with this name. {OTHER_ENTRY_CURE}"
@@ -104,8 +121,8 @@ impl Round<'_> {
                 gone.insert(user.clone());
             }
         }
-        self.link_accounts(&stored, &mut active).await?;
-        Ok(Users { active, gone })
+        self.link_accounts(&stored, active).await?;
+        Ok(gone)
     }
 
     fn is_managed(&self, user: &BareJid) -> bool {

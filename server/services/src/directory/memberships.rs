@@ -4,15 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tracing::info;
+use tracing::{info, warn};
 
-use althing_engine::auth::sources::Source;
+use althing_engine::auth::sources::{Source, Step};
 use althing_modules::groups::{check_name, delete_group, set_members};
 use althing_modules::rooms::operator::{self, Change, MAX_UPDATED_AFFILIATIONS, RoomError, Update};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
-use althing_storage::{DirectoryChange, GetGroupMembers, ListDirectoryGroups};
+use althing_storage::{DirectoryChange, GetGroupMembers, GroupName, ListDirectoryGroups};
 
+use super::accounts::Person;
 use super::groups::Groups;
 use super::round::{Round, SyncError, Users, count};
 
@@ -29,6 +30,8 @@ pub(super) struct Wanted {
     pub(super) admins: BTreeSet<BareJid>,
     roster_groups: BTreeMap<String, BTreeSet<BareJid>>,
     rooms: BTreeMap<BareJid, BTreeSet<BareJid>>,
+    /// The rooms whose group does not exist. They have no members, and are not created.
+    rooms_without_group: BTreeSet<BareJid>,
 }
 
 impl Round<'_> {
@@ -51,10 +54,14 @@ impl Round<'_> {
             }
         }
         for (room, dn) in &settings.rooms {
-            match BareJid::new(room).ok().zip(groups.members(dn).await?) {
-                Some((room, members)) => wanted.rooms.entry(room).or_default().extend(members),
-                None => self.note(format_args!("{room} stays as it is: {dn} is no group below {base}")),
+            // The configuration has validated the address.
+            let Ok(room) = BareJid::new(room) else { continue };
+            let members = groups.members(dn).await?;
+            if members.is_none() {
+                self.note(format_args!("{room} gets no members: {dn} is no group below {base}"));
+                wanted.rooms_without_group.insert(room.clone());
             }
+            wanted.rooms.entry(room).or_default().extend(members.unwrap_or_default());
         }
         let Some(filter) = &settings.roster_groups else { return Ok(wanted) };
         let found = Box::pin(groups.find(filter)).await?;
@@ -80,6 +87,36 @@ impl Round<'_> {
         if is_empty && removals > 1 && !self.is_forced { Err(SyncError::NoMembers) } else { Ok(()) }
     }
 
+    /// For a round that stops early: removes the administrators who have left the directory or `admin_group`, and adds none.
+    pub(super) async fn revoke_admins(
+        &self,
+        source: &Source,
+        active: &BTreeMap<BareJid, Person>,
+    ) -> Result<(), SyncError> {
+        let mut admins: BTreeSet<BareJid> = self.state.admins.iter().cloned().collect();
+        admins.retain(|admin| active.contains_key(admin));
+        if !admins.is_empty() {
+            match Box::pin(self.read_admin_group(source, active)).await {
+                Ok(members) => admins.retain(|admin| members.contains(admin)),
+                Err(step) => {
+                    warn!(error = %step.text, "admin_group cannot be read, so its active users keep their rights")
+                }
+            }
+        }
+        self.update_admins(&admins).await
+    }
+
+    async fn read_admin_group(
+        &self,
+        source: &Source,
+        active: &BTreeMap<BareJid, Person>,
+    ) -> Result<BTreeSet<BareJid>, Step> {
+        let Some(dn) = &self.settings.admin_group else { return Ok(BTreeSet::new()) };
+        let base = self.settings.group_base.as_ref().unwrap_or(&self.config.base);
+        let mut groups = Box::pin(Groups::list(source.open_reader().await?, base, active)).await?;
+        Ok(groups.members(dn).await?.unwrap_or_default())
+    }
+
     pub(super) async fn update_admins(&self, admins: &BTreeSet<BareJid>) -> Result<(), SyncError> {
         let before: BTreeSet<_> = self.state.admins.iter().cloned().collect();
         if before == *admins {
@@ -103,33 +140,26 @@ impl Round<'_> {
         let node = self.node;
         let filled = node.storage.ask(ListDirectoryGroups { domain: self.config.domain.clone() }).await?;
         let filled: BTreeSet<String> = filled.into_iter().collect();
+        let chosen = Box::pin(self.choose_groups(wanted, &filled)).await?;
         // Groups that are gone come first, because a user can be in a limited number of groups.
-        let former = filled.iter().filter(|name| !wanted.roster_groups.contains_key(*name));
-        for name in former.chain(wanted.roster_groups.keys()) {
-            let record = |is_filled| DirectoryChange::Group { name: name.clone(), is_filled };
-            let current = node.storage.ask(GetGroupMembers { name: name.clone() }).await?.unwrap_or_default();
-            let current = current.into_iter().filter(|member| !member.is_leaving).map(|member| member.user);
+        for key in filled.difference(&chosen).chain(&chosen) {
+            let name = GroupName::from_key(key).name;
+            let record = |is_filled| DirectoryChange::Group { name: key.clone(), is_filled };
+            let current = self.members_of(key).await?.into_iter();
             let (own, mut members): (BTreeSet<_>, BTreeSet<_>) = current.partition(|user| users.has(user));
-            let named = wanted.roster_groups.get(name);
+            let named = wanted.roster_groups.get(name).filter(|_| chosen.contains(key));
             if self.settings.roster_groups.is_some() {
                 self.check_removals(wanted, own.difference(&users.gone).count())?;
             }
-            if !filled.contains(name) {
-                // All domains share the names of groups.
-                if members.iter().any(|user| user.domain().as_str() != self.config.domain) {
-                    self.note(format_args!(
-                        "\"{name}\" is skipped: a group with this name has users of another domain"
-                    ));
-                    continue;
-                }
+            if !filled.contains(key) {
                 self.record(record(true)).await?;
             }
             members.extend(named.into_iter().flatten().cloned());
             if members.is_empty() {
-                Box::pin(delete_group(node, name)).await?;
+                Box::pin(delete_group(node, key)).await?;
                 self.counts.memberships += count(own.len());
             } else {
-                let set = Box::pin(set_members(node, name, &members)).await?;
+                let set = Box::pin(set_members(node, key, &members)).await?;
                 self.counts.memberships += set.added + set.removed;
                 for user in set.refused {
                     self.note(format_args!(
@@ -144,9 +174,73 @@ impl Round<'_> {
         Ok(())
     }
 
+    async fn members_of(&self, key: &str) -> Result<Vec<BareJid>, SyncError> {
+        let members =
+            self.node.storage.ask(GetGroupMembers { name: key.to_owned() }).await?.unwrap_or_default();
+        Ok(members.into_iter().filter(|member| !member.is_leaving).map(|member| member.user).collect())
+    }
+
+    /// The keys of the groups that the directories of other domains fill.
+    async fn groups_of_other_directories(&self) -> Result<BTreeSet<String>, SyncError> {
+        let domains: Vec<String> =
+            self.node.config().sources.synchronized().map(|(source, _)| source.domain.clone()).collect();
+        let mut keys = BTreeSet::new();
+        for domain in domains {
+            if domain != self.config.domain {
+                keys.extend(self.node.storage.ask(ListDirectoryGroups { domain }).await?);
+            }
+        }
+        Ok(keys)
+    }
+
+    /// The keys of the roster groups that get the wanted members.
+    ///
+    /// A new group belongs to the domain. A server-wide group that the directory already fills, or that has only users of the domain,
+    /// stays in use, unless another directory fills it too or the domain is isolated.
+    async fn choose_groups(
+        &mut self,
+        wanted: &Wanted,
+        filled: &BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, SyncError> {
+        let (config, has_domain_groups) = (self.config, self.node.storage.has_domain_groups());
+        let needs_own = has_domain_groups && self.node.config().is_isolated(&config.domain);
+        let (mut chosen, mut undecided) = (BTreeSet::new(), Vec::new());
+        for name in wanted.roster_groups.keys() {
+            let own = GroupName { domain: Some(&config.domain), name }.key();
+            if needs_own || filled.contains(&own) {
+                chosen.insert(own);
+            } else {
+                undecided.push((name, own));
+            }
+        }
+        if undecided.is_empty() {
+            return Ok(chosen);
+        }
+        let taken = self.groups_of_other_directories().await?;
+        for (name, own) in undecided {
+            let mut is_usable = filled.contains(name);
+            if !is_usable {
+                let members = self.members_of(name).await?;
+                is_usable = members.iter().all(|user| user.domain().as_str() == config.domain)
+                    && !(members.is_empty() && has_domain_groups);
+            }
+            if is_usable && !taken.contains(name) {
+                chosen.insert(name.clone());
+            } else if has_domain_groups {
+                chosen.insert(own);
+            } else {
+                self.note(format_args!(
+                    "\"{name}\" is skipped until all nodes are upgraded: another domain uses a group with this name"
+                ));
+            }
+        }
+        Ok(chosen)
+    }
+
     pub(super) async fn update_rooms(&mut self, users: &Users, wanted: &Wanted) -> Result<(), SyncError> {
         for (room, members) in &wanted.rooms {
-            let result = match Box::pin(self.read_room(room)).await {
+            let creates = !wanted.rooms_without_group.contains(room);
+            let result = match Box::pin(self.read_room(room, creates)).await {
                 Ok(current) => {
                     // Owners, admins and bans are the room's own decisions.
                     let is_removed = |user: &&BareJid| {
@@ -173,9 +267,14 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// The affiliations of a room. A missing room is created, as a private one.
-    async fn read_room(&self, room: &BareJid) -> Result<BTreeMap<BareJid, Affiliation>, RoomError> {
+    /// The affiliations of a room. With `creates`, a missing room is created, as a private one.
+    async fn read_room(
+        &self,
+        room: &BareJid,
+        creates: bool,
+    ) -> Result<BTreeMap<BareJid, Affiliation>, RoomError> {
         match operator::overview(self.node, room).await {
+            Err(RoomError::NoRoom(_)) if !creates => return Ok(BTreeMap::new()),
             Err(RoomError::NoRoom(_)) => {
                 let creation = Change::Update(Update { creates: true, ..Update::default() });
                 operator::change(self.node, room, &creation, AUTHOR).await?;

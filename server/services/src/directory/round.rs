@@ -111,13 +111,10 @@ impl<'a> Round<'a> {
         let source: Arc<Source> = source.ok_or(SyncError::Reloaded)?;
         let users = Box::pin(self.update_accounts(&source)).await?;
         let wanted = Box::pin(self.read_memberships(&source, &users)).await;
-        let admins = match &wanted {
-            Ok(wanted) => wanted.admins.clone(),
-            Err(_) => {
-                self.state.admins.iter().filter(|admin| users.active.contains_key(*admin)).cloned().collect()
-            }
-        };
-        self.update_admins(&admins).await?;
+        match &wanted {
+            Ok(wanted) => self.update_admins(&wanted.admins).await?,
+            Err(_) => Box::pin(self.revoke_admins(&source, &users.active)).await?,
+        }
         let wanted = wanted?;
         // Before the rosters, so that new contacts have names at once.
         let copied = Box::pin(self.update_profiles(&source, &users)).await;

@@ -29,6 +29,7 @@ use super::web;
 pub(super) const SUCCESS: u32 = 0;
 pub(super) const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const REFERRAL: u32 = 10;
+pub(super) const ADMIN_LIMIT_EXCEEDED: u32 = 11;
 pub(super) const NO_SUCH_OBJECT: u32 = 32;
 /// The codes of a bind with a wrong password, or as an entry that is locked or has no password: `constraintViolation`,
 /// `noSuchObject`, `inappropriateAuthentication`, `invalidCredentials`, `insufficientAccessRights`, `unwillingToPerform`.

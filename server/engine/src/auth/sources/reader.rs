@@ -12,15 +12,16 @@ use tokio::time::timeout;
 
 use super::entry::Entry;
 use super::ldap::{
-    CHECK_SERVER, Directory, NO_SUCH_OBJECT, SIZE_LIMIT_EXCEEDED, SUCCESS, describe, interrupted,
+    ADMIN_LIMIT_EXCEEDED, CHECK_SERVER, Directory, NO_SUCH_OBJECT, SIZE_LIMIT_EXCEEDED, SUCCESS, describe,
+    interrupted,
 };
 use super::steps::{Step, quote};
 
-/// The entries of a page (RFC 2696). Active Directory permits 1,000.
-const PAGE_ENTRIES: i32 = 500;
+/// The initial page size (RFC 2696). Active Directory permits 1,000.
+const PAGE_ENTRIES: u16 = 500;
 /// Maximum number of entries of one search.
 const MAX_ENTRIES: usize = 200_000;
-/// Maximum number of requests for the pages of one search, or for the ranges of one entry.
+/// Maximum number of requests for the full-size pages of one search, or for the ranges of one entry.
 const MAX_REQUESTS: usize = 4_000;
 
 /// A connection to one server of a directory. It ends when it is dropped. After a failure, the next one goes to another server.
@@ -32,6 +33,8 @@ pub struct Reader {
     driver: JoinHandle<()>,
     /// The time for each request.
     time_limit: Duration,
+    /// The largest page size that the server has not rejected; 0 if it rejects paging.
+    page_entries: u16,
 }
 
 impl Drop for Reader {
@@ -65,7 +68,7 @@ impl Reader {
     ) -> Self {
         // If the connection fails, so does the request that waits.
         let driver = tokio::spawn(Box::pin(connection.drive()).map(drop));
-        Reader { directory, server, ldap, driver, time_limit }
+        Reader { directory, server, ldap, driver, time_limit, page_entries: PAGE_ENTRIES }
     }
 
     /// Calls `visit` for each entry below `base` that matches `filter`. References to other servers are skipped.
@@ -79,17 +82,33 @@ impl Reader {
         attributes: &[&str],
         mut visit: impl FnMut(Entry),
     ) -> Result<(), Step> {
-        let (mut cookie, mut count) = (Vec::new(), 0);
-        for _ in 0..MAX_REQUESTS {
-            let ldap = self.ldap.with_controls(PagedResults { size: PAGE_ENTRIES, cookie });
+        let (mut cookie, mut count, mut requested) = (Vec::<u8>::new(), 0, 0);
+        while requested < MAX_REQUESTS * usize::from(PAGE_ENTRIES) {
+            let (ldap, size) = (&mut self.ldap, self.page_entries);
+            let can_shrink = size > 0 && cookie.is_empty();
+            if size > 0 {
+                ldap.with_controls(PagedResults { size: size.into(), cookie: std::mem::take(&mut cookie) });
+            }
             let request = async {
                 let found = ldap.search(base, Scope::Subtree, filter, attributes).await;
                 let SearchResult(entries, result) = found.map_err(interrupted)?;
+                // OpenLDAP rejects a page above its `size.pr` instead of shortening it, and does not report that limit.
+                if result.rc == ADMIN_LIMIT_EXCEEDED && can_shrink {
+                    return Ok(None);
+                }
                 check(base, &result)?;
-                Ok((entries.into_iter().map(SearchEntry::construct).collect::<Vec<_>>(), next_page(&result)))
+                Ok(Some((
+                    entries.into_iter().map(SearchEntry::construct).collect::<Vec<_>>(),
+                    next_page(&result),
+                )))
             };
             let page = guarded(self.time_limit, Box::pin(request)).await;
-            let (entries, next) = page.map_err(|step| self.directory.pass_over(self.server, step))?;
+            let Some((entries, next)) = page.map_err(|step| self.directory.pass_over(self.server, step))?
+            else {
+                self.page_entries /= 2;
+                continue;
+            };
+            requested += usize::from(if entries.is_empty() { PAGE_ENTRIES } else { size });
             count += entries.len();
             if count > MAX_ENTRIES {
                 break;
@@ -140,6 +159,9 @@ fn check(base: &str, result: &LdapResult) -> Result<(), Step> {
         SUCCESS => return Ok(()),
         SIZE_LIMIT_EXCEEDED => {
             "Let bind_dn read all entries. In OpenLDAP: limits dn.exact=\"BIND_DN\" size.prtotal=unlimited"
+        }
+        ADMIN_LIMIT_EXCEEDED => {
+            "Raise the search limits of bind_dn. In OpenLDAP: limits dn.exact=\"BIND_DN\" size.unchecked=unlimited"
         }
         NO_SUCH_OBJECT => "Check base and group_base in sources.ldap, and that bind_dn may read them.",
         _ => "Check that bind_dn may search there, and see the log of the directory.",

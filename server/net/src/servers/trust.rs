@@ -16,17 +16,17 @@ use rustls::{CertificateError, ClientConfig, CommonState, DistinguishedName, Ser
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
 
 use althing_base::config::Federation;
 use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, read_trusted};
-use althing_base::tls::trust::{algorithms, signature_checks};
+use althing_base::tls::trust::signature_checks;
 use althing_base::tls::{TlsContext, versions};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::DomainRef;
 use althing_proto::stream::server::Pair;
-use althing_storage::x509::{self, Purpose};
+use althing_storage::x509::{self, PathError, Purpose};
 
 /// XEP-0368 §5: the application protocol of direct TLS between servers.
 const ALPN_SERVER: &[u8] = b"xmpp-server";
@@ -115,22 +115,17 @@ fn verify_public(
     now: UnixTime,
 ) -> Result<(), String> {
     let leaf = EndEntityCert::try_from(der).map_err(|error| explain(&error))?;
-    let (roots, algorithms) = (authorities.issuers(now), algorithms().all);
-    let path_for = |usage: KeyUsage| {
-        leaf.verify_for_usage(algorithms, &roots.roots, intermediates, now, usage, None, None)
-    };
     // Public authorities issue certificates for server authentication only, so that usage also counts for a caller.
-    let path = path_for(KeyUsage::server_auth())
-        .or_else(|error| path_for(KeyUsage::client_auth()).map_err(|_| error))
-        .map_err(|error| explain(&error))?;
+    let path = match authorities.verify_path(der, intermediates, Purpose::ServerOrClient, now) {
+        Ok(path) => path,
+        Err(PathError::NoChain(error)) => return Err(explain(&error)),
+        Err(PathError::Limit(flaw)) => return Err(x509::explain_refusal(&flaw)),
+    };
     if server_name(domain).is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok()) {
         return Ok(());
     }
     // The library does not apply the name constraints of an authority to XmppAddr and SRV-ID.
-    let is_free = |der: &[u8]| parse(der).is_ok_and(|issuer| matches!(issuer.name_constraints(), Ok(None)));
-    let is_unconstrained = path.anchor().name_constraints.is_none()
-        && path.intermediate_certificates().all(|issuer| is_free(&issuer.der()));
-    if is_unconstrained && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
+    if !path.has_name_constraints && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
         return Ok(());
     }
     match parse(der).is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(None))) {

@@ -57,7 +57,7 @@ fn explain_certificate(flaw: &CertificateError) -> String {
             "the certificate or its authority is not valid yet".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the certificate is not for servers: its extendedKeyUsage lacks serverAuth".to_owned()
+            "the certificate is not for servers: an extendedKeyUsage in its chain lacks serverAuth".to_owned()
         }
         CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmContext { .. }

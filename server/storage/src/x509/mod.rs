@@ -9,14 +9,17 @@
 //! | `signature` | the proof that a peer has the key of its certificate          |
 //! | `verifier`  | whether a certificate is from a trusted authority, for a host |
 //! | `private`   | the same for the certificates that rustls refuses by form     |
+//! | `chain`     | the limits that certificates set, which both of these enforce |
 //! | `explain`   | the cause of a failed handshake, for an operator              |
 
+mod chain;
 mod explain;
 mod private;
 mod signature;
 mod verifier;
 
+pub use chain::Purpose;
 pub use explain::{NO_ALTERNATIVE_NAME, SUPPORTED_KEYS, explain, explain_refusal, is_untrusted};
-pub use private::{Purpose, verify_private_host};
+pub use private::verify_private_host;
 pub use signature::{algorithms, public_key, verify_tls12_signature, verify_tls13_signature};
-pub use verifier::{Authorities, Verifier};
+pub use verifier::{Authorities, PathError, TrustedPath, Verifier};

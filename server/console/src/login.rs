@@ -18,7 +18,7 @@ use althing_proto::sasl::Secret;
 use althing_proto::stream::PasswordVerdict;
 use althing_storage::{ConsoleLogin, GetConsoleLogin, PutConsoleLogin, RemoveConsoleLogins};
 
-use crate::session::{LIFETIME, STORE_TIMEOUT};
+use crate::session::{LIFETIME, STORE_TIMEOUT, with_identity};
 use crate::syntax::Fields;
 use crate::visit::Visit;
 use crate::{layout, ui};
@@ -59,11 +59,11 @@ pub(crate) async fn log_in(
 ) -> Result<String, Error> {
     let link = Some(fields.get("link")).filter(|link| !link.is_empty()).map(hash_of);
     let begin = async {
-        let login = match link {
-            Some(hash) => by_link(node, hash).await?,
+        let (login, secret) = match link {
+            Some(hash) => (by_link(node, hash).await?, new_secret(node)?),
             None => Box::pin(by_password(node, client, fields)).await?,
         };
-        let (secret, name) = (new_secret(node)?, login.name.clone());
+        let name = login.name.clone();
         if !node.storage.run(PutConsoleLogin { hash: hash_of(&secret), login, link, now: node.now() }).await?
         {
             return Err(used_link());
@@ -93,11 +93,12 @@ async fn by_link(node: &NodeContext, hash: [u8; 32]) -> Result<ConsoleLogin, Err
     Ok(ConsoleLogin { is_link: false, expires: node.now().after(LIFETIME), ..link })
 }
 
+/// Returns the login and its secret.
 async fn by_password(
     node: &Arc<NodeContext>,
     client: IpAddr,
     fields: &Fields,
-) -> Result<ConsoleLogin, Error> {
+) -> Result<(ConsoleLogin, String), Error> {
     let wrong = || Error::new(ErrorKind::Forbidden, "incorrect administrator address or password");
     let throttled = || Error::new(ErrorKind::TooManyRequests, "too many wrong passwords: try again later");
     let user = BareJid::new(fields.get("user").trim()).ok().filter(|user| user.node().is_some());
@@ -115,11 +116,9 @@ async fn by_password(
     if !attempt.release(!is_right).await {
         return Err(throttled());
     }
-    if !is_right {
-        return Err(wrong());
-    }
+    let Some(grant) = check.grant.filter(|_| is_right) else { return Err(wrong()) };
     record_login(node, &user, client);
-    Ok(ConsoleLogin {
+    let login = ConsoleLogin {
         name: user.to_string(),
         user: Some(user.clone()),
         stamp: check.stamp,
@@ -127,7 +126,8 @@ async fn by_password(
         is_link: false,
         is_read_only: false,
         expires: node.now().after(LIFETIME),
-    })
+    };
+    Ok((login, with_identity(&new_secret(node)?, grant.identity)))
 }
 
 /// Ends the session on all nodes.

@@ -19,7 +19,8 @@ use althing_admin::operations::{Caller, Error, Role, Scope};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::Jid;
 use althing_storage::{
-    ConsoleLogin, GetAccountStatus, GetApiKey, GetConsoleLogin, MAX_CONSOLE_LOGINS, StorageError,
+    AccessGrant, AccountId, ConsoleLogin, GetAccess, GetApiKey, GetConsoleLogin, Identity,
+    MAX_CONSOLE_LOGINS, StorageError,
 };
 
 use crate::syntax::{COOKIE_NAME, SECURE_COOKIE_NAME, secret};
@@ -98,7 +99,7 @@ impl KnownSessions {
         let hash = hash_of(secret);
         let known = self.0.lock().get(&hash).filter(|_| !is_change).cloned();
         let limit = if known.is_some() { KNOWN_TIMEOUT } else { STORE_TIMEOUT };
-        let login = match timeout(limit, Box::pin(read(node, hash))).await {
+        let login = match timeout(limit, Box::pin(read(node, hash, identity_in(secret)))).await {
             Ok(Ok(login)) => {
                 self.note(hash, login.clone());
                 login
@@ -127,8 +128,24 @@ impl KnownSessions {
     }
 }
 
-/// Reads a session. It ends with its API key, and when its administrator is disabled or deleted, or gets another password.
-async fn read(node: &NodeContext, hash: [u8; 32]) -> Result<Option<ConsoleLogin>, StorageError> {
+/// Appends the identity of the administrator's account to a new secret. The store has the hash of the whole secret, so a browser
+/// cannot alter it.
+pub(crate) fn with_identity(secret: &str, Identity { id, generation }: Identity) -> String {
+    format!("{secret}.{}.{generation}", id.0)
+}
+
+/// The reverse of [`with_identity`]. A secret of 0.4.0 has the default identity.
+fn identity_in(secret: &str) -> Identity {
+    let number = |index| secret.split('.').nth(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    Identity { id: AccountId(number(1)), generation: number(2) }
+}
+
+/// Reads a session. It ends for good with its API key, and with each revocation of its administrator's credentials.
+async fn read(
+    node: &NodeContext,
+    hash: [u8; 32],
+    identity: Identity,
+) -> Result<Option<ConsoleLogin>, StorageError> {
     let Some(login) = node.storage.ask(GetConsoleLogin { hash }).await?.filter(|login| !login.is_link) else {
         return Ok(None);
     };
@@ -137,9 +154,8 @@ async fn read(node: &NodeContext, hash: [u8; 32]) -> Result<Option<ConsoleLogin>
         return Ok(key.is_some_and(|key| key.expires.is_none_or(|end| end > node.now())).then_some(login));
     }
     let Some(user) = login.user.clone() else { return Ok(Some(login)) };
-    let is_valid = node.storage.ask(GetAccountStatus { user }).await?.is_some_and(|status| {
-        status.disabled.is_none()
-            && login.stamp.is_none_or(|stamp| status.account.credentials.has_stamp(stamp))
-    });
+    let grant = AccessGrant { identity, stamp: login.stamp };
+    let is_valid =
+        node.storage.ask(GetAccess { user }).await?.is_some_and(|access| access.check(&grant).is_ok());
     Ok(is_valid.then_some(login))
 }

@@ -76,6 +76,7 @@ mod tests {
                 framing,
                 is_encrypted: true,
                 device: None,
+                grant: None,
                 rights: Default::default(),
             };
             let expected = format!("<address xmlns='urn:xmpp:sic:1'>{expected}</address>");

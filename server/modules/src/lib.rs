@@ -16,9 +16,10 @@ pub use statistics::{
 };
 pub use vcard::document as vcard_document;
 
-/// Declares each module with `mod`, and adds it to [`REGISTRY`].
+/// Declares each module with `mod`, and adds it to [`REGISTRY`]. Each names its hook for the life cycle of accounts, or `None` if
+/// it keeps nothing about an account beyond the account's own rows and sessions.
 macro_rules! modules {
-    ($($visibility:vis $name:ident,)*) => {
+    ($($visibility:vis $name:ident: $hook:expr,)*) => {
         $($visibility mod $name;)*
 
         #[allow(non_camel_case_types, dead_code, reason = "only the numbers are used")]
@@ -26,58 +27,61 @@ macro_rules! modules {
 
         /// The modules of this crate, in the order in which each stage of the pipeline calls them.
         pub const REGISTRY: &[&dyn Module] = &[$(&$name::MODULE,)*];
+
+        /// `register`, the module for accounts, passes these to the engine.
+        const LIFE_CYCLE_HOOKS: &[Option<althing_engine::core::module::LifeCycleHook>] = &[$($hook,)*];
     };
 }
 
 modules! {
     // XEP-0490 §5.2: no other module may see what it removes from a message.
-    pub displayed,
+    pub displayed: None,
     // XEP-0016 §2.2 rule 4: privacy lists are applied before all other delivery rules.
-    pub blocking,
-    pub reporting,
-    privacy,
-    pub block_lists,
-    invisible,
-    pub presence,
-    pub roster,
-    session,
-    stanza_id,
-    carbons,
-    pub archive,
-    pub inbox,
-    offline,
-    offline_retrieval,
-    offline_batch,
-    receipts,
-    pub push,
-    register,
-    pub invitations,
-    private,
-    pub pubsub,
-    pub rooms,
-    room_search,
-    pub upload,
-    pub proxy65,
-    pub vcard,
-    vcard4,
-    vcard_avatar,
-    last,
-    search,
-    disco,
-    caps,
-    ecaps2,
-    contact,
-    services,
-    multicast,
-    pub commands,
-    pub devices,
-    statistics,
-    stream_management,
-    client_state,
-    ping,
-    version,
-    time,
-    ip_check,
+    pub blocking: None,
+    pub reporting: None,
+    privacy: None,
+    pub block_lists: None,
+    invisible: None,
+    pub presence: None,
+    pub roster: Some(roster::on_life_cycle),
+    session: None,
+    stanza_id: None,
+    carbons: None,
+    pub archive: None,
+    pub inbox: None,
+    offline: None,
+    offline_retrieval: None,
+    offline_batch: None,
+    receipts: None,
+    pub push: None,
+    register: None,
+    pub invitations: None,
+    private: None,
+    pub pubsub: Some(pubsub::on_life_cycle),
+    pub rooms: Some(rooms::on_life_cycle),
+    room_search: None,
+    pub upload: None,
+    pub proxy65: None,
+    pub vcard: None,
+    vcard4: None,
+    vcard_avatar: None,
+    last: None,
+    search: None,
+    disco: None,
+    caps: None,
+    ecaps2: None,
+    contact: None,
+    services: None,
+    multicast: None,
+    pub commands: None,
+    pub devices: None,
+    statistics: None,
+    stream_management: None,
+    client_state: None,
+    ping: None,
+    version: None,
+    time: None,
+    ip_check: None,
 }
 
 /// Where the node inserts its module for XEP-0133 into [`REGISTRY`]. Ad-hoc commands are listed in the order of their modules.

@@ -2,6 +2,9 @@
 
 pub mod contacts;
 pub mod groups;
+mod removal;
+
+pub(crate) use removal::on_life_cycle;
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -359,13 +359,10 @@ impl Connection {
                     self.start_tls(&mut more).await?;
                 }
                 Action::FetchCredentials { user } => {
-                    let reply = auth::fetch_credentials(&self.node, &user).await;
+                    let (reply, grant) = auth::fetch_credentials(&self.node, &user).await;
                     let is_known = matches!(reply, CredentialsReply::Found { .. });
                     self.claimant = LoginUser::new(user, is_known);
-                    self.token.stamp = match &reply {
-                        CredentialsReply::Found { credentials, .. } => credentials.stamp(),
-                        CredentialsReply::Unknown | CredentialsReply::Unavailable => None,
-                    };
+                    (self.token.stamp, self.token.grant) = (grant.and_then(|grant| grant.stamp), grant);
                     self.machine.handle(Input::Credentials(reply), self.node.now(), &mut more);
                 }
                 Action::CheckPassword { user, password } => {
@@ -380,7 +377,7 @@ impl Connection {
                 }
                 Action::AdmitAnonymous { user } => {
                     // The header may have named an account, which has not logged in.
-                    self.claimant = LoginUser::Nobody;
+                    (self.claimant, self.token.grant) = (LoginUser::Nobody, None);
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
                     self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
                 }
@@ -490,7 +487,7 @@ impl Connection {
         }
         let check = auth::check_login(&self.node, user, password).await;
         self.claimant = LoginUser::new(user.clone(), check.is_known);
-        self.token.stamp = check.stamp;
+        (self.token.stamp, self.token.grant) = (check.stamp, check.grant);
         if check.verdict == PasswordVerdict::Right {
             self.rights = check.rights;
         }
@@ -510,6 +507,7 @@ impl Connection {
             framing: self.machine.framing(),
             is_encrypted: self.machine.is_encrypted(),
             device: self.token.device,
+            grant: self.token.grant,
             rights: self.rights,
         }
     }

@@ -17,6 +17,7 @@ use althing_proto::sasl::{PasswordStamp, SaslCondition};
 use althing_proto::stream::{
     BindError, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant,
 };
+use althing_storage::AccessGrant;
 
 use super::login::LoginUser;
 
@@ -27,6 +28,8 @@ pub(super) struct ConnectionToken {
     pub(super) stamp: Option<PasswordStamp>,
     /// The device, if it has used or received a token. Its session ends when the token is revoked.
     pub(super) device: Option<DeviceId>,
+    /// The state of the account at the last authentication attempt.
+    pub(super) grant: Option<AccessGrant>,
 }
 
 impl ConnectionToken {
@@ -40,6 +43,7 @@ impl ConnectionToken {
         let device = agent.id;
         let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request };
         let check = tokens::check(node, login).await;
+        self.grant = check.grant;
         self.device = check.verdict.is_ok().then_some(device);
         let verdict = check.verdict.map(|TokenAccepted { responder, token }| TokenGrant { responder, token });
         (LoginUser::new(user, check.is_known), verdict)

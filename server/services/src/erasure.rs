@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use althing_base::rules::own_xml;
 use althing_base::rules::removed_messages::tombstone;
-use althing_engine::auth::disable_account;
+use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_modules::remove_account;
 use althing_modules::rooms::erasure::{erase_step, has_words_of, occupant_id};
@@ -25,7 +25,7 @@ use althing_proto::stanza::{Kind, PresenceType};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
-    EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom,
+    EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom, LifeCycle,
     ListOutboxes, ListRooms, PublishedItem, PubsubChange, Query, ReadOutbox, ReadReports, ReceivedMessage,
     RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox, Traces,
 };
@@ -147,6 +147,7 @@ impl Erasure<'_> {
         Ok(Some(match position {
             Position::Sessions => {
                 disable_account(node, user).await?;
+                life_cycle::apply(node, user, LifeCycle::Erased).await?;
                 Position::Archives(Bytes::new())
             }
             Position::Archives(after) => {

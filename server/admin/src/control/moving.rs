@@ -9,10 +9,11 @@ use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
+use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms;
 use althing_services::missing_keys;
-use althing_storage::{Change, Command, ImportAction, ImportData, Imported, Query};
+use althing_storage::{Change, Command, ImportAction, ImportData, Imported, LifeCycle, Query};
 
 use super::protocol::Answer;
 
@@ -139,6 +140,7 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
         }
         _ => bail!("the change is no import"),
     };
+    let mut disabled = Vec::new();
     let (mut has_keys, mut changed_rooms) = (false, Vec::new());
     for ((owner, action), _) in
         steps.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
@@ -148,10 +150,14 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
                 tracing::info!(jid = %owner, "account imported by an operator")
             }
             ImportAction::Put(ImportData::Keys(_)) => has_keys = true,
+            ImportAction::Put(ImportData::Standing { disabled: Some(_), .. }) => disabled.push(owner.clone()),
             // The command ends the changes of a room with an empty one.
             ImportAction::RoomRows(changes) if changes.is_empty() => changed_rooms.push(owner.clone()),
             _ => {}
         }
+    }
+    for user in &disabled {
+        life_cycle::announce(node, user, LifeCycle::Disabled, None).await?;
     }
     rooms::refresh(node, &changed_rooms).await;
     if has_keys {

@@ -4,6 +4,7 @@
 //! reads the store after its route exists, and ends itself.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,7 +20,7 @@ use althing_cluster::task::{
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
-use althing_storage::{ListTokenDevices, RevokeDevices, StorageError, TokenDevice};
+use althing_storage::{LifeCycle, ListTokenDevices, RevokeDevices, StorageError, TokenDevice};
 
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
@@ -197,7 +198,7 @@ fn describe(
 /// # Errors
 /// The error of the store, such as [`StorageError::UnknownUser`]. The call can be repeated.
 pub async fn revoke(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     user: &BareJid,
     device: Option<DeviceId>,
 ) -> Result<Revoked, StorageError> {
@@ -205,7 +206,8 @@ pub async fn revoke(
         return Ok(Revoked::default());
     }
     let devices = node.storage.run(RevokeDevices { user: user.clone(), device, now: node.now() }).await?;
-    let Ended { sessions, unanswered } = end_sessions(node, user, device, None).await;
+    let change = device.map_or(LifeCycle::CredentialsRevoked, LifeCycle::DeviceRevoked);
+    let Ended { sessions, unanswered } = super::life_cycle::announce(node, user, change, None).await?;
     Ok(Revoked { devices, sessions, unanswered })
 }
 
@@ -244,10 +246,14 @@ pub(super) async fn end_sessions(
     ended
 }
 
+/// Waits for sessions that were bound on another node a moment ago. Without a response, the route table is used as it is.
+pub(super) async fn update_routes(node: &NodeContext) {
+    let _ = timeout(ROUTES_TIMEOUT, node.routes.barrier()).await;
+}
+
 /// The sessions of `user` on all nodes.
 async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession> {
-    // A session may have been bound on another node a moment ago. Without an answer, the route table is used as it is.
-    let _ = timeout(ROUTES_TIMEOUT, node.routes.barrier()).await;
+    update_routes(node).await;
     let mut sessions = Vec::new();
     node.routes.visit_account(user, &mut |jid, route| {
         sessions.push(AccountSession {

@@ -13,7 +13,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Secret, oauth};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_proto::time::Timestamp;
-use althing_storage::{Account, GetAccountStatus, GetApiKey};
+use althing_storage::{Account, GetAccess, GetApiKey};
 
 use super::{PasswordCheck, login_bar};
 use crate::core::context::NodeContext;
@@ -65,8 +65,9 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
     let rights = Rights { access, key: claims.get(API_KEY).and_then(Value::as_u64) };
     let (head, signature) = token.rsplit_once('.')?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await;
+    let standing = node.storage.ask(GetAccess { user: user.clone() }).await;
     let is_known = matches!(standing, Ok(Some(_)));
+    let mut grant = None;
     let verdict = match (standing, key(node)) {
         (Err(error), _) => {
             tracing::warn!(%error, "storage could not answer: a login fails");
@@ -77,7 +78,9 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
             if hmac::verify(&key, &signed_bytes(head, user, &standing.account), &signature).is_ok() =>
         {
             let expired = (node.now() >= expires).then_some(AccountRestriction::Expired);
-            expired.or(login_bar(&standing)).map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
+            expired
+                .or(login_bar(&standing, grant.insert(standing.grant())))
+                .map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
         }
         (Ok(_), Some(_)) => PasswordVerdict::Wrong,
     };
@@ -86,7 +89,7 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         _ => verdict,
     };
     // Without a stamp the client gets no token for its device (XEP-0484), which would outlive this one.
-    Some(PasswordCheck { verdict, is_known, stamp: None, rights })
+    Some(PasswordCheck { verdict, is_known, stamp: None, rights, grant })
 }
 
 /// The token of a revoked key counts as expired, so that its client fetches a new one and is not throttled for a failed login.

@@ -3,6 +3,7 @@
 pub mod anonymous;
 pub mod devices;
 pub mod key_sessions;
+pub mod life_cycle;
 pub mod login_tokens;
 pub mod slowdown;
 pub mod sources;
@@ -14,14 +15,12 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Hash, PasswordError, PasswordStamp, Secret, decoy};
 use althing_proto::stream::{AccountRestriction, CredentialsReply, PasswordVerdict};
 use althing_storage::{
-    Account, AccountStatus, CompleteKeys, CreateAccount, GetAccount, GetAccountStatus, SetCredentials,
-    SetDisabled, StorageError,
+    Access, AccessGrant, Account, CompleteKeys, CreateAccount, Denial, GetAccess, GetAccount, LifeCycle,
+    SetCredentials, SetDisabled, StorageError,
 };
 
 use crate::core::context::NodeContext;
 use crate::core::rights::Rights;
-use crate::session::ending;
-use crate::session::ending::Ending;
 
 /// Why an account could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -86,27 +85,26 @@ pub async fn set_password(
     let credentials = derive(node, password).await?;
     let is_set = node.storage.run(SetCredentials { user: user.clone(), credentials }).await?;
     if is_set {
-        Box::pin(devices::end_sessions(node, user, None, by)).await;
+        life_cycle::announce(node, user, LifeCycle::PasswordChanged, by).await?;
     }
     Ok(is_set)
 }
 
-/// Ends all sessions of `user` after a link has reset the password, also those of clients without a token: whoever knew the old
-/// password may be logged in. Returns the number of sessions that have ended.
-pub async fn end_sessions_after_reset(node: &NodeContext, user: &BareJid) -> usize {
-    let of_devices = Box::pin(devices::end_sessions(node, user, None, None)).await;
-    let others =
-        ending::end_account(node, user, Ending::Administrator, Some("the password was changed")).await;
-    if others.unanswered > 0 {
-        tracing::warn!(jid = %user, sessions = others.unanswered, "sessions with the old password are not known to have ended");
+/// Ends all sessions of `user` after a link has reset the password. Returns the number of sessions that have ended. Failures are
+/// only logged, because the link is used up and the reset cannot be retried.
+pub async fn end_sessions_after_reset(node: &Arc<NodeContext>, user: &BareJid) -> usize {
+    let ended = life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await;
+    let ended = ended
+        .inspect_err(|error| tracing::warn!(jid = %user, %error, "a module has missed a password reset"))
+        .unwrap_or_default();
+    if ended.unanswered > 0 {
+        tracing::warn!(jid = %user, sessions = ended.unanswered, "sessions with the old password are not known to have ended");
     }
-    of_devices.sessions + others.sessions
+    ended.sessions
 }
 
 /// Disables the account of `user`: its sessions end on all nodes, and nobody can log in until it is enabled again. Returns the
 /// number of sessions that have ended, or `None` if there is no such account.
-///
-/// The account is disabled before the sessions end. So a session that begins in between is refused when it binds its resource.
 ///
 /// # Errors
 /// The error of the store. The call can be repeated.
@@ -114,7 +112,7 @@ pub async fn disable_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<
     if !node.storage.run(SetDisabled { user: user.clone(), since: Some(node.now()) }).await? {
         return Ok(None);
     }
-    Ok(Some(ending::end_account(node, user, Ending::Disabled, None).await.sessions))
+    Ok(Some(life_cycle::announce(node, user, LifeCycle::Disabled, None).await?.sessions))
 }
 
 /// Enables a disabled account again. Returns `false` if there is no such account.
@@ -122,12 +120,19 @@ pub async fn disable_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<
 /// # Errors
 /// The error of the store.
 pub async fn enable_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
-    node.storage.run(SetDisabled { user: user.clone(), since: None }).await
+    let exists = node.storage.run(SetDisabled { user: user.clone(), since: None }).await?;
+    if exists {
+        life_cycle::announce(node, user, LifeCycle::Enabled, None).await?;
+    }
+    Ok(exists)
 }
 
-/// Why the user cannot log in even with the right password. Only a client that has shown this password gets the reason.
-fn login_bar(standing: &AccountStatus) -> Option<AccountRestriction> {
-    standing.disabled.map(|_since| AccountRestriction::Disabled)
+/// Why a genuine credential with this grant cannot log in. Only a client that has shown the credential gets the reason.
+fn login_bar(access: &Access, grant: &AccessGrant) -> Option<AccountRestriction> {
+    access.check(grant).err().map(|denial| match denial {
+        Denial::Disabled => AccountRestriction::Disabled,
+        Denial::Revoked => AccountRestriction::Expired,
+    })
 }
 
 /// Derives keys on the blocking pool, because PBKDF2 takes milliseconds. As many derivations run at the same time as there are
@@ -139,21 +144,25 @@ pub async fn derive(node: &Arc<NodeContext>, password: Secret) -> Result<Credent
     Ok(derived.await.ok_or(CreateError::Unavailable)??)
 }
 
-/// Returns the credentials for a SCRAM login.
-pub async fn fetch_credentials(node: &Arc<NodeContext>, user: &BareJid) -> CredentialsReply {
+/// Returns the credentials for a SCRAM login, and the grant that the stream gets if the login succeeds.
+pub async fn fetch_credentials(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+) -> (CredentialsReply, Option<AccessGrant>) {
     // A stream that was opened before the domain got its source still offers SCRAM.
     if sources::source_of(node, user).is_some() {
-        return CredentialsReply::Unknown;
+        return (CredentialsReply::Unknown, None);
     }
-    match node.storage.ask(GetAccountStatus { user: user.clone() }).await {
-        Ok(Some(standing)) => {
-            let bar = login_bar(&standing);
-            CredentialsReply::Found { credentials: Box::new(standing.account.credentials), bar }
+    match node.storage.ask(GetAccess { user: user.clone() }).await {
+        Ok(Some(access)) => {
+            let grant = access.grant();
+            let bar = login_bar(&access, &grant);
+            (CredentialsReply::Found { credentials: Box::new(access.account.credentials), bar }, Some(grant))
         }
-        Ok(None) => CredentialsReply::Unknown,
+        Ok(None) => (CredentialsReply::Unknown, None),
         Err(error) => {
             tracing::warn!(%error, "storage could not answer: a login fails");
-            CredentialsReply::Unavailable
+            (CredentialsReply::Unavailable, None)
         }
     }
 }
@@ -169,6 +178,15 @@ pub struct PasswordCheck {
     pub stamp: Option<PasswordStamp>,
     /// The rights that the login gives, if it succeeds.
     pub rights: Rights,
+    /// The state of the account at the check. A successful login always has one.
+    pub grant: Option<AccessGrant>,
+}
+
+impl PasswordCheck {
+    /// A result without a stamp or a grant.
+    fn new(verdict: PasswordVerdict, is_known: bool) -> Self {
+        PasswordCheck { verdict, is_known, stamp: None, rights: Rights::default(), grant: None }
+    }
 }
 
 /// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], or else a password.
@@ -181,26 +199,20 @@ pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
-    let rights = Rights::default();
     if let Some(source) = sources::source_of(node, user) {
-        let (verdict, is_known) = Box::pin(source.log_in(node, user, &password)).await;
-        return PasswordCheck { verdict, is_known, stamp: None, rights };
+        return Box::pin(source.log_in(node, user, &password)).await;
     }
-    let standing = match node.storage.ask(GetAccountStatus { user: user.clone() }).await {
+    let standing = match node.storage.ask(GetAccess { user: user.clone() }).await {
         Ok(standing) => standing,
         Err(error) => {
             tracing::warn!(%error, "storage could not answer: a login fails");
-            return PasswordCheck {
-                verdict: PasswordVerdict::Unavailable,
-                is_known: false,
-                stamp: None,
-                rights,
-            };
+            return PasswordCheck::new(PasswordVerdict::Unavailable, false);
         }
     };
     let (secret, iterations) = (node.decoy_secret, node.config().auth.scram_iterations);
     let name = user.as_str().to_owned();
-    let (bar, is_known) = (standing.as_ref().and_then(login_bar), standing.is_some());
+    let (grant, is_known) = (standing.as_deref().map(Access::grant), standing.is_some());
+    let bar = standing.as_deref().zip(grant).and_then(|(access, grant)| login_bar(access, &grant));
     let stored = standing.map(|standing| standing.account.credentials).filter(|keys| !keys.is_empty());
     let stamp = stored.as_ref().and_then(Credentials::stamp);
     let is_incomplete = |keys: &&Credentials| !Hash::ALL.into_iter().all(|hash| keys.has(hash));
@@ -221,7 +233,7 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
     {
         tracing::warn!(jid = %user, %error, "an imported account does not get its missing keys yet");
     }
-    PasswordCheck { verdict, is_known, stamp, rights }
+    PasswordCheck { stamp, grant, ..PasswordCheck::new(verdict, is_known) }
 }
 
 /// Gives an imported account the keys for all mechanisms. Those that it has stay, since clients may have stored keys for their salt.

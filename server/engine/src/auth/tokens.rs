@@ -14,7 +14,10 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
 use althing_proto::sasl::{PasswordStamp, SaslCondition, UserAgent};
 use althing_proto::time::Timestamp;
-use althing_storage::{DeviceStatus, GetTokenDevice, GrantToken, RecordTokenLogin, Token, TokenDevice};
+use althing_storage::{
+    Access, AccessGrant, DeviceStatus, GetAccess, GetTokenDevice, GrantToken, RecordTokenLogin, Token,
+    TokenDevice,
+};
 
 use crate::core::context::NodeContext;
 
@@ -67,6 +70,8 @@ pub struct TokenCheck {
     pub verdict: Result<TokenAccepted, SaslCondition>,
     /// Whether the account exists. For the log only.
     pub is_known: bool,
+    /// The state of the account at the check.
+    pub grant: Option<AccessGrant>,
 }
 
 /// Gives a token to a device that has logged in with the password that has `stamp`. Returns `None` if it gets none, for example
@@ -93,13 +98,15 @@ pub async fn issue(
 
 /// Checks a login with a token. Also rotates or invalidates the token, and issues one that the client requests.
 pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
-    let unknown = |condition| TokenCheck { verdict: Err(condition), is_known: false };
+    let unknown = |condition| TokenCheck { verdict: Err(condition), is_known: false, grant: None };
     let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };
-    match node.storage.ask(GetTokenDevice { user: login.user.clone(), device: login.agent.id }).await {
-        Ok(Some(standing)) => {
-            TokenCheck { verdict: Box::pin(admit(node, login, &standing, lifetime)).await, is_known: true }
+    let device = GetTokenDevice { user: login.user.clone(), device: login.agent.id };
+    match node.storage.ask((GetAccess { user: login.user.clone() }, device)).await {
+        Ok((Some(access), Some(standing))) => {
+            let verdict = Box::pin(admit(node, login, &access, &standing, lifetime)).await;
+            TokenCheck { verdict, is_known: true, grant: Some(access.grant()) }
         }
-        Ok(None) => unknown(REFUSED),
+        Ok(_) => unknown(REFUSED),
         Err(error) => {
             warn!(%error, "storage could not answer: a login fails");
             unknown(SaslCondition::TemporaryAuthFailure)
@@ -110,13 +117,15 @@ pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
 async fn admit(
     node: &NodeContext,
     login: TokenLogin,
+    access: &Access,
     standing: &DeviceStatus,
     lifetime: Duration,
 ) -> Result<TokenAccepted, SaslCondition> {
     let now = node.now();
     let plan = standing.device.as_ref().and_then(|device| Plan::new(&login, device, lifetime, now));
     let plan = plan.ok_or(REFUSED)?;
-    if standing.is_disabled {
+    // A revocation deletes the tokens of a device, so those that exist belong to the current generation.
+    if access.check(&access.grant()).is_err() {
         return Err(SaslCondition::AccountDisabled);
     }
     let next = plan.issue.and_then(|mechanism| new_token(node, mechanism, now.after(lifetime)));

@@ -14,7 +14,7 @@ use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
-use althing_storage::StorageError;
+use althing_storage::{LifeCycle, StorageError};
 
 use super::background::Capacity;
 use super::command::Command;
@@ -23,6 +23,27 @@ use super::pipeline::{At, Interest, Outcome, Packet, Verdict, View};
 
 /// A function that applies a changed configuration.
 pub type Apply = Box<dyn FnOnce(&NodeContext)>;
+
+/// A change in the life cycle of an account.
+#[derive(Debug, Clone, Copy)]
+pub struct AccountChange<'a> {
+    /// The account.
+    pub user: &'a BareJid,
+    /// The change.
+    pub change: LifeCycle,
+    /// The session that has changed the password, and continues.
+    pub by: Option<&'a FullJid>,
+}
+
+/// Work that a module defers until the change of an account is complete, such as after the last row of a deletion.
+pub type FollowUp = BoxFuture<'static, ()>;
+
+/// A module's reaction to an [`AccountChange`]. An error fails the operation.
+pub type Reaction<'a> = BoxFuture<'a, Result<Option<FollowUp>, StorageError>>;
+
+/// Runs on the node that makes the change, and again if the operation is retried. A crash can skip it, so access must be revoked
+/// by the rows, not by a hook.
+pub type LifeCycleHook = for<'a> fn(&'a Arc<NodeContext>, AccountChange<'a>) -> Reaction<'a>;
 
 /// A pending message for a client without a connection.
 #[derive(Debug, Clone, Copy)]
@@ -209,6 +230,12 @@ pub trait Module: Send + Sync {
 
     /// Called when a session of `user` has ended.
     fn on_session_end(&self, _node: &Arc<NodeContext>, _user: &BareJid) {}
+
+    /// Hooks for the life cycle of accounts. A module of `althing_modules` does not override this: it declares its hook in the
+    /// registry, where it cannot be omitted.
+    fn life_cycle_hooks(&self) -> &'static [Option<LifeCycleHook>] {
+        &[]
+    }
 
     /// The limits of the queue for the module's background jobs ([`Outcome::Background`]).
     fn capacity(&self) -> Capacity {

@@ -83,6 +83,8 @@ pub struct Session {
     losses: u64,
     /// The device with tokens (XEP-0484) that the session belongs to.
     device: Option<DeviceId>,
+    /// The grant of the connection that has bound or resumed the session.
+    grant: Option<althing_storage::AccessGrant>,
     /// One permit for each running background job of the session's client. Created for the first job.
     background_jobs: Option<Arc<Semaphore>>,
     /// Paces the client's requests.
@@ -138,6 +140,7 @@ impl Session {
             shown,
             losses,
             device: None,
+            grant: None,
             background_jobs: None,
             credit: Credit::default(),
             sender_queues,
@@ -194,6 +197,7 @@ impl Session {
         (jid, index): (FullJid, BindIndex),
         (since, connection): (Timestamp, Option<ClientConnection>),
     ) -> Arc<SessionHandle> {
+        self.grant = connection.and_then(|connection| connection.grant);
         self.device = connection.map_or(self.device, |connection| connection.device);
         let rights = self.state.rights().resumed_by(connection.map(|it| it.rights).unwrap_or_default());
         self.state.set_rights(rights);

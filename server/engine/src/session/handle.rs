@@ -90,6 +90,8 @@ pub struct ClientConnection {
     pub is_encrypted: bool,
     /// The device, if the client has logged in with a token or has got one (XEP-0484).
     pub device: Option<DeviceId>,
+    /// The state of the account at authentication; `None` for an anonymous login.
+    pub grant: Option<althing_storage::AccessGrant>,
     /// The rights of the login.
     pub rights: Rights,
 }

@@ -77,7 +77,7 @@ pub(super) async fn set_password(
 }
 
 async fn commit(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     change: UseResetLink,
     user: &BareJid,
     peer: IpAddr,

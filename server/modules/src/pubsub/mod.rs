@@ -66,7 +66,7 @@ use althing_proto::xml::build::ElementExt;
 use super::roster::storage_failed;
 use super::{Discovered, Feature, Module, Spec};
 pub(super) use last_items::last_items_for;
-pub(super) use removal::remove_user;
+pub(super) use removal::on_life_cycle;
 pub use removal::{OwnedNode, owned_nodes, transfer_node};
 pub(super) use request::Request;
 use request::{ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer};

@@ -4,10 +4,12 @@
 use std::sync::Arc;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::module::{AccountChange, Reaction};
 use althing_proto::jid::BareJid;
 use althing_proto::pubsub::{AccessModel, Affiliation};
 use althing_storage::{
-    ListPubsubNodes, ListServiceAffiliations, NodeName, PubsubNode, PutPubsubNode, Query, StorageError,
+    LifeCycle, ListPubsubNodes, ListServiceAffiliations, NodeName, PubsubNode, PutPubsubNode, Query,
+    StorageError,
 };
 
 use super::store::StoredNode;
@@ -90,11 +92,31 @@ pub async fn transfer_node(
         .await
 }
 
+/// Affiliations and subscriptions last until the account is deleted.
+pub(crate) fn on_life_cycle<'a>(
+    node: &'a Arc<NodeContext>,
+    AccountChange { user, change, .. }: AccountChange<'a>,
+) -> Reaction<'a> {
+    Box::pin(async move {
+        match change {
+            LifeCycle::Deleted => remove_user(node, user).await.map(|()| None),
+            LifeCycle::Disabled
+            | LifeCycle::Enabled
+            | LifeCycle::PasswordChanged
+            | LifeCycle::PasswordReset
+            | LifeCycle::DeviceRevoked(_)
+            | LifeCycle::CredentialsRevoked
+            | LifeCycle::Erased
+            | LifeCycle::DomainRemoved => Ok(None),
+        }
+    })
+}
+
 /// Ends the user's affiliations with service nodes, and deletes the nodes that no other user can access.
 ///
 /// # Errors
 /// [`StorageError`]. The account must then not be deleted, because the store would delete the remaining ownerless nodes with it.
-pub(crate) async fn remove_user(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), StorageError> {
+async fn remove_user(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), StorageError> {
     if is_anonymous(node, &user.clone().into()) {
         // Such a user can have nothing there.
         return Ok(());

@@ -20,6 +20,7 @@ use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
 use althing_engine::auth::{CreateError, create_account};
 use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::module::LifeCycleHook;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::{BareJid, DomainPart, DomainRef, NodePart, escaping};
@@ -40,6 +41,10 @@ pub(super) struct Register;
 impl Module for Register {
     fn spec(&self) -> Spec {
         Spec { name: "register", document: "XEP-0077", version: "2.4", title: "In-Band Registration" }
+    }
+
+    fn life_cycle_hooks(&self) -> &'static [Option<LifeCycleHook>] {
+        crate::LIFE_CYCLE_HOOKS
     }
 
     fn on_session_end(&self, node: &Arc<NodeContext>, user: &BareJid) {

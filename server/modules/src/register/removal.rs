@@ -1,24 +1,14 @@
 //! Removes an account (XEP-0077 §3.2), for its owner or for an operator.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::timeout;
-
+use althing_engine::auth::life_cycle::notify_modules;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, UserEvent};
+use althing_engine::core::module::AccountChange;
 use althing_engine::routing;
 use althing_proto::jid::BareJid;
-use althing_storage::{GetAccount, LoadRoster, StorageError, current_cause, with_cause};
-
-use crate::groups;
-use crate::pubsub::remove_user;
-use crate::rooms;
-use crate::roster::subscription_stanza;
-
-/// Timeout for notifying the contacts. The store ends all subscriptions together with the account anyway. The clients
-/// of contacts that were not notified see this at the next login, or with the next change of the roster.
-const NOTIFY_CONTACTS_TIMEOUT: Duration = Duration::from_secs(15);
+use althing_storage::{GetAccount, LifeCycle, StorageError, current_cause, with_cause};
 
 /// Removes an account for an operator or administrator. First its sessions end on all nodes. Then its contacts are notified that
 /// the subscriptions have ended, and the account is deleted with all its data. Returns `false` if there is no such account.
@@ -46,32 +36,18 @@ pub(super) fn sessions_end(user: &BareJid) -> Effect {
     Effect::Notify { account: user.clone(), event: UserEvent::Removed }
 }
 
-/// Notifies the contacts, removes the user from the pubsub services, and then deletes the account. Its sessions continue, see [`sessions_end`]. Returns `false` if
-/// there is no such account.
-///
-/// Both steps end the subscriptions in the rosters of the contacts. The stanzas come first, because only they notify connected
-/// clients. The store then does the rest: for contacts that block the account, that were not reached in time, or that
-/// were not notified because this process has ended. So the next user of the name gets no old subscriptions.
+/// Notifies the modules, and then deletes the account. Its sessions continue, see [`sessions_end`]. Returns `false` if there is no
+/// such account.
 pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_none() {
         return Ok(false);
     }
-    if let Err(error) = Box::pin(groups::leave_all(node, user)).await {
-        tracing::warn!(jid = %user, %error, "not all members of a removed user's groups could be told");
-    }
-    let mut items = node.storage.ask(LoadRoster { owner: user.clone() }).await?.items;
-    // Connected contacts come first, because the others have no client to notify.
-    items.sort_by_cached_key(|item| !is_here(node, &item.jid));
-    let told = items.iter().flat_map(|item| {
-        item.cancellations().map(|kind| Effect::Route(subscription_stanza(kind, user, &item.jid)))
-    });
-    if timeout(NOTIFY_CONTACTS_TIMEOUT, routing::drive(node, told.collect())).await.is_err() {
-        tracing::warn!(jid = %user, "not all contacts of a removed account could be told in time");
-    }
-    remove_user(node, user).await?;
-    let rooms = rooms::rooms_of(node, user).await;
+    let follow_ups =
+        notify_modules(node, AccountChange { user, change: LifeCycle::Deleted, by: None }).await?;
     let deleted = node.storage.delete_account(user, node.now()).await;
-    rooms::refresh(node, &rooms).await;
+    for follow_up in follow_ups {
+        follow_up.await;
+    }
     match deleted {
         // The result of the deletion is unknown, so check whether the account still exists.
         Err(StorageError::Unknown) => match node.storage.ask(GetAccount { user: user.clone() }).await? {
@@ -82,17 +58,13 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
     }
 }
 
-/// Whether a contact has a session, or is on another domain. Such contacts can only be reached with stanzas.
-fn is_here(node: &NodeContext, contact: &BareJid) -> bool {
-    let mut found = !node.serves(contact.domain().as_str());
-    node.routes.visit_account(contact, &mut |_, _| found = true);
-    found
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use SubscriptionKind::{Subscribe, Subscribed};
     use futures_util::FutureExt;
+    use tokio::time::timeout;
 
     use althing_proto::roster::{Direction, RosterChange, Subscription, SubscriptionEvent, SubscriptionKind};
     use althing_storage::{ChangeRoster, GetRosterItem, RosterLimits};

@@ -46,6 +46,7 @@ use futures_util::{StreamExt, stream};
 use althing_base::config::Config;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
+use althing_engine::core::module::{AccountChange, FollowUp, Reaction};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
 use althing_engine::routing::rooms::backlog::Backlog;
 use althing_engine::routing::rooms::listeners::RoomListeners;
@@ -60,7 +61,9 @@ use althing_proto::ns;
 use althing_proto::rsm::{self, PageRequest};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
-use althing_storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms, ReadRoomRows, RoomPart, StorageError};
+use althing_storage::{
+    LifeCycle, ListPublicRooms, ListRoomsOfUser, PublicRooms, ReadRoomRows, RoomPart, StorageError,
+};
 
 use super::room_search::{OLDER_SEARCH, SEARCH};
 use super::roster::storage_failed;
@@ -227,10 +230,34 @@ pub(super) async fn is_members_only(node: &NodeContext, room: &BareJid) -> Optio
     Some(stored::settings(node, room).await.ok()??.options.is_members_only)
 }
 
-/// The rooms that the deletion of this account changes in the store.
-pub(super) async fn rooms_of(node: &NodeContext, user: &BareJid) -> Vec<BareJid> {
-    // Without the list, each room notices the change at its next commit.
-    node.storage.list(ListRoomsOfUser { user: user.clone(), after: None }).await.unwrap_or_default()
+/// Occupancies end with their sessions. The store ends affiliations with the account, which the rooms then have to notice.
+pub(crate) fn on_life_cycle<'a>(
+    node: &'a Arc<NodeContext>,
+    AccountChange { user, change, .. }: AccountChange<'a>,
+) -> Reaction<'a> {
+    Box::pin(async move {
+        match change {
+            LifeCycle::Deleted => {
+                // Without the list, each room notices the change at its next commit.
+                let rooms = node
+                    .storage
+                    .list(ListRoomsOfUser { user: user.clone(), after: None })
+                    .await
+                    .unwrap_or_default();
+                let node = Arc::clone(node);
+                let follow_up: FollowUp = Box::pin(async move { refresh(&node, &rooms).await });
+                Ok(Some(follow_up))
+            }
+            LifeCycle::Disabled
+            | LifeCycle::Enabled
+            | LifeCycle::PasswordChanged
+            | LifeCycle::PasswordReset
+            | LifeCycle::DeviceRevoked(_)
+            | LifeCycle::CredentialsRevoked
+            | LifeCycle::Erased
+            | LifeCycle::DomainRemoved => Ok(None),
+        }
+    })
 }
 
 /// Makes these rooms notice a change of their rows.

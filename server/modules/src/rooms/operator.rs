@@ -586,7 +586,7 @@ pub async fn change(
 ///
 /// # Errors
 /// It has none, or the store does not answer.
-pub async fn check_account(node: &NodeContext, user: &BareJid) -> Result<(), RoomError> {
+pub async fn check_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), RoomError> {
     if Box::pin(sources::provide(node, user)).await == Lookup::Unavailable {
         let condition = StanzaCondition::InternalServerError;
         return Err(RoomError::Refused { condition, text: sources::NO_ANSWER.to_owned() });

@@ -6,12 +6,12 @@ use futures_util::future::try_join_all;
 use tracing::info;
 
 use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::life_cycle::announce;
 use althing_engine::auth::sources::{Entry, OTHER_ENTRY_CURE, Source, StepResult, user_attributes};
-use althing_engine::session::ending::{Ending, end_account};
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    CopiedProfile, EntryLink, GetAccountStatus, LinkAccount, ListAccounts, ListDisabled, ListEntryLinks,
-    MarkLeaver,
+    CopiedProfile, EntryLink, GetAccountStatus, LifeCycle, LinkAccount, ListAccounts, ListDisabled,
+    ListEntryLinks, MarkLeaver,
 };
 
 use super::groups::{MEMBER_KEY_ATTRIBUTES, MemberKey};
@@ -220,7 +220,7 @@ impl Round<'_> {
         } else if node.routes.locate_account(user).is_empty() || !self.is_still_disabled(user).await? {
             return Ok(true);
         }
-        end_account(node, user, Ending::Disabled, None).await;
+        announce(node, user, LifeCycle::Disabled, None).await?;
         Ok(true)
     }
 
@@ -254,6 +254,9 @@ impl Round<'_> {
                 } else if !stored.accounts.contains(user) || stored.has_left(user) {
                     info!(jid = %user, "account linked to its entry in the directory");
                     self.counts.joined += 1;
+                    if stored.has_left(user) && !self.is_still_disabled(user).await? {
+                        announce(node, user, LifeCycle::Enabled, None).await?;
+                    }
                 }
             }
         }

@@ -54,7 +54,7 @@ fn registry_of(text: &str) -> Option<BTreeSet<&str>> {
     let (_, rest) = text.split_once("\nmodules! {\n")?;
     let (list, _) = rest.split_once("\n}")?;
     let lines = list.lines().map(str::trim).filter(|line| !line.starts_with("//"));
-    Some(lines.map(|line| line.trim_start_matches("pub ").trim_end_matches(',')).collect())
+    Some(lines.filter_map(|line| line.trim_start_matches("pub ").split([':', ',']).next()).collect())
 }
 
 #[cfg(test)]

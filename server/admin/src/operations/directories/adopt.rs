@@ -3,8 +3,9 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_engine::auth::life_cycle;
 use althing_engine::auth::sources::{StepResult, source_of};
-use althing_storage::{GetEntryLink, LinkAccount};
+use althing_storage::{GetEntryLink, LifeCycle, LinkAccount};
 
 use super::need_current_nodes;
 use crate::operations::values::Changed;
@@ -39,6 +40,10 @@ impl Operation for AdoptAccount {
             _ => Error::not_found(format!("the directory has no active entry for {user}, or several")),
         })?;
         let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
+        if link.as_ref().is_some_and(|link| link.excludes(&entry)) {
+            // The password is now that of another entry, whose holder may be another person.
+            life_cycle::apply(node, &user, LifeCycle::PasswordReset).await?;
+        }
         let changed = !link.is_some_and(|link| link.is_current(&entry));
         if changed {
             node.storage

@@ -45,10 +45,11 @@ use althing_proto::sasl::oauth::unverified_claims;
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_storage::{
-    Account, CreateAccount, GetAccount, GetAccountStatus, GetEntryLink, LinkAccount, StorageError,
+    Account, CreateAccount, GetAccess, GetAccount, GetEntryLink, LifeCycle, LinkAccount, StorageError,
 };
 
 use super::anonymous::is_anonymous;
+use super::{PasswordCheck, life_cycle, login_bar};
 use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
 use callback::Callback;
@@ -270,19 +271,19 @@ impl Source {
         result
     }
 
-    /// Checks a login, and creates the account at the first one. Returns the verdict, and whether the user is known to exist.
+    /// Checks a login, and creates the account at the first one.
     pub(super) async fn log_in(
         &self,
-        node: &NodeContext,
+        node: &Arc<NodeContext>,
         user: &BareJid,
         password: &Secret,
-    ) -> (PasswordVerdict, bool) {
+    ) -> PasswordCheck {
         match self.ask_and_count(node, user, Some(password)).await {
             Ok(entry) => match Box::pin(self.admit(node, user, entry)).await {
-                Ok(verdict) => (verdict, true),
+                Ok(check) => check,
                 Err(error) => {
                     warn!(%error, "storage could not answer: a login fails");
-                    (PasswordVerdict::Unavailable, true)
+                    PasswordCheck::new(PasswordVerdict::Unavailable, true)
                 }
             },
             Err(step) if step.result == StepResult::Refused => {
@@ -296,9 +297,9 @@ impl Source {
                     || matches!(node.storage.ask(GetAccount { user: user.clone() }).await, Ok(Some(_)));
                 // A genuine token is no guess, and must not slow down the logins of its account and address.
                 let expired = (step.name == jwt::EXPIRY).then_some(AccountRestriction::Expired);
-                (expired.map_or(PasswordVerdict::Wrong, PasswordVerdict::Barred), is_known)
+                PasswordCheck::new(expired.map_or(PasswordVerdict::Wrong, PasswordVerdict::Barred), is_known)
             }
-            Err(_) => (PasswordVerdict::Unavailable, false),
+            Err(_) => PasswordCheck::new(PasswordVerdict::Unavailable, false),
         }
     }
 
@@ -310,28 +311,38 @@ impl Source {
     /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account.
     async fn admit(
         &self,
-        node: &NodeContext,
+        node: &Arc<NodeContext>,
         user: &BareJid,
         entry: Vec<u8>,
-    ) -> Result<PasswordVerdict, StorageError> {
-        let barred = PasswordVerdict::Barred(AccountRestriction::Disabled);
+    ) -> Result<PasswordCheck, StorageError> {
+        let mut had_left = false;
         if self.has_links(node) {
             let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
+            had_left = link.as_ref().is_some_and(|link| link.left.is_some());
             if !link.is_some_and(|link| link.is_current(&entry)) {
                 let change = LinkAccount { user: user.clone(), entry, replaces: false, now: node.now() };
                 if !node.storage.run(change).await? {
                     warn!(jid = %user, "an account belongs to an earlier entry: run `althing check login USER`");
-                    return Ok(barred);
+                    return Ok(PasswordCheck::new(
+                        PasswordVerdict::Barred(AccountRestriction::Disabled),
+                        true,
+                    ));
                 }
                 info!(jid = %user, "account linked to its entry in the directory");
             }
         }
-        match node.storage.ask(GetAccountStatus { user: user.clone() }).await? {
-            Some(standing) if standing.disabled.is_some() => return Ok(barred),
-            Some(_) => {}
-            None => create_account(node, user).await?,
+        let mut access = node.storage.ask(GetAccess { user: user.clone() }).await?;
+        if access.is_none() {
+            create_account(node, user).await?;
+            access = node.storage.ask(GetAccess { user: user.clone() }).await?;
         }
-        Ok(PasswordVerdict::Right)
+        let access = access.ok_or_else(|| StorageError::UnknownUser { user: user.clone() })?;
+        let grant = access.grant();
+        let verdict = login_bar(&access, &grant).map_or(PasswordVerdict::Right, PasswordVerdict::Barred);
+        if had_left && verdict == PasswordVerdict::Right {
+            life_cycle::announce(node, user, LifeCycle::Enabled, None).await?;
+        }
+        Ok(PasswordCheck { grant: Some(grant), ..PasswordCheck::new(verdict, true) })
     }
 }
 
@@ -350,7 +361,7 @@ pub fn look_up(node: Arc<NodeContext>, user: BareJid) -> BoxFuture<'static, Look
 }
 
 /// Creates the account of `user`, if it has none and its source knows it. Results are not cached.
-pub async fn provide(node: &NodeContext, user: &BareJid) -> Lookup {
+pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
     let Some(source) = source_of(node, user).filter(|source| source.has_lookups()) else {
         return Lookup::Missing;
     };
@@ -397,7 +408,7 @@ pub async fn explain_login(
             left = link.left;
         }
     }
-    let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+    let standing = node.storage.ask(GetAccess { user: user.clone() }).await?;
     if source.is_none() && standing.is_some() {
         match super::check_password(node, user, password).await.verdict {
             PasswordVerdict::Right | PasswordVerdict::Barred(_) => {

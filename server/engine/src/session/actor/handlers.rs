@@ -16,10 +16,10 @@ use althing_base::rules::privacy_rules::needs_roster;
 use althing_base::rules::published_presence;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
-use althing_proto::stream::error::StreamCondition;
+use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{
-    GetApiKey, GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, LoadOwnRoster, Login,
-    LoginData, OwnRoster, Query, StorageError,
+    Denial, GetAccess, GetApiKey, GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice,
+    LoadOwnRoster, Login, LoginData, OwnRoster, Query, StorageError,
 };
 
 use super::background::IncomingStanza;
@@ -327,11 +327,18 @@ impl Session {
         }));
     }
 
+    /// Ends a session whose credential is not confirmed. The client gets none of the stanzas that a resumed session has queued.
+    fn refuse_start(&mut self, error: StreamError) {
+        self.unsent.extend(self.outbox.take_undelivered());
+        self.outbox.abort(self.outbox.closing_bytes(Some(&error)));
+        drop(self.end(&EndReason::Error(error)));
+    }
+
     /// Loads the roster, the privacy list and other data of the account before the session processes its mailbox. Changes that
     /// arrive meanwhile wait there. Their versions show whether the loaded data already includes them.
     pub(crate) fn load_roster(&self, ctx: &mut Context<Self>) {
         let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
-        let device = self.device;
+        let (device, grant) = (self.device, self.grant);
         let key = Vec::from_iter(self.state.rights().key.map(|id| GetApiKey { id }));
         let load = async move {
             let login = Login { user: account.clone(), documents: published_presence::login_documents() };
@@ -341,22 +348,25 @@ impl Session {
             let is_known = node.storage.engine.has_version(Query::from(own.clone()).since());
             let (last, own) =
                 (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
-            let ((login, last), ((device, key), mut own)) =
-                node.storage.ask(((login, last), ((device, key), own))).await?;
+            let access = GetAccess { user: account.clone() };
+            let ((login, last), ((device, key), (mut own, access))) =
+                node.storage.ask(((login, last), ((device, key), (own, access)))).await?;
             let shared = with_groups(&node, &account, own.pop().flatten()).await?;
             let is_revoked =
                 device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()))
                     || key.iter().any(Option::is_none);
-            Ok::<_, StorageError>((login, shared, last, is_revoked))
+            // The check of the authentication is repeated now that the route exists: a revocation in between has not found this
+            // session. A session that arrives without a connection has no grant, and its client will authenticate again.
+            let refusal = match access.map(|access| access.check(&grant.unwrap_or_else(|| access.grant()))) {
+                None | Some(Err(Denial::Disabled)) => Some(StreamError::from(StreamCondition::NotAuthorized)),
+                Some(Err(Denial::Revoked)) => Some(ending::revoked()),
+                Some(Ok(())) => is_revoked.then(ending::revoked),
+            };
+            Ok::<_, StorageError>((login, shared, last, refusal))
         };
         ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
-            // The account was removed or disabled between login and bind.
-            Ok((LoginData { account: false, .. }, ..)) => {
-                drop(session.end(&EndReason::Error(StreamCondition::NotAuthorized.into())));
-            }
-            // The device or the API key was revoked between login and bind.
-            Ok((.., true)) => drop(session.end(&EndReason::Error(ending::revoked()))),
-            Ok((LoginData { mut roster, documents, privacy, archive, .. }, shared, last, false)) => {
+            Ok((.., Some(error))) => session.refuse_start(error),
+            Ok((LoginData { mut roster, documents, privacy, archive, .. }, shared, last, None)) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 if let Some((own, groups)) = &shared {
@@ -379,7 +389,7 @@ impl Session {
             }
             Err(error) => {
                 warn!(jid = %session.state.jid(), %error, "no roster: the session cannot begin");
-                drop(session.end(&EndReason::Error(StreamCondition::InternalServerError.into())));
+                session.refuse_start(StreamCondition::InternalServerError.into());
             }
         }));
     }

@@ -18,7 +18,7 @@ use althing_base::rules::removed_messages::tombstone;
 use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_modules::remove_account;
-use althing_modules::rooms::erasure::{erase_step, has_words_of, occupant_id};
+use althing_modules::rooms::erasure::{OccupantIds, erase_step, has_words_of, occupant_id};
 use althing_modules::rooms::operator::RoomError;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType};
@@ -135,7 +135,7 @@ struct Erasure<'a> {
     user: &'a BareJid,
     room_services: Vec<BareJid>,
     /// The id of the user in each room whose stanzas were examined.
-    occupant_ids: HashMap<BareJid, Option<String>>,
+    occupant_ids: HashMap<BareJid, Option<OccupantIds>>,
     deadline: Instant,
     removed: Removed,
 }
@@ -191,7 +191,7 @@ impl Erasure<'_> {
             let id = occupant_id(self.node, &sender, self.user).await?;
             self.occupant_ids.insert(sender.clone(), id);
         }
-        let id = self.occupant_ids.get(&sender).and_then(Option::as_deref);
+        let id = self.occupant_ids.get(&sender).and_then(Option::as_ref);
         Ok(own_xml::read_stanza(xml).is_some_and(|stanza| has_words_of(stanza.element(), self.user, id)))
     }
 

@@ -31,13 +31,13 @@ use althing_engine::routing::servers::sending;
 use althing_engine::routing::{drive, spawn_effects};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_storage::{GetRoomHead, GetSend, RoomRequestId, SendKey, StorageError};
+use althing_storage::{GetAccountIds, GetRoomHead, GetSend, MAX_PAGE, RoomRequestId, SendKey, StorageError};
 
 use super::foreign::Delivery;
 use super::operator::{Change, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
-use super::room::{Facts, Found, Incoming, Room, Sender, Step};
+use super::room::{Facts, Found, Incoming, Room, Sender, Step, retracted_id};
 use super::stored::{self, Interruption};
 use super::{followers, mentions, private_copies, purge, search};
 
@@ -178,6 +178,7 @@ impl Actor<'_> {
                 self.check_occupants(room, &mut publisher, !has_lost_node);
                 next_upkeep = self.departing.values().copied().fold(Instant::now() + interval, Instant::min);
                 room.check_remote_clients();
+                room.forget_absent_accounts();
             }
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
@@ -203,6 +204,8 @@ impl Actor<'_> {
         let rows = stored::load(self.node, self.jid).await?;
         let last = rows.events.last().cloned();
         let mut room = Room::new(self.jid.clone(), rows, self.facts());
+        let occupants = room.occupant_users().into_iter().map(|user| (user, None)).collect();
+        self.read_accounts(&mut room, occupants).await?;
         if let Some(claim) = room.claim() {
             // The store can be ahead of the route table, which would lack the latest occupants, or the room's new node.
             self.update_routes().await?;
@@ -299,6 +302,8 @@ impl Actor<'_> {
         self.envelopes.extend(std::iter::from_fn(|| self.mailbox.try_recv().ok()));
         self.envelopes.retain(|envelope| envelope.is_wanted(self.node));
         self.envelopes.iter_mut().for_each(|envelope| envelope.decided = envelope.completed);
+        let senders = self.unknown_senders(room);
+        self.read_accounts(room, senders).await?;
         room.continue_work();
         room.log_facts(None);
         for at in 0..self.envelopes.len() {
@@ -316,6 +321,43 @@ impl Actor<'_> {
                 let envelope = &mut self.envelopes[at];
                 envelope.decided += 1;
                 envelope.refusals.extend(refusal.map(|reason| (id.number, reason)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The users whose waiting stanzas need an occupant id that the room may not know, each with its latest session. Other stanzas
+    /// that need one come from occupants.
+    fn unknown_senders(&self, room: &Room) -> BTreeMap<BareJid, Option<BindIndex>> {
+        let mut senders = BTreeMap::new();
+        for (_, request) in self.envelopes.iter().flat_map(|it| it.batch.requests.iter().skip(it.completed)) {
+            if let Request::Stanza { stanza, session, .. } = request.content()
+                && let Some(stanza) = stanza.stanza()
+                && (stanza.kind() == Kind::Presence(PresenceType::Available)
+                    || retracted_id(stanza).is_some())
+                && let Some(user) = stanza.from().map(|from| from.to_bare())
+                && !room.knows_account(&user, *session)
+            {
+                let latest = senders.entry(user).or_insert(*session);
+                *latest = (*session).max(*latest);
+            }
+        }
+        senders
+    }
+
+    /// Reads the account ids of the local ones among `users`. A crowd that joins at once shares one query.
+    async fn read_accounts(
+        &self,
+        room: &mut Room,
+        mut users: BTreeMap<BareJid, Option<BindIndex>>,
+    ) -> Result<(), StorageError> {
+        users.retain(|user, _| self.node.serves(user.domain().as_str()));
+        while !users.is_empty() {
+            let query = GetAccountIds { users: users.keys().take(MAX_PAGE).cloned().collect() };
+            for account in self.node.storage.ask(query).await? {
+                if let Some((user, session)) = users.pop_first() {
+                    room.set_account(user, session, account);
+                }
             }
         }
         Ok(())
@@ -403,13 +445,16 @@ impl Actor<'_> {
         shared: &SharedStanza,
         key: SendKey,
     ) -> Result<Option<PostRefusal>, Interruption> {
-        if room.has_posted(key) || self.node.storage.ask(GetSend { name: key.name }).await?.is_some() {
-            return Ok(Some(PostRefusal::Repeated));
-        }
         let Some(stanza) = shared.stanza() else { return Ok(None) };
         let Some(jid) = stanza.from() else { return Ok(None) };
         let mut sender = self.sender(jid, None);
         sender.is_operator |= sender.user == *self.jid;
+        let queries = (GetSend { name: key.name }, GetAccountIds { users: vec![sender.user.clone()] });
+        let (record, mut accounts) = self.node.storage.ask(queries).await?;
+        if room.has_posted(key) || record.is_some() {
+            return Ok(Some(PostRefusal::Repeated));
+        }
+        room.set_account(sender.user.clone(), None, accounts.pop().unwrap_or_default());
         let (bytes, found) = (shared.xml().len(), Found::default());
         let mut incoming =
             Incoming { stanza, sender, bytes, request, fingerprint: None, is_repeated: false, found };

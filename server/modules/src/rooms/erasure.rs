@@ -20,11 +20,12 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{
-    ArchiveQuery, ArchivedMessage, GetRoomHead, MAX_PAGE, ReadRoomArchive, ReadRoomRows, RoomHead,
+    AccountId, ArchiveQuery, ArchivedMessage, GetRoomHead, MAX_PAGE, ReadRoomArchive, ReadRoomRows, RoomHead,
     RoomMessage, RoomPart,
 };
 
 use super::operator::{Change, OccupantDetails, RoomError};
+pub use super::room::OccupantIds;
 use super::room::{Erasure, Settings};
 use super::stored;
 
@@ -58,15 +59,14 @@ pub async fn erase_step(
     mut before: Option<StanzaId>,
 ) -> Result<RoomStep, RoomError> {
     let mut messages = 0;
-    if let Some(occupant_id) = occupant_id(node, room, user).await? {
+    if let Some(ids) = occupant_id(node, room, user).await? {
         let (cursor, limit) = (Vec::from_iter(before), MAX_PAGE as u32);
         let query = ArchiveQuery { before: cursor, backwards: true, limit, ..ArchiveQuery::default() };
         // An unknown id belongs to a message that was deleted meanwhile, together with all earlier ones.
         if let Ok(page) = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? {
-            let replace =
-                |message: &RoomMessage| replacement(message, room, (user, &occupant_id), node.now());
+            let replace = |message: &RoomMessage| replacement(message, room, (user, &ids), node.now());
             let tombstones = page.messages.iter().filter_map(replace).collect();
-            replace_messages(node, room, (user, &occupant_id), tombstones).await?;
+            replace_messages(node, room, (user, &ids), tombstones).await?;
             messages = page.messages.iter().filter(|it| it.author.as_ref() == Some(user)).count() as u64;
             before = page.looked.or(page.messages.first().map(|oldest| oldest.archived.id)).or(before);
             if !page.complete {
@@ -77,7 +77,7 @@ pub async fn erase_step(
     Ok(RoomStep { messages, before, is_done: erase_state(node, room, user).await? })
 }
 
-/// The id by which a room marks the stanzas of `user` (XEP-0421); `None` if the room does not exist.
+/// The ids by which a room marks the stanzas of `user` (XEP-0421); `None` if the room does not exist.
 ///
 /// # Errors
 /// The store does not answer.
@@ -85,31 +85,34 @@ pub async fn occupant_id(
     node: &NodeContext,
     room: &BareJid,
     user: &BareJid,
-) -> Result<Option<String>, RoomError> {
-    Ok(stored::settings(node, room).await?.map(|settings| settings.occupant_id_of(user)))
+) -> Result<Option<OccupantIds>, RoomError> {
+    Ok(stored::settings(node, room).await?.map(|settings| settings.occupant_ids(user)))
 }
 
 /// PURE: whether a stanza of a room has the words of `user`: as an occupant, in a notification of a mention (XEP-0452), in an
 /// invitation or its refusal (§7.8.2), or as a moderator (XEP-0425).
 #[must_use]
-pub fn has_words_of(stanza: &Element, user: &BareJid, occupant_id: Option<&str>) -> bool {
+pub fn has_words_of(stanza: &Element, user: &BareJid, ids: Option<&OccupantIds>) -> bool {
     let mut requests = stanza.get_child("x", ns::MUC_USER).into_iter().flat_map(Element::children);
     let notifications = stanza.children().filter(|child| child.name() == "mentions");
     let mut mentioning = notifications.flat_map(Element::children).flat_map(Element::children);
     requests.any(|request| request.attr("from") == Some(user.as_str()))
-        || occupant_id.is_some_and(|id| {
+        || ids.is_some_and(|id| {
             has_id(stanza, id) || mentioning.any(|message| has_id(message, id)) || is_moderated_by(stanza, id)
         })
 }
 
-fn has_id(element: &Element, occupant_id: &str) -> bool {
-    element.get_child("occupant-id", ns::OCCUPANT_ID).and_then(|it| it.attr("id")) == Some(occupant_id)
+fn has_id(element: &Element, ids: &OccupantIds) -> bool {
+    element
+        .get_child("occupant-id", ns::OCCUPANT_ID)
+        .and_then(|it| it.attr("id"))
+        .is_some_and(|id| ids.contains(id))
 }
 
 /// Whether a message announces a moderation by this occupant, or is the tombstone of one.
-fn is_moderated_by(message: &Element, occupant_id: &str) -> bool {
+fn is_moderated_by(message: &Element, ids: &OccupantIds) -> bool {
     let mut marks = message.children().filter_map(|child| child.get_child("moderated", ns::MODERATION));
-    marks.any(|mark| has_id(mark, occupant_id))
+    marks.any(|mark| has_id(mark, ids))
 }
 
 /// Removes the nickname, the id and the reason of a moderator from the children of a message, in both versions of XEP-0425.
@@ -125,6 +128,10 @@ fn remove_moderator(element: &mut Element, room: &BareJid) {
     element.children_mut().for_each(|child| remove_moderator(child, room));
 }
 
+fn contains_id(bytes: &[u8], ids: &OccupantIds) -> bool {
+    String::from_utf8_lossy(bytes).split(['\'', '"']).any(|value| ids.contains(value))
+}
+
 fn contains(bytes: &[u8], text: &str) -> bool {
     String::from_utf8_lossy(bytes).contains(text)
 }
@@ -133,16 +140,15 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 fn replacement(
     message: &RoomMessage,
     room: &BareJid,
-    (user, occupant_id): (&BareJid, &str),
+    (user, ids): (&BareJid, &OccupantIds),
     now: Timestamp,
 ) -> Option<RoomMessage> {
     let ArchivedMessage { id, stamp, xml, .. } = &message.archived;
     let (stanza, author, nick) = if message.author.as_ref() == Some(user) {
         (tombstone(xml, room, now).with_from(room.clone()), None, String::new())
     } else {
-        let original = contains(xml, occupant_id).then(|| own_xml::read_stanza(xml))??;
-        let mut element =
-            is_moderated_by(original.element(), occupant_id).then(|| original.element().clone())?;
+        let original = contains(xml, ns::MODERATION).then(|| own_xml::read_stanza(xml))??;
+        let mut element = is_moderated_by(original.element(), ids).then(|| original.element().clone())?;
         element.children_mut().for_each(|child| remove_moderator(child, room));
         let stanza = Stanza::from_parts(original.kind(), original.from().cloned(), None, element);
         (stanza, message.author.clone(), message.nick.clone())
@@ -164,7 +170,7 @@ fn unanswered(room: &BareJid, why: &str) -> RoomError {
 async fn replace_messages(
     node: &Arc<NodeContext>,
     room: &BareJid,
-    (user, occupant_id): (&BareJid, &str),
+    (user, ids): (&BareJid, &OccupantIds),
     mut left: Vec<RoomMessage>,
 ) -> Result<(), RoomError> {
     while !left.is_empty() {
@@ -176,7 +182,7 @@ async fn replace_messages(
             bytes += tombstone.archived.xml.len();
             tombstones.push(tombstone);
         }
-        let (user, occupant_id) = (user.clone(), occupant_id.to_owned());
+        let (user, occupant_id) = (user.clone(), ids.of(AccountId::default()).to_string());
         ask(node, room, Erasure::Messages { user, occupant_id, tombstones }).await?;
     }
     Ok(())
@@ -208,9 +214,9 @@ async fn erase_state(node: &Arc<NodeContext>, room: &BareJid, user: &BareJid) ->
     let events =
         node.storage.list(ReadRoomRows::new(room, RoomPart::EventsAfter(head.expired_events))).await?;
     // A room that has ended no longer knows the id.
-    let id = settings.map(|settings| settings.occupant_id_of(user));
+    let ids = settings.map(|settings| settings.occupant_ids(user));
     let names_user =
-        |row: &Bytes| id.as_ref().is_none_or(|id| contains(row, id) || contains(row, user.as_str()));
+        |row: &Bytes| ids.as_ref().is_none_or(|ids| contains_id(row, ids) || contains(row, user.as_str()));
     let count = events.iter().rposition(|row| names_user(&row.value)).map_or(0, |last| last + 1);
     for rows in events[..count].chunks(REQUEST_ROWS) {
         let number = rows.last().and_then(|row| row.key.last_chunk().copied()).map(u64::from_be_bytes);

@@ -4,6 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `occupants.rs` | the occupants, and the presence that the room sends for them |
+//! | `authors.rs` | occupant ids, and the accounts behind them (XEP-0421) |
 //! | `visibility.rs` | which occupants of a large room the others see |
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
@@ -27,6 +28,7 @@
 //! | `event_log.rs` | the facts for the event log of applications |
 
 mod applications;
+mod authors;
 mod erasure;
 mod event_log;
 mod followers;
@@ -70,6 +72,8 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
 use super::stored::Interruption;
+pub use authors::OccupantIds;
+pub(super) use authors::author_id;
 pub use erasure::Erasure;
 pub(super) use followers::Text;
 pub use import::{ImportedRoom, RoomImportError};
@@ -247,6 +251,8 @@ pub(super) struct Room {
     occupants: BTreeMap<String, Occupant>,
     /// The nickname of each client.
     nicks: HashMap<Jid, String>,
+    /// The accounts of local occupants and recent senders. Rows have no field for them, so a takeover reads them again.
+    holders: HashMap<BareJid, authors::Holder>,
     remote: RemoteClients,
     /// The nicknames of the occupants that the others see.
     shown: BTreeSet<String>,
@@ -286,6 +292,7 @@ impl Room {
             reserved: HashMap::new(),
             occupants: BTreeMap::new(),
             nicks: HashMap::new(),
+            holders: HashMap::new(),
             remote: RemoteClients::default(),
             shown: BTreeSet::new(),
             reviews: VecDeque::new(),

@@ -17,7 +17,7 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
-use super::room::{Crowding, Found, Incoming, Retracted, Room, invitees, retracted_id};
+use super::room::{Crowding, Found, Incoming, Retracted, Room, author_id, invitees, retracted_id};
 use super::stored;
 use crate::archive::corrections::{Version, versions_of};
 
@@ -141,7 +141,10 @@ async fn find_versions(
         ControlFlow::Continue(())
     })
     .await?;
-    Ok(versions_of(id, messages).into_iter().filter(|it| it.id != id).map(|it| it.message).collect())
+    // A correction by the next holder of the author's address is no version of the message.
+    let holder = author_id(message);
+    let versions = versions_of(id, messages).into_iter().filter(|it| it.id != id).map(|it| it.message);
+    Ok(versions.filter(|version| author_id(version) == holder).collect())
 }
 
 /// The address that gets an invitation to `to`, or the condition of the error for the inviter (XEP-0045 §7.8.2).

@@ -6,7 +6,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::muc::{Role, Status};
 use althing_storage::RoomMessage;
 
-use super::occupants::{Cause, occupant_id};
+use super::occupants::Cause;
 use super::{Handled, Room, Settings};
 
 /// A part of the erasure of a user. Each fits into one step of the room. Fields never change, and new cases are added at the end.
@@ -28,11 +28,6 @@ pub enum Erasure {
 }
 
 impl Settings {
-    /// The occupant id of a user (XEP-0421).
-    pub(crate) fn occupant_id_of(&self, user: &BareJid) -> String {
-        occupant_id(&self.secret, user).attr("id").unwrap_or_default().to_owned()
-    }
-
     pub(crate) fn has_subject_of(&self, user: &BareJid) -> bool {
         self.subject.as_ref().is_some_and(|subject| subject.user == *user)
     }
@@ -43,7 +38,7 @@ impl Room {
         match erasure {
             Erasure::Messages { user, occupant_id, tombstones } => {
                 self.check_disk()?;
-                let is_same_room = self.settings.occupant_id_of(&user) == occupant_id;
+                let is_same_room = self.settings.occupant_ids(&user).contains(&occupant_id);
                 for tombstone in tombstones.into_iter().filter(|_| is_same_room) {
                     self.history.retain(|other| other.number() != tombstone.number());
                     self.retracted.retain(|other| other.number() != tombstone.number());

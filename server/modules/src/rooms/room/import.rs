@@ -13,11 +13,10 @@ use althing_proto::time::Timestamp;
 use althing_proto::vcard::Photo;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{MAX_DOCUMENT_BYTES, RoomChange, RoomData, import_digest};
+use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, import_digest};
 
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
-use super::occupants::occupant_id;
 use super::{Member, filtered};
 use crate::pubsub::import::UnusedOption;
 use crate::rooms::options::PREFIX;
@@ -142,7 +141,7 @@ impl ImportedRoom {
         let mut nicks = nick.into_iter().chain(self.jid.node().map(|node| node.as_str()));
         let address = nicks.find_map(|nick| self.jid.with_resource_str(nick).ok());
         let address = address.ok_or(RoomImportError::SubjectAuthor)?;
-        let subject = Subject { text, address, user: self.jid.clone(), stamp };
+        let subject = Subject { text, address, user: self.jid.clone(), account: AccountId::default(), stamp };
         self.settings.subject = Some(subject).filter(|subject| !subject.text.is_empty());
         Ok(())
     }
@@ -266,7 +265,7 @@ impl ImportedRoom {
         });
         element.set(name!("type"), MessageType::Groupchat.name());
         if let Some(author) = &author {
-            element.append_child(occupant_id(&self.settings.secret, author));
+            element.append_child(self.settings.occupant_ids(author).element(AccountId::default()));
         }
         element.append_child(stanza_id);
         let is_history =

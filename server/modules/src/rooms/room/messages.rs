@@ -17,7 +17,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
+use althing_storage::{AccountId, ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
 
 use super::occupants::Occupant;
 use super::retraction::claims_moderation;
@@ -38,6 +38,10 @@ pub(super) const DELETIONS_PER_STEP: u64 = 500;
 /// Expired messages are deleted when the oldest has been expired for this long, so that a room is not started for each of them.
 pub(crate) const EXPIRY_SLACK: Duration = Duration::from_secs(24 * 3_600);
 
+fn is_default(account: &AccountId) -> bool {
+    *account == AccountId::default()
+}
+
 /// The subject of a room.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Subject {
@@ -45,6 +49,8 @@ pub(crate) struct Subject {
     /// The occupant who has set it, and its user.
     pub(super) address: FullJid,
     pub(super) user: BareJid,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) account: AccountId,
     pub(super) stamp: Timestamp,
 }
 
@@ -140,8 +146,13 @@ impl Room {
             require(is_plain, StanzaCondition::BadRequest, "a retraction cannot change the subject")?;
             let address =
                 address.try_as_full().map_err(|_| bad_request("only users can change the subject"))?;
-            self.settings.subject =
-                Some(Subject { text, address: address.clone(), user, stamp: self.facts.now });
+            self.settings.subject = Some(Subject {
+                text,
+                address: address.clone(),
+                account: self.account_of(&user),
+                user,
+                stamp: self.facts.now,
+            });
             self.draft.has_new_settings = true;
         } else {
             has_lost_subject = self.retract_own(incoming)?;
@@ -298,11 +309,14 @@ impl Room {
 
     /// §7.2.15.
     pub(super) fn subject_message(&self) -> Stanza {
-        let Some(Subject { text, address, user, stamp }) = &self.settings.subject else {
+        let Some(Subject { text, address, user, account, stamp }) = &self.settings.subject else {
             return self.own_message(MessageType::Groupchat, [Element::bare("subject", ns::CLIENT)]);
         };
-        let children =
-            [text_element("subject", ns::CLIENT, text), delay(&self.jid, *stamp), self.occupant_id(user)];
+        let children = [
+            text_element("subject", ns::CLIENT, text),
+            delay(&self.jid, *stamp),
+            self.settings.occupant_ids(user).element(*account),
+        ];
         self.own_message(MessageType::Groupchat, children).with_from(address.clone())
     }
 

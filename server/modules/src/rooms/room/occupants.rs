@@ -15,7 +15,6 @@ use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::muc::{self, Affiliation, Role, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
@@ -178,11 +177,6 @@ impl Room {
         self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();
         self.occupants.insert(nick.clone(), occupant);
         self.record_follower(&nick);
-    }
-
-    /// XEP-0421: identifies a user in this room, whatever the nickname, and nowhere else.
-    pub(super) fn occupant_id(&self, user: &BareJid) -> Element {
-        occupant_id(&self.settings.secret, user)
     }
 
     /// The presence of an occupant. It is unavailable if the occupant has no role or changes its nickname.
@@ -434,10 +428,4 @@ impl Room {
             Attendance::Absent => self.remove_client(client, &Cause::default().with(Status::Failure)),
         }
     }
-}
-
-/// The id of a user in the room with this secret (XEP-0421).
-pub(super) fn occupant_id(secret: &[u8], user: &BareJid) -> Element {
-    let id = StanzaId::derived(secret, &[b"occupant", user.as_str().as_bytes()]);
-    Element::builder("occupant-id", ns::OCCUPANT_ID).set(name!("id"), id.to_string()).build()
 }

@@ -77,7 +77,7 @@ impl Room {
     pub(crate) fn may_retract(&self, incoming: &Incoming<'_>, message: &RoomMessage) -> bool {
         match incoming.stanza.kind() {
             Kind::Iq(_) => self.is_moderator(&incoming.sender),
-            _ => message.author.as_ref() == Some(&incoming.sender.user),
+            _ => self.is_author(&incoming.sender.user, message),
         }
     }
 

@@ -130,7 +130,7 @@ def test_tokens_and_their_sessions_end_with_the_credentials(nodes, api, method, 
     old = token(api, account)
     client = online(nodes[1], old)
     assert api.request(method, f"/v1/users/{account.jid}{rest}", body).status == 200
-    assert is_logged_out(client) and login(nodes[2], old) == "not-authorized"
+    assert is_logged_out(client) and login(nodes[2], old) in ("not-authorized", "credentials-expired")
     online(nodes[2], token(api, account)).sync()
 
 

@@ -2,7 +2,7 @@
 //!
 //! A token is `althing.CLAIMS.SIGNATURE`. Nothing is stored: the signature has a key that all nodes share, and also covers the
 //! account's address, creation and password. So a new password or a new owner of the name makes it void. The claims name the API key
-//! that issued the token, and its access. Tokens of 0.4.0 have neither claim.
+//! that issued the token, its access, and the account's credential generation. Tokens of 0.4.0 have none of these claims.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +13,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Secret, oauth};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_proto::time::Timestamp;
-use althing_storage::{Account, GetAccess, GetApiKey};
+use althing_storage::{AccessGrant, Account, AccountId, GetAccess, GetApiKey, Identity};
 
 use super::{PasswordCheck, login_bar};
 use crate::core::context::NodeContext;
@@ -26,6 +26,9 @@ const EXPIRES: &str = "until_ms";
 const API_KEY: &str = "api_key";
 /// The claim that is present if the token has [`Access::Chat`].
 const CHAT_ONLY: &str = "chat_only";
+/// The claims with the [`Identity`] of the account.
+const ACCOUNT_ID: &str = "account_id";
+const GENERATION: &str = "generation";
 
 /// The first protocol version whose nodes enforce [`Rights`]. Older nodes ignore these claims.
 pub const RIGHTS_VERSION: u16 = 6;
@@ -36,10 +39,13 @@ pub fn issue(
     node: &NodeContext,
     user: &BareJid,
     account: &Account,
+    identity: Identity,
     expires: Timestamp,
     rights: Rights,
 ) -> Option<Secret> {
     let mut claims = Map::new();
+    claims.insert(ACCOUNT_ID.to_owned(), identity.id.0.into());
+    claims.insert(GENERATION.to_owned(), identity.generation.into());
     if let Some(id) = rights.key {
         claims.insert(API_KEY.to_owned(), id.into());
     }
@@ -62,7 +68,10 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
     let claims = oauth::unverified_claims(token)?;
     let expires = Timestamp::from_millis(claims.get(EXPIRES)?.as_u64()?);
     let access = if claims.contains_key(CHAT_ONLY) { Access::Chat } else { Access::Token };
-    let rights = Rights { access, key: claims.get(API_KEY).and_then(Value::as_u64) };
+    let [api_key, id, generation] =
+        [API_KEY, ACCOUNT_ID, GENERATION].map(|name| claims.get(name).and_then(Value::as_u64));
+    let rights = Rights { access, key: api_key };
+    let identity = Identity { id: AccountId(id.unwrap_or(0)), generation: generation.unwrap_or(0) };
     let (head, signature) = token.rsplit_once('.')?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
     let standing = node.storage.ask(GetAccess { user: user.clone() }).await;
@@ -79,7 +88,7 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         {
             let expired = (node.now() >= expires).then_some(AccountRestriction::Expired);
             expired
-                .or(login_bar(&standing, grant.insert(standing.grant())))
+                .or(login_bar(&standing, grant.insert(AccessGrant { identity, ..standing.grant() })))
                 .map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
         }
         (Ok(_), Some(_)) => PasswordVerdict::Wrong,

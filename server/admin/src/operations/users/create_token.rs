@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_engine::auth::login_tokens;
 use althing_engine::core::rights::{Access, Rights};
-use althing_storage::GetAccountStatus;
+use althing_storage::GetAccess;
 
 use super::no_account;
 use crate::operations::values::Time;
@@ -19,7 +19,7 @@ const MAX_LIFETIME_S: u64 = 86_400;
 /// Create a login token
 ///
 /// The user's app sends it as the password of SASL PLAIN, to any node, as often as it needs to. SCRAM cannot use it. It becomes
-/// invalid when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast its
+/// invalid when the password changes, all devices are revoked, or the user is disabled or deleted. Sessions outlast its
 /// expiry. Revoking the API key invalidates the token and ends its sessions.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -79,13 +79,14 @@ impl Operation for CreateLoginToken {
         }
         let rights = Rights { access, key: call.caller.key() };
         call.provide(&user).await?;
-        let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        let standing = call.node.storage.ask(GetAccess { user: user.clone() }).await?;
         let standing = standing.ok_or_else(|| no_account(&user))?;
         if standing.disabled.is_some() {
             return Err(Error::conflict(format!("{user} is disabled")));
         }
         let expires = call.node.now().after(Duration::from_secs(lifetime_s));
-        let token = login_tokens::issue(call.node, &user, &standing.account, expires, rights);
+        let token =
+            login_tokens::issue(call.node, &user, &standing.account, standing.identity, expires, rights);
         let token =
             token.ok_or_else(|| Error::unavailable("this node has not read the key of tokens yet"))?;
         tracing::info!(jid = %user, "login token issued by {}", call.caller.role);

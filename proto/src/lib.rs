@@ -32,6 +32,7 @@ pub mod foreign;
 pub mod form;
 pub mod jid;
 pub mod muc;
+mod named_enum;
 pub mod ns;
 pub mod privacy;
 pub mod pubsub;

@@ -4,36 +4,16 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use crate::jid::FullJid;
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::xml::build::BuilderExt;
 use crate::xml::name;
 
-macro_rules! ranks {
-    ($(#[$doc:meta])* $name:ident { $($(#[$case_doc:meta])* $case:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[serde(rename_all = "lowercase")]
-        pub enum $name { $($(#[$case_doc])* $case,)* }
-
-        impl $name {
-            /// The name in the protocol.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $($name::$case => $text,)* }
-            }
-
-            /// The value with this name.
-            #[must_use]
-            pub fn from_name(name: &str) -> Option<Self> {
-                match name { $($text => Some($name::$case),)* _ => None }
-            }
-        }
-    };
-}
-
-ranks! {
+named_enum! {
     /// The rights of an occupant during one visit (§5.1), from the lowest to the highest.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
     Role {
         /// Not in the room.
         None = "none",
@@ -46,8 +26,10 @@ ranks! {
     }
 }
 
-ranks! {
+named_enum! {
     /// The lasting rights of a user in a room (§5.2), from the lowest to the highest.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
     Affiliation {
         /// Banned.
         Outcast = "outcast",

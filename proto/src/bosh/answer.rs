@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::stream::error::StreamCondition;
 use crate::xml::build::error_text;
@@ -9,43 +10,29 @@ use crate::xml::error::XmlError;
 use crate::xml::own;
 use crate::xml::writer::{write_attribute, write_element};
 
-/// A terminal binding condition (XEP-0124 §17.2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
-    /// The request is malformed.
-    BadRequest,
-    /// The server does not have the domain.
-    HostUnknown,
-    /// The server cannot answer for a reason of its own.
-    InternalServerError,
-    /// The session does not exist, or the `rid` does not fit.
-    ItemNotFound,
-    /// The client has exceeded a limit.
-    PolicyViolation,
-    /// The stream is lost.
-    RemoteConnectionFailed,
-    /// The stream has ended with an error, which the answer contains.
-    RemoteStreamError,
-    /// The node stops.
-    SystemShutdown,
+named_enum! {
+    /// A terminal binding condition (XEP-0124 §17.2).
+    Condition {
+        /// The request is malformed.
+        BadRequest = "bad-request",
+        /// The server does not have the domain.
+        HostUnknown = "host-unknown",
+        /// The server cannot answer for a reason of its own.
+        InternalServerError = "internal-server-error",
+        /// The session does not exist, or the `rid` does not fit.
+        ItemNotFound = "item-not-found",
+        /// The client has exceeded a limit.
+        PolicyViolation = "policy-violation",
+        /// The stream is lost.
+        RemoteConnectionFailed = "remote-connection-failed",
+        /// The stream has ended with an error, which the answer contains.
+        RemoteStreamError = "remote-stream-error",
+        /// The node stops.
+        SystemShutdown = "system-shutdown",
+    }
 }
 
 impl Condition {
-    /// The value of the attribute `condition`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Condition::BadRequest => "bad-request",
-            Condition::HostUnknown => "host-unknown",
-            Condition::InternalServerError => "internal-server-error",
-            Condition::ItemNotFound => "item-not-found",
-            Condition::PolicyViolation => "policy-violation",
-            Condition::RemoteConnectionFailed => "remote-connection-failed",
-            Condition::RemoteStreamError => "remote-stream-error",
-            Condition::SystemShutdown => "system-shutdown",
-        }
-    }
-
     /// §17.1: the HTTP status for a client that has not named its version.
     const fn legacy_status(self) -> u16 {
         match self {

@@ -3,49 +3,35 @@
 use minidom::Element;
 
 use super::FormError;
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::xml::build::BuilderExt;
 use crate::xml::name;
 
-macro_rules! kinds {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
-        /// The type of a field (XEP-0004 §3.3).
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum FieldKind { $($(#[$doc])* $variant,)* }
-
-        impl FieldKind {
-            const ALL: &'static [FieldKind] = &[$(FieldKind::$variant,)*];
-
-            /// The value of `type`.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(FieldKind::$variant => $name,)* }
-            }
-        }
-    };
-}
-
-kinds! {
-    /// A boolean value.
-    Boolean = "boolean",
-    /// Text for the reader, such as a heading or a note.
-    Fixed = "fixed",
-    /// A value that is not shown and is returned unchanged.
-    Hidden = "hidden",
-    /// Several addresses.
-    JidMulti = "jid-multi",
-    /// One address.
-    JidSingle = "jid-single",
-    /// Several of the options.
-    ListMulti = "list-multi",
-    /// One of the options.
-    ListSingle = "list-single",
-    /// Several lines of text.
-    TextMulti = "text-multi",
-    /// A line of text that is hidden during input, such as a password.
-    TextPrivate = "text-private",
-    /// A line of text.
-    TextSingle = "text-single",
+named_enum! {
+    /// The type of a field (XEP-0004 §3.3).
+    FieldKind {
+        /// A boolean value.
+        Boolean = "boolean",
+        /// Text for the reader, such as a heading or a note.
+        Fixed = "fixed",
+        /// A value that is not shown and is returned unchanged.
+        Hidden = "hidden",
+        /// Several addresses.
+        JidMulti = "jid-multi",
+        /// One address.
+        JidSingle = "jid-single",
+        /// Several of the options.
+        ListMulti = "list-multi",
+        /// One of the options.
+        ListSingle = "list-single",
+        /// Several lines of text.
+        TextMulti = "text-multi",
+        /// A line of text that is hidden during input, such as a password.
+        TextPrivate = "text-private",
+        /// A line of text.
+        TextSingle = "text-single",
+    }
 }
 
 impl FieldKind {
@@ -184,7 +170,7 @@ impl Field {
         let kind = element.attr("type");
         let mut field = Field {
             var: element.attr("var").map(str::to_owned),
-            kind: FieldKind::ALL.iter().copied().find(|known| Some(known.name()) == kind),
+            kind: kind.and_then(FieldKind::from_name),
             label: element.attr("label").map(str::to_owned),
             description: None,
             required: false,

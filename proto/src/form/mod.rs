@@ -20,6 +20,7 @@ mod field;
 
 use minidom::Element;
 
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::xml::build::BuilderExt;
 use crate::xml::name;
@@ -30,35 +31,17 @@ pub use field::{Field, FieldKind};
 /// The name of the field that defines the meaning of the others (XEP-0068).
 pub const FORM_TYPE: &str = "FORM_TYPE";
 
-/// The type of a form (XEP-0004 §3.1).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FormKind {
-    /// The form requests a submission.
-    Form,
-    /// The submission of a form.
-    Submit,
-    /// The user has cancelled the form.
-    Cancel,
-    /// The form contains results.
-    Result,
-}
-
-impl FormKind {
-    /// The value of `type`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            FormKind::Form => "form",
-            FormKind::Submit => "submit",
-            FormKind::Cancel => "cancel",
-            FormKind::Result => "result",
-        }
-    }
-
-    fn from_name(name: &str) -> Option<Self> {
-        [FormKind::Form, FormKind::Submit, FormKind::Cancel, FormKind::Result]
-            .into_iter()
-            .find(|kind| kind.name() == name)
+named_enum! {
+    /// The type of a form (XEP-0004 §3.1).
+    FormKind {
+        /// The form requests a submission.
+        Form = "form",
+        /// The submission of a form.
+        Submit = "submit",
+        /// The user has cancelled the form.
+        Cancel = "cancel",
+        /// The form contains results.
+        Result = "result",
     }
 }
 

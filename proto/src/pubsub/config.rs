@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::form::{FORM_TYPE, Field, Form, FormError, FormKind};
+use crate::named_enum::named_enum;
 use crate::time::Timestamp;
 
 /// The `FORM_TYPE` of the configuration form.
@@ -25,34 +26,9 @@ const FIXED: &[(&str, &[&str])] = &[
     ("pubsub#tempsub", &["0", "false"]),
 ];
 
-/// Declares an enum whose values have fixed names in forms.
-macro_rules! choices {
-    ($(#[$about:meta])* $choice:ident { $($(#[$doc:meta])* $variant:ident = $name:literal,)* }) => {
-        $(#[$about])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-        pub enum $choice { $($(#[$doc])* $variant,)* }
-
-        impl $choice {
-            /// All values, in the order of the form.
-            pub const ALL: &[$choice] = &[$($choice::$variant,)*];
-
-            /// The value in a form.
-            #[must_use]
-            pub fn name(self) -> &'static str {
-                match self { $($choice::$variant => $name,)* }
-            }
-
-            /// The value with that name.
-            #[must_use]
-            pub fn from_name(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|choice| choice.name() == name)
-            }
-        }
-    };
-}
-
-choices! {
+named_enum! {
     /// Who may subscribe to a node and read its items (XEP-0060 §4.5).
+    #[derive(Serialize, Deserialize)]
     AccessModel {
         /// Everybody.
         Open = "open",
@@ -67,8 +43,9 @@ choices! {
     }
 }
 
-choices! {
+named_enum! {
     /// Who may publish items.
+    #[derive(Serialize, Deserialize)]
     PublishModel {
         /// The owner, and users whom the owner has made publishers.
         Publishers = "publishers",
@@ -79,8 +56,9 @@ choices! {
     }
 }
 
-choices! {
+named_enum! {
     /// When a subscriber gets the last item without asking.
+    #[derive(Serialize, Deserialize)]
     SendLast {
         /// Never.
         Never = "never",
@@ -91,8 +69,9 @@ choices! {
     }
 }
 
-choices! {
+named_enum! {
     /// What a user may do with a node besides the general rules (XEP-0060 §4.1).
+    #[derive(Serialize, Deserialize)]
     Affiliation {
         /// Everything.
         Owner = "owner",
@@ -107,8 +86,9 @@ choices! {
     }
 }
 
-choices! {
+named_enum! {
     /// The state of a subscription (XEP-0060 §4.2).
+    #[derive(Serialize, Deserialize)]
     SubscriptionState {
         /// The subscriber is notified.
         Subscribed = "subscribed",
@@ -117,8 +97,9 @@ choices! {
     }
 }
 
-choices! {
+named_enum! {
     /// Whom replies to an item are for (XEP-0060, "Associating Events and Payloads with the Generating Entity").
+    #[derive(Serialize, Deserialize)]
     ItemReply {
         /// Items name no publisher.
         None = "none",

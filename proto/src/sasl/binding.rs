@@ -2,31 +2,15 @@
 
 use std::fmt;
 
-/// A type of channel binding (IANA "Channel-Binding Types", XEP-0440).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ChannelBinding {
-    /// RFC 9266: keying material that is exported from the connection itself.
-    TlsExporter,
-    /// RFC 5929 §4: the hash of the server's certificate. It also works behind a TLS proxy that has the certificate.
-    TlsServerEndPoint,
-}
+use crate::named_enum::named_enum;
 
-impl ChannelBinding {
-    /// The registered name.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            ChannelBinding::TlsExporter => "tls-exporter",
-            ChannelBinding::TlsServerEndPoint => "tls-server-end-point",
-        }
-    }
-
-    /// The type with this registered name.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<ChannelBinding> {
-        [ChannelBinding::TlsExporter, ChannelBinding::TlsServerEndPoint]
-            .into_iter()
-            .find(|binding| binding.name() == name)
+named_enum! {
+    /// A type of channel binding (IANA "Channel-Binding Types", XEP-0440).
+    ChannelBinding {
+        /// RFC 9266: keying material that is exported from the connection itself.
+        TlsExporter = "tls-exporter",
+        /// RFC 5929 §4: the hash of the server's certificate. It also works behind a TLS proxy that has the certificate.
+        TlsServerEndPoint = "tls-server-end-point",
     }
 }
 

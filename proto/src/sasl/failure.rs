@@ -4,51 +4,36 @@ use std::fmt;
 
 use minidom::Element;
 
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::xml::build::error_text;
 
-macro_rules! conditions {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
-        /// A defined condition of a SASL failure (RFC 6120 §6.5).
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum SaslCondition { $($(#[$doc])* $variant,)* }
-
-        impl SaslCondition {
-            /// All conditions, in the order of the RFC.
-            pub const ALL: &'static [SaslCondition] = &[$(SaslCondition::$variant,)*];
-
-            /// The element name of the condition.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(SaslCondition::$variant => $name,)* }
-            }
-        }
-    };
-}
-
-conditions! {
-    /// §6.5.1: the client has aborted the login.
-    Aborted = "aborted",
-    /// §6.5.2: the account is temporarily disabled.
-    AccountDisabled = "account-disabled",
-    /// §6.5.3: the credentials have expired.
-    CredentialsExpired = "credentials-expired",
-    /// §6.5.4: the mechanism requires TLS.
-    EncryptionRequired = "encryption-required",
-    /// §6.5.5: the data is not strict base64.
-    IncorrectEncoding = "incorrect-encoding",
-    /// §6.5.6: the authorization identity is malformed, or belongs to another user.
-    InvalidAuthzid = "invalid-authzid",
-    /// §6.5.7: the mechanism is unknown or not offered.
-    InvalidMechanism = "invalid-mechanism",
-    /// §6.5.8: the request violates the syntax of SASL or of its mechanism.
-    MalformedRequest = "malformed-request",
-    /// §6.5.9: the mechanism is weaker than the server's policy permits.
-    MechanismTooWeak = "mechanism-too-weak",
-    /// §6.5.10: wrong credentials. The condition is the same for an unknown user.
-    NotAuthorized = "not-authorized",
-    /// §6.5.11: the server temporarily cannot check the credentials.
-    TemporaryAuthFailure = "temporary-auth-failure",
+named_enum! {
+    /// A defined condition of a SASL failure (RFC 6120 §6.5).
+    SaslCondition {
+        /// §6.5.1: the client has aborted the login.
+        Aborted = "aborted",
+        /// §6.5.2: the account is temporarily disabled.
+        AccountDisabled = "account-disabled",
+        /// §6.5.3: the credentials have expired.
+        CredentialsExpired = "credentials-expired",
+        /// §6.5.4: the mechanism requires TLS.
+        EncryptionRequired = "encryption-required",
+        /// §6.5.5: the data is not strict base64.
+        IncorrectEncoding = "incorrect-encoding",
+        /// §6.5.6: the authorization identity is malformed, or belongs to another user.
+        InvalidAuthzid = "invalid-authzid",
+        /// §6.5.7: the mechanism is unknown or not offered.
+        InvalidMechanism = "invalid-mechanism",
+        /// §6.5.8: the request violates the syntax of SASL or of its mechanism.
+        MalformedRequest = "malformed-request",
+        /// §6.5.9: the mechanism is weaker than the server's policy permits.
+        MechanismTooWeak = "mechanism-too-weak",
+        /// §6.5.10: wrong credentials. The condition is the same for an unknown user.
+        NotAuthorized = "not-authorized",
+        /// §6.5.11: the server temporarily cannot check the credentials.
+        TemporaryAuthFailure = "temporary-auth-failure",
+    }
 }
 
 /// A failed login: a condition and a text for the developer of the client.

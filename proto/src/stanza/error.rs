@@ -4,56 +4,36 @@ use std::fmt;
 
 use minidom::Element;
 
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::xml::build::{BuilderExt, error_text};
 use crate::xml::name;
 
-/// The action that the sender can take after an error (RFC 6120 §8.3.2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ErrorType {
-    /// Retry with credentials.
-    Auth,
-    /// Do not retry.
-    Cancel,
-    /// Continue: the error was only a warning.
-    Continue,
-    /// Retry after changing the data sent.
-    Modify,
-    /// Retry after waiting.
-    Wait,
-}
-
-impl ErrorType {
-    /// The value of the `type` attribute.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            ErrorType::Auth => "auth",
-            ErrorType::Cancel => "cancel",
-            ErrorType::Continue => "continue",
-            ErrorType::Modify => "modify",
-            ErrorType::Wait => "wait",
-        }
+named_enum! {
+    /// The action that the sender can take after an error (RFC 6120 §8.3.2).
+    ErrorType {
+        /// Retry with credentials.
+        Auth = "auth",
+        /// Do not retry.
+        Cancel = "cancel",
+        /// Continue: the error was only a warning.
+        Continue = "continue",
+        /// Retry after changing the data sent.
+        Modify = "modify",
+        /// Retry after waiting.
+        Wait = "wait",
     }
 }
 
 macro_rules! conditions {
     ($($(#[$doc:meta])* $variant:ident = $name:literal, $kind:ident;)*) => {
-        /// A defined condition of a stanza error (RFC 6120 §8.3.3).
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
-        pub enum StanzaCondition { $($(#[$doc])* $variant,)* }
+        named_enum! {
+            /// A defined condition of a stanza error (RFC 6120 §8.3.3).
+            #[non_exhaustive]
+            StanzaCondition { $($(#[$doc])* $variant = $name,)* }
+        }
 
         impl StanzaCondition {
-            /// All conditions, in the order of the RFC.
-            pub const ALL: &'static [StanzaCondition] = &[$(StanzaCondition::$variant,)*];
-
-            /// The element name of the condition.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(StanzaCondition::$variant => $name,)* }
-            }
-
             /// The error type that the RFC recommends for the condition.
             #[must_use]
             pub const fn error_type(self) -> ErrorType {

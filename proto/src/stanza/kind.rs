@@ -1,31 +1,8 @@
 //! The three kinds of stanzas and their types (RFC 6120 §8.2, RFC 6121 §4.7.1 and §5.2.2).
 
-macro_rules! types {
-    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum $name { $($(#[$vdoc])* $variant,)* }
+use crate::named_enum::named_enum;
 
-        impl $name {
-            /// All types.
-            pub const ALL: &'static [$name] = &[$($name::$variant,)*];
-
-            /// The value of the `type` attribute.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $($name::$variant => $text,)* }
-            }
-
-            /// The type with this name.
-            #[must_use]
-            pub fn from_name(name: &str) -> Option<Self> {
-                match name { $($text => Some($name::$variant),)* _ => None }
-            }
-        }
-    };
-}
-
-types! {
+named_enum! {
     /// Types of an IQ (RFC 6120 §8.2.3).
     IqType {
         /// Requests information.
@@ -39,7 +16,7 @@ types! {
     }
 }
 
-types! {
+named_enum! {
     /// Types of a message (RFC 6121 §5.2.2).
     MessageType {
         /// Part of a conversation between two users.
@@ -55,7 +32,7 @@ types! {
     }
 }
 
-types! {
+named_enum! {
     /// Types of a presence (RFC 6121 §4.7.1). `Available` means that there is no type attribute.
     PresenceType {
         /// The sender is available. The attribute is omitted.

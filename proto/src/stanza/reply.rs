@@ -66,7 +66,7 @@ impl Stanza {
     pub fn error_condition(&self) -> Option<StanzaCondition> {
         let error = self.element().get_child("error", ns::CLIENT)?;
         let child = error.children().find(|child| child.is_ns(ns::STANZA_ERRORS))?;
-        StanzaCondition::ALL.iter().copied().find(|condition| condition.name() == child.name())
+        StanzaCondition::from_name(child.name())
     }
 }
 

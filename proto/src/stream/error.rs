@@ -5,80 +5,65 @@ use std::fmt;
 use minidom::Element;
 
 use super::management::TooHigh;
+use crate::named_enum::named_enum;
 use crate::ns;
 use crate::xml::build::error_text;
 
-macro_rules! conditions {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
-        /// A defined condition of a stream error (RFC 6120 §4.9.3).
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
-        pub enum StreamCondition { $($(#[$doc])* $variant,)* }
-
-        impl StreamCondition {
-            /// All conditions, in the order of the RFC.
-            pub const ALL: &'static [StreamCondition] = &[$(StreamCondition::$variant,)*];
-
-            /// The element name of the condition.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(StreamCondition::$variant => $name,)* }
-            }
-        }
-    };
-}
-
-conditions! {
-    /// §4.9.3.1: the XML cannot be processed.
-    BadFormat = "bad-format",
-    /// §4.9.3.2: the namespace prefix is not supported.
-    BadNamespacePrefix = "bad-namespace-prefix",
-    /// §4.9.3.3: a new stream, or a new session with the same resource, replaces this one.
-    Conflict = "conflict",
-    /// §4.9.3.4: the peer is gone, or has not sent anything for too long.
-    ConnectionTimeout = "connection-timeout",
-    /// §4.9.3.5: the domain is no longer served here.
-    HostGone = "host-gone",
-    /// §4.9.3.6: the domain is not served here.
-    HostUnknown = "host-unknown",
-    /// §4.9.3.7: a stanza between servers has a missing or invalid address.
-    ImproperAddressing = "improper-addressing",
-    /// §4.9.3.8: the server has made an error.
-    InternalServerError = "internal-server-error",
-    /// §4.9.3.9: `from` does not match the authenticated entity.
-    InvalidFrom = "invalid-from",
-    /// §4.9.3.10: the namespace of the stream or of its content is wrong.
-    InvalidNamespace = "invalid-namespace",
-    /// §4.9.3.11: the XML is invalid under a schema.
-    InvalidXml = "invalid-xml",
-    /// §4.9.3.12: the peer has sent data before it was allowed to.
-    NotAuthorized = "not-authorized",
-    /// §4.9.3.13: the XML is not well-formed.
-    NotWellFormed = "not-well-formed",
-    /// §4.9.3.14: the peer has violated a local policy, such as a size limit.
-    PolicyViolation = "policy-violation",
-    /// §4.9.3.15: the server cannot reach another server or service that it needs.
-    RemoteConnectionFailed = "remote-connection-failed",
-    /// §4.9.3.16: the stream features have changed, and the peer should open a new stream.
-    Reset = "reset",
-    /// §4.9.3.17: the server lacks resources.
-    ResourceConstraint = "resource-constraint",
-    /// §4.9.3.18: the XML contains a DTD, an entity, a comment or a processing instruction.
-    RestrictedXml = "restricted-xml",
-    /// §4.9.3.19: the peer should connect to another host.
-    SeeOtherHost = "see-other-host",
-    /// §4.9.3.20: the server is being shut down.
-    SystemShutdown = "system-shutdown",
-    /// §4.9.3.21: no other condition matches.
-    UndefinedCondition = "undefined-condition",
-    /// §4.9.3.22: the encoding is not UTF-8.
-    UnsupportedEncoding = "unsupported-encoding",
-    /// §4.9.3.23: a mandatory feature is not supported.
-    UnsupportedFeature = "unsupported-feature",
-    /// §4.9.3.24: the first-level element is not a stanza and does not belong to a negotiated feature.
-    UnsupportedStanzaType = "unsupported-stanza-type",
-    /// §4.9.3.25: the version is not supported.
-    UnsupportedVersion = "unsupported-version",
+named_enum! {
+    /// A defined condition of a stream error (RFC 6120 §4.9.3).
+    #[non_exhaustive]
+    StreamCondition {
+        /// §4.9.3.1: the XML cannot be processed.
+        BadFormat = "bad-format",
+        /// §4.9.3.2: the namespace prefix is not supported.
+        BadNamespacePrefix = "bad-namespace-prefix",
+        /// §4.9.3.3: a new stream, or a new session with the same resource, replaces this one.
+        Conflict = "conflict",
+        /// §4.9.3.4: the peer is gone, or has not sent anything for too long.
+        ConnectionTimeout = "connection-timeout",
+        /// §4.9.3.5: the domain is no longer served here.
+        HostGone = "host-gone",
+        /// §4.9.3.6: the domain is not served here.
+        HostUnknown = "host-unknown",
+        /// §4.9.3.7: a stanza between servers has a missing or invalid address.
+        ImproperAddressing = "improper-addressing",
+        /// §4.9.3.8: the server has made an error.
+        InternalServerError = "internal-server-error",
+        /// §4.9.3.9: `from` does not match the authenticated entity.
+        InvalidFrom = "invalid-from",
+        /// §4.9.3.10: the namespace of the stream or of its content is wrong.
+        InvalidNamespace = "invalid-namespace",
+        /// §4.9.3.11: the XML is invalid under a schema.
+        InvalidXml = "invalid-xml",
+        /// §4.9.3.12: the peer has sent data before it was allowed to.
+        NotAuthorized = "not-authorized",
+        /// §4.9.3.13: the XML is not well-formed.
+        NotWellFormed = "not-well-formed",
+        /// §4.9.3.14: the peer has violated a local policy, such as a size limit.
+        PolicyViolation = "policy-violation",
+        /// §4.9.3.15: the server cannot reach another server or service that it needs.
+        RemoteConnectionFailed = "remote-connection-failed",
+        /// §4.9.3.16: the stream features have changed, and the peer should open a new stream.
+        Reset = "reset",
+        /// §4.9.3.17: the server lacks resources.
+        ResourceConstraint = "resource-constraint",
+        /// §4.9.3.18: the XML contains a DTD, an entity, a comment or a processing instruction.
+        RestrictedXml = "restricted-xml",
+        /// §4.9.3.19: the peer should connect to another host.
+        SeeOtherHost = "see-other-host",
+        /// §4.9.3.20: the server is being shut down.
+        SystemShutdown = "system-shutdown",
+        /// §4.9.3.21: no other condition matches.
+        UndefinedCondition = "undefined-condition",
+        /// §4.9.3.22: the encoding is not UTF-8.
+        UnsupportedEncoding = "unsupported-encoding",
+        /// §4.9.3.23: a mandatory feature is not supported.
+        UnsupportedFeature = "unsupported-feature",
+        /// §4.9.3.24: the first-level element is not a stanza and does not belong to a negotiated feature.
+        UnsupportedStanzaType = "unsupported-stanza-type",
+        /// §4.9.3.25: the version is not supported.
+        UnsupportedVersion = "unsupported-version",
+    }
 }
 
 /// A stream error. It always ends the stream (RFC 6120 §4.9.1.1).

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use minidom::Element;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use crate::hex::hex;
 use crate::ns;
 
 /// The photo of a user.
@@ -53,8 +54,7 @@ impl Photo {
     /// The SHA-1 hash in hexadecimal, as in presence (XEP-0153 §3.1) and in the id of an avatar (XEP-0084 §4).
     #[must_use]
     pub fn hash(&self) -> String {
-        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.bytes);
-        hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.bytes).as_ref())
     }
 
     /// The element in a vCard.

@@ -1,8 +1,7 @@
 //! PURE: ANONYMOUS (RFC 4505, XEP-0175). A client that logs in without an account gets a random name.
 
-use std::fmt::Write as _;
-
 use crate::entropy::Entropy;
+use crate::hex::hex;
 
 /// Prefix of all these names.
 pub const PREFIX: &str = "anonymous-";
@@ -14,11 +13,7 @@ const BYTES: usize = 16;
 pub fn name(entropy: &mut Entropy) -> String {
     let mut bytes = [0; BYTES];
     entropy.fill(&mut bytes);
-    bytes.iter().fold(PREFIX.to_owned(), |mut name, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(name, "{byte:02x}");
-        name
-    })
+    format!("{PREFIX}{}", hex(&bytes))
 }
 
 /// Whether a localpart has the form of such a name. No account can be registered with one.

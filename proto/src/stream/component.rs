@@ -14,6 +14,7 @@ use subtle::ConstantTimeEq;
 use super::error::{StreamCondition, StreamError};
 use super::machine::MAX_WAITING_BYTES;
 use crate::entropy::Entropy;
+use crate::hex::hex;
 use crate::jid::{BareJid, DomainPart};
 use crate::ns;
 use crate::sasl::Secret;
@@ -290,14 +291,7 @@ fn is_handshake(text: &str, id: &str, secret: &Secret) -> bool {
 /// The handshake for this stream id and secret (§3): the SHA-1 hash of both, in lower-case hexadecimal.
 #[must_use]
 pub fn handshake(id: &str, secret: &Secret) -> String {
-    use std::fmt::Write as _;
-
-    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, [id, secret.expose()].concat().as_bytes());
-    hash.as_ref().iter().fold(String::with_capacity(40), |mut hex, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, [id, secret.expose()].concat().as_bytes()).as_ref())
 }
 
 /// The stream error, if there is one, and the end tag.

@@ -1,12 +1,11 @@
 //! Server dialback (XEP-0220), with the keys of XEP-0185.
 
-use std::fmt::Write as _;
-
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
 use super::Pair;
+use crate::hex::hex;
 
 /// The namespace of dialback elements (XEP-0220 §2.1).
 pub const NS_DIALBACK: &str = "jabber:server:dialback";
@@ -25,14 +24,6 @@ pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
 #[must_use]
 pub fn is_own_key(secret: &[u8], pair: &Pair, stream_id: &str, claimed: &str) -> bool {
     key(secret, pair, stream_id).as_bytes().ct_eq(claimed.trim().as_bytes()).into()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut hex, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
 }
 
 #[cfg(test)]

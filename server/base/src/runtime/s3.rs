@@ -12,6 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use tokio::time::timeout;
 
+use althing_proto::hex::hex;
 use althing_proto::time::Timestamp;
 
 use super::http_client::{HttpError, read_body};
@@ -170,8 +171,4 @@ impl Signer {
         });
         format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", hex(&signature))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

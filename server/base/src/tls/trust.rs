@@ -9,6 +9,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use althing_proto::hex::hex;
+
 pub use althing_storage::x509::{algorithms, verify_tls12_signature, verify_tls13_signature};
 
 /// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
@@ -70,8 +72,7 @@ pub fn verify_chain(
 
 /// The SHA-256 hash of a certificate in hexadecimal digits.
 pub fn fingerprint(certificate: &[u8]) -> String {
-    let hash = ring::digest::digest(&ring::digest::SHA256, certificate);
-    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    hex(ring::digest::digest(&ring::digest::SHA256, certificate).as_ref())
 }
 
 impl Trust {

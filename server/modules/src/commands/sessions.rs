@@ -10,6 +10,7 @@ use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_proto::form::{Answers, Form};
+use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::time::Timestamp;
 
@@ -128,10 +129,6 @@ impl CommandSessions {
         }
         self.table.lock().take(id, now).ok_or(NoSession::Expired)
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use althing_base::config::Creators;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::{Effects, Packet, View, is_of_account};
 use althing_proto::form::{Form, FormError, FormKind};
+use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
@@ -220,7 +221,7 @@ impl Request {
     /// A name for a node or an item that nobody else has.
     pub(super) fn random_name(&self) -> Result<String, Refused> {
         let random: [u8; 16] = self.node.random().ok_or(StanzaCondition::InternalServerError)?;
-        Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
+        Ok(hex(&random))
     }
 
     /// The nodes after `after`, sorted by name. There are no more if the list is empty.

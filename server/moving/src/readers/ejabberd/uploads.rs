@@ -11,6 +11,8 @@ use crate::model::{OpenError, Position, Record, UploadedFile};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::{Options, entries, unreadable};
 
+use althing_proto::hex::hex;
+
 /// ejabberd stores no media type, and chooses one by the ending of the name.
 const MEDIA_TYPES: &[(&str, &str)] = &[
     ("gif", "image/gif"),
@@ -53,7 +55,7 @@ impl UploadFolder {
     pub(super) fn add_user(&mut self, name: &str, host: &str) {
         let address = format!("{name}@{host}");
         let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, address.as_bytes());
-        let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex(hash.as_ref());
         let local = name.replace(|letter: char| !letter.is_alphanumeric() && !"_.-".contains(letter), "_");
         for folder in [hash, local] {
             if let Some(owner) = self.owners.get_mut(&OsString::from(folder)) {

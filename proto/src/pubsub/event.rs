@@ -73,11 +73,7 @@ impl Event {
                 .set(name!("subscription"), state.map_or("none", SubscriptionState::name)),
         };
         let event = Element::builder("event", ns::PUBSUB_EVENT).append(event.build()).build();
-        let message = Element::builder("message", ns::CLIENT)
-            .set(name!("type"), MessageType::Headline.name())
-            .append(event)
-            .build();
-        Stanza::from_parts(Kind::Message(MessageType::Headline), Some(owner.clone().into()), None, message)
+        Stanza::message(MessageType::Headline, owner.clone(), None, [event])
     }
 }
 

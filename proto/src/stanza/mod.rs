@@ -1,5 +1,6 @@
 //! Stanzas (RFC 6120 §8): an immutable element with parsed addresses and type.
 
+mod build;
 pub mod error;
 mod forged;
 pub mod kind;

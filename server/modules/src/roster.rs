@@ -294,14 +294,13 @@ fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
 
 /// Creates a subscription stanza between bare JIDs, as servers send it (§3).
 pub(super) fn subscription_stanza(kind: SubscriptionKind, from: &BareJid, to: &BareJid) -> Stanza {
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.as_str()).build();
     let kind = match kind {
         SubscriptionKind::Subscribe => PresenceType::Subscribe,
         SubscriptionKind::Subscribed => PresenceType::Subscribed,
         SubscriptionKind::Unsubscribe => PresenceType::Unsubscribe,
         SubscriptionKind::Unsubscribed => PresenceType::Unsubscribed,
     };
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone().into()), Some(to.clone().into()), element)
+    Stanza::presence(kind, from.clone(), Some(to.clone().into()))
 }
 
 /// Returns the stanza error of RFC 6121 for a refused change.

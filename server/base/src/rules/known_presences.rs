@@ -4,10 +4,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use althing_proto::jid::{FullJid, Jid};
-use althing_proto::ns;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{PresenceType, Stanza};
 
 /// Maximum number of addresses that a session remembers.
 pub const MAX_SEEN: usize = 10_000;
@@ -104,9 +101,7 @@ impl Lost {
 /// The unavailable presence of a session that can no longer send it itself (RFC 6121 §4.5.2).
 #[must_use]
 pub fn unavailable(from: &FullJid, to: impl Into<Jid>) -> Stanza {
-    let kind = PresenceType::Unavailable;
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone().into()), Some(to.into()), element)
+    Stanza::presence(PresenceType::Unavailable, from.clone(), Some(to.into()))
 }
 
 #[cfg(test)]

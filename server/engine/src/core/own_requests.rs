@@ -33,11 +33,9 @@ use tokio::time::Instant;
 use althing_base::metrics::{NodeMetrics, OwnRequest};
 use althing_cluster::node_id::NodeId;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::time::Timestamp;
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::xml::Element;
 
 /// Maximum number of requests that wait for an answer. At the limit, [`TooMany`] is returned and nothing is sent.
 const MAX_PENDING: usize = 100_000;
@@ -139,12 +137,8 @@ impl Requests {
             self.shared.metrics.own_request(OwnRequest::Refused);
             return Err(TooMany);
         };
-        let iq = Element::builder("iq", ns::CLIENT)
-            .set(name!("type"), kind.name())
-            .set(name!("id"), format!("{}{number:x}", self.shared.prefix))
-            .append(payload)
-            .build();
-        let iq = Stanza::from_parts(Kind::Iq(kind), Some(from), Some(to), iq);
+        let id = format!("{}{number:x}", self.shared.prefix);
+        let iq = Stanza::iq(kind, &id, Some(from), Some(to), payload);
         let pending = PendingGuard { number, shared: Arc::clone(&self.shared) };
         Ok((iq, Answer { answer, pending, deadline: Instant::now() + answer_timeout }))
     }
@@ -238,6 +232,8 @@ impl Answer {
 #[cfg(test)]
 mod tests {
     use prometheus::Registry;
+
+    use althing_proto::ns;
 
     use super::*;
     use crate::core::pipeline::Effects;

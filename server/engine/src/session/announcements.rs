@@ -17,10 +17,7 @@ use tracing::warn;
 use althing_base::metrics::Dropped;
 use althing_cluster::task::CheckAnnouncement;
 use althing_proto::jid::Jid;
-use althing_proto::ns;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{PresenceType, Stanza};
 use althing_storage::{
     Announcement, LISTED_ANNOUNCEMENTS, ListAnnouncements, RecordAnnouncement, StorageError,
     WithdrawAnnouncement,
@@ -103,9 +100,7 @@ async fn write(node: &Arc<NodeContext>, change: RecordAnnouncement) -> Result<()
 
 /// Turns the row of a session into its unavailable presence.
 async fn withdraw(node: &Arc<NodeContext>, session: Announcement) -> Result<(), StorageError> {
-    let kind = PresenceType::Unavailable;
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    let presence = Stanza::from_parts(Kind::Presence(kind), Some(session.jid.clone().into()), None, element);
+    let presence = Stanza::presence(PresenceType::Unavailable, session.jid.clone(), None);
     let (xml, limits) = (presence.to_standalone().into(), sending::outbox_limits(node));
     for row in node.storage.run(WithdrawAnnouncement { session, xml, now: node.now(), limits }).await? {
         match row.number {

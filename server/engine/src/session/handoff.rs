@@ -18,11 +18,9 @@ use althing_cluster::routes::table::is_session;
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{GiveStream, TaskReply};
 use althing_proto::jid::FullJid;
-use althing_proto::ns;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stanza::{PresenceType, Stanza};
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamCondition;
-use althing_proto::xml::Element;
 
 use super::actor::Session;
 use super::ending;
@@ -311,7 +309,5 @@ async fn end(node: &Arc<NodeContext>, jid: FullJid, index: BindIndex) {
 
 /// An available presence, as the contacts may have it from the lost session.
 fn available(jid: &FullJid) -> Bytes {
-    let element = Element::builder("presence", ns::CLIENT).build();
-    let kind = Kind::Presence(PresenceType::Available);
-    Stanza::from_parts(kind, Some(jid.clone().into()), None, element).to_standalone().into()
+    Stanza::presence(PresenceType::Available, jid.clone(), None).to_standalone().into()
 }

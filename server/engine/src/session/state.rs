@@ -26,13 +26,10 @@ use althing_base::rules::published_presence::{Avatar, PresenceView};
 use althing_base::rules::{known_presences, published_presence};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid, Jid};
-use althing_proto::ns;
 use althing_proto::privacy::Kinds;
 use althing_proto::roster::{RosterItem, Subscription};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stream::error::StreamCondition;
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
 use althing_storage::ArchivePreferences;
 
 use super::state::roster_pushes::{Next, Pushes};
@@ -491,11 +488,7 @@ impl SessionState {
     /// An unavailable presence that the server creates for the session.
     #[must_use]
     pub fn unavailable(&self) -> Stanza {
-        let kind = Kind::Presence(PresenceType::Unavailable);
-        let element = Element::builder("presence", ns::CLIENT)
-            .set(name!("type"), PresenceType::Unavailable.name())
-            .build();
-        Stanza::from_parts(kind, Some(self.jid.clone().into()), None, element)
+        Stanza::presence(PresenceType::Unavailable, self.jid.clone(), None)
     }
 }
 

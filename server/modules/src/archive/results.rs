@@ -4,7 +4,7 @@ use althing_base::rules::own_xml;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::rsm;
-use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza::{MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
@@ -106,9 +106,7 @@ pub(crate) fn result_element(
 
 /// A message from the archive of `to` to this resource.
 pub(crate) fn message_to(to: &Jid, children: impl IntoIterator<Item = Element>) -> Stanza {
-    let element = Element::builder("message", ns::CLIENT).append_all(children).build();
-    let kind = Kind::Message(MessageType::Normal);
-    Stanza::from_parts(kind, Some(to.to_bare().into()), Some(to.clone()), element)
+    Stanza::message(MessageType::Normal, to.to_bare(), Some(to.clone()), children)
 }
 
 /// The JSON container of a message (XEP-0335).

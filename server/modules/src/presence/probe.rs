@@ -5,12 +5,11 @@ use std::sync::Arc;
 use althing_engine::core::effect::{Effect, UserEvent};
 use althing_engine::core::pipeline::{Outcome, Packet, View};
 use althing_engine::routing::presence::probes;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{PresenceType, Stanza};
+use althing_proto::xml::Element;
 use althing_storage::CheckPeer;
 
 /// Answers a probe to an account. If sessions are available, they answer it. Otherwise, contacts who may see the
@@ -46,7 +45,7 @@ pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) ->
         };
         // Any server can cause this answer. In the outboxes, it would use up the account's share for all servers.
         let is_unstored = kind == PresenceType::Unsubscribed && node.is_remote(&from);
-        let reply = answer(kind, &account, from);
+        let reply = Stanza::presence(kind, account.clone(), Some(from));
         let reply = if is_unstored { reply.with_child(Element::bare("no-store", ns::HINTS)) } else { reply };
         vec![Effect::Route(reply)]
     })
@@ -59,16 +58,11 @@ pub(super) fn of_session(packet: &Packet, view: &View<'_>) -> Outcome {
     Outcome::Done(answer.into_iter().collect())
 }
 
-fn answer(kind: PresenceType, from: &BareJid, to: Jid) -> Stanza {
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone().into()), Some(to), element)
-}
-
 #[cfg(test)]
 mod tests {
     use althing_engine::core::context::NodeContext;
     use althing_engine::core::pipeline::Pass;
-    use althing_proto::jid::FullJid;
+    use althing_proto::jid::{FullJid, Jid};
     use althing_proto::roster::{Direction, RosterChange, SubscriptionEvent, SubscriptionKind};
     use althing_storage::ChangeRoster;
 
@@ -77,12 +71,7 @@ mod tests {
     async fn answer_to(node: &Arc<NodeContext>, asker: &str) -> String {
         let account = BareJid::new("b@localhost").unwrap();
         let packet = Packet::new(
-            Stanza::from_parts(
-                Kind::Presence(PresenceType::Probe),
-                Some(Jid::new(asker).unwrap()),
-                Some(account.clone().into()),
-                Element::builder("presence", ns::CLIENT).set(name!("type"), "probe").build(),
-            ),
+            Stanza::presence(PresenceType::Probe, Jid::new(asker).unwrap(), Some(account.clone().into())),
             Pass::Account(account.clone()),
         );
         let view = View { node, session: None, now: node.now() };

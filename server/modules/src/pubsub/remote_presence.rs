@@ -157,8 +157,7 @@ fn submit(
         return;
     };
     // The queue does not keep the content of the presence, which can be large.
-    let (kind, element) = (Kind::Presence(PresenceType::Available), Element::bare("presence", ns::CLIENT));
-    let stanza = Stanza::from_parts(kind, Some(from.clone()), Some(owner.clone().into()), element);
+    let stanza = Stanza::presence(PresenceType::Available, from.clone(), Some(owner.clone().into()));
     let packet = Packet::new(stanza, Pass::Account(owner.clone()));
     let jid = from.clone();
     let work = async move {

@@ -494,11 +494,7 @@ impl Room {
 
     /// A message of the room itself.
     fn own_message(&self, kind: MessageType, children: impl IntoIterator<Item = Element>) -> Stanza {
-        let mut element = Element::builder("message", ns::CLIENT).append_all(children).build();
-        if kind != MessageType::Normal {
-            element.set(name!("type"), kind.name());
-        }
-        Stanza::from_parts(Kind::Message(kind), Some(self.jid.clone().into()), None, element)
+        Stanza::message(kind, self.jid.clone(), None, children)
     }
 
     /// Whether further requests have to wait for the next step.

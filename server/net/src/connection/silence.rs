@@ -13,10 +13,8 @@ use althing_engine::session::handle::{EndReason, SessionHandle};
 use althing_engine::session::outbox::{Entry, Outbox};
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, Stanza};
+use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::name;
 
 /// The next step for a silent client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,13 +102,9 @@ impl Silence {
 
 /// A ping for the client (XEP-0199). Nothing waits for its answer, because any data of the client counts as one.
 fn ping(to: &FullJid) -> Stanza {
-    let iq = Element::builder("iq", ns::CLIENT)
-        .set(name!("type"), IqType::Get.name())
-        .set(name!("id"), "are-you-there")
-        .append(Element::bare("ping", ns::PING))
-        .build();
     let from = Jid::from_parts(None, to.domain(), None);
-    Stanza::from_parts(Kind::Iq(IqType::Get), Some(from), Some(to.clone().into()), iq)
+    let ping = Element::bare("ping", ns::PING);
+    Stanza::iq(IqType::Get, "are-you-there", Some(from), Some(to.clone().into()), ping)
 }
 
 /// Sends a ping to a silent client, or ends its stream if it has not answered. Returns `false` if the stream ends.

@@ -26,9 +26,8 @@ use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, DomainRef, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::roster::Subscription;
-use althing_proto::stanza::{Kind, MessageType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::stanza::{MessageType, Stanza};
+use althing_proto::xml::Element;
 
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
@@ -240,13 +239,9 @@ pub async fn to_account(node: &NodeContext, account: &BareJid, text: &str) -> An
 }
 
 fn headline(from: &DomainRef, to: Option<Jid>, text: &str) -> Stanza {
-    let message = Element::builder("message", ns::CLIENT)
-        .set(name!("type"), MessageType::Headline.name())
-        .append(Element::builder("subject", ns::CLIENT).append("Announcement"))
-        .append(Element::builder("body", ns::CLIENT).append(text))
-        .build();
-    let from = Jid::from_parts(None, from, None);
-    Stanza::from_parts(Kind::Message(MessageType::Headline), Some(from), to, message)
+    let subject = Element::builder("subject", ns::CLIENT).append("Announcement").build();
+    let body = Element::builder("body", ns::CLIENT).append(text).build();
+    Stanza::message(MessageType::Headline, Jid::from_parts(None, from, None), to, [subject, body])
 }
 
 #[cfg(test)]

@@ -10,10 +10,7 @@ use serde::{Deserialize, Serialize};
 use althing_base::rules::delivery_rules::is_of_account;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
 
 /// The id of the pings that the server sends to a room for the session. The client does not get their answers.
 const ROOM_PING_ID: &str = "althing-room-ping";
@@ -139,6 +136,5 @@ pub fn is_room_ping_answer(stanza: &Stanza) -> bool {
 
 /// A presence without content.
 pub(crate) fn presence(kind: PresenceType, from: &Jid, to: &Jid) -> Stanza {
-    let element = Element::builder("presence", ns::CLIENT).set(name!("type"), kind.name()).build();
-    Stanza::from_parts(Kind::Presence(kind), Some(from.clone()), Some(to.clone()), element)
+    Stanza::presence(kind, from.clone(), Some(to.clone()))
 }

@@ -4,7 +4,7 @@
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::roster::RosterItem;
-use althing_proto::stanza::{IqType, Kind, Stanza};
+use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
@@ -139,13 +139,8 @@ pub(super) fn versioned_push(contact: &BareJid, item: Option<&RosterItem>, versi
             .build(),
     };
     let query = Element::builder("query", ns::ROSTER).set(name!("ver"), version).append(element);
-    let iq = Element::builder("iq", ns::CLIENT)
-        .set(name!("type"), IqType::Set.name())
-        .set(name!("id"), format!("push-{version}"))
-        .append(query)
-        .build();
     // A push without `from` is from the account (RFC 6120 §8.1.2.1).
-    Stanza::from_parts(Kind::Iq(IqType::Set), None, None, iq)
+    Stanza::iq(IqType::Set, &format!("push-{version}"), None, None, query.build())
 }
 
 /// §2.1.2: the item in the form for clients.

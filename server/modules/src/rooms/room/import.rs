@@ -150,9 +150,7 @@ impl ImportedRoom {
     pub fn set_vcard(&mut self, vcard: Element) -> Result<(), RoomImportError> {
         let avatar = Photo::find(&vcard).map(|photo| photo.hash());
         // The row has the request by which an owner has set the vCard.
-        let request = Element::builder("iq", ns::CLIENT).set(name!("type"), "set").set(name!("id"), "import");
-        let xml = Stanza::from_parts(Kind::Iq(IqType::Set), None, None, request.append(vcard).build())
-            .to_standalone();
+        let xml = Stanza::iq(IqType::Set, "import", None, None, vcard).to_standalone();
         if xml.len() > MAX_DOCUMENT_BYTES {
             return Err(RoomImportError::LargeVcard);
         }

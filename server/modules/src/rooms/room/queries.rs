@@ -211,13 +211,7 @@ impl Room {
     pub(super) fn avatar_presence(&self) -> Stanza {
         let photo = Element::builder("photo", ns::VCARD_UPDATE).append_all(self.settings.avatar.clone());
         let update = Element::builder("x", ns::VCARD_UPDATE).append(photo);
-        let presence = Element::builder("presence", ns::CLIENT).append(update).build();
-        Stanza::from_parts(
-            Kind::Presence(PresenceType::Available),
-            Some(self.jid.clone().into()),
-            None,
-            presence,
-        )
+        Stanza::presence(PresenceType::Available, self.jid.clone(), None).with_child(update.build())
     }
 
     fn describe(&self, sender: &Sender) -> Info {

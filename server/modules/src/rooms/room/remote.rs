@@ -13,8 +13,7 @@ use althing_proto::muc::Status;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::time::Timestamp;
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
+use althing_proto::xml::Element;
 
 use super::forwarding::DELIVERY_ERRORS;
 use super::occupants::{Cause, Occupant, Review};
@@ -297,14 +296,7 @@ impl Room {
 
 /// XEP-0199 §4.4.
 fn ping(room: &BareJid, client: &Jid, now: Timestamp) -> Stanza {
-    let element = Element::builder("iq", ns::CLIENT)
-        .set(name!("type"), IqType::Get.name())
-        .set(name!("id"), format!("{PING_ID}{}", now.as_millis()))
-        .append(Element::bare("ping", ns::PING));
-    Stanza::from_parts(
-        Kind::Iq(IqType::Get),
-        Some(room.clone().into()),
-        Some(client.clone()),
-        element.build(),
-    )
+    let id = format!("{PING_ID}{}", now.as_millis());
+    let ping = Element::bare("ping", ns::PING);
+    Stanza::iq(IqType::Get, &id, Some(room.clone().into()), Some(client.clone()), ping)
 }

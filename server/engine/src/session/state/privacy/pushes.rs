@@ -4,7 +4,7 @@ use althing_base::rules::privacy_rules::Rules;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::privacy::{BlockDelta, Lists};
-use althing_proto::stanza::{IqType, Kind, Stanza};
+use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
@@ -63,13 +63,7 @@ impl SessionState {
     }
 
     fn push(&self, id: &str, payload: Element) -> Effect {
-        let iq = Element::builder("iq", ns::CLIENT)
-            .set(name!("type"), IqType::Set.name())
-            .set(name!("id"), id)
-            .append(payload)
-            .build();
-        let to = self.jid().clone().into();
-        Effect::Deliver(Stanza::from_parts(Kind::Iq(IqType::Set), None, Some(to), iq))
+        Effect::Deliver(Stanza::iq(IqType::Set, id, None, Some(self.jid().clone().into()), payload))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use althing_proto::jid::{BareJid, DomainRef, FullJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, PresenceType, Stanza, StanzaCondition};
 use althing_proto::stream::server::Pair;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -130,10 +130,6 @@ fn removal(occupant: &Jid, to: &FullJid) -> Stanza {
 }
 
 fn room_ping(from: &FullJid, occupant: &Jid) -> Stanza {
-    let element = Element::builder("iq", ns::CLIENT)
-        .set(name!("type"), IqType::Get.name())
-        .set(name!("id"), ROOM_PING_ID)
-        .append(Element::bare("ping", ns::PING))
-        .build();
-    Stanza::from_parts(Kind::Iq(IqType::Get), Some(from.clone().into()), Some(occupant.clone()), element)
+    let ping = Element::bare("ping", ns::PING);
+    Stanza::iq(IqType::Get, ROOM_PING_ID, Some(from.clone().into()), Some(occupant.clone()), ping)
 }

@@ -135,8 +135,8 @@ fn error_condition(stanza: &Stanza) -> Option<StanzaCondition> {
         _ => return None,
     }
     let error = stanza.element().get_child("error", ns::CLIENT)?;
-    let condition = |name| StanzaCondition::ALL.iter().copied().find(|known| known.name() == name);
-    error.children().filter(|child| child.ns() == ns::STANZA_ERRORS).find_map(|child| condition(child.name()))
+    let mut conditions = error.children().filter(|child| child.ns() == ns::STANZA_ERRORS);
+    conditions.find_map(|child| StanzaCondition::from_name(child.name()))
 }
 
 /// The former name of [`storage_full`].

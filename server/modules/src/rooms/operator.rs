@@ -96,8 +96,7 @@ pub(super) fn with_condition(error: StanzaError) -> StanzaError {
 /// Reads a text of [`with_condition`].
 fn read_refusal(text: &str) -> Option<RoomError> {
     let (text, name) = text.strip_suffix(']')?.rsplit_once(" [")?;
-    let condition = *StanzaCondition::ALL.iter().find(|condition| condition.name() == name)?;
-    Some(RoomError::Refused { condition, text: text.to_owned() })
+    Some(RoomError::Refused { condition: StanzaCondition::from_name(name)?, text: text.to_owned() })
 }
 
 /// A change of a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.

@@ -123,8 +123,7 @@ impl PostRefusal {
             return Some(PostRefusal::Repeated);
         }
         let (name, text) = reason.split_once('\n')?;
-        let condition = StanzaCondition::ALL.iter().find(|condition| condition.name() == name)?;
-        Some(PostRefusal::Error(StanzaError::new(*condition, text)))
+        Some(PostRefusal::Error(StanzaError::new(StanzaCondition::from_name(name)?, text)))
     }
 }
 

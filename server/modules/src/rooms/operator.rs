@@ -474,6 +474,12 @@ pub async fn members(
     read_part(node, rows, after, limit, wire::decode).await
 }
 
+/// As [`members`], with all pages.
+pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Member>, RoomError> {
+    let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Affiliations)).await?;
+    rows.iter().map(|row| Ok(wire::decode(&row.value)?)).collect()
+}
+
 /// Up to `limit` occupants of a room, sorted by nickname.
 ///
 /// # Errors

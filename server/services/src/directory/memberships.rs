@@ -281,16 +281,9 @@ impl Round<'_> {
             }
             found => drop(found?),
         }
-        let (mut affiliations, mut after) = (BTreeMap::new(), None);
-        loop {
-            let part = operator::members(self.node, room, after, usize::MAX).await?;
-            let entries = part.entries.into_iter().filter(|member| member.affiliation != Affiliation::None);
-            affiliations.extend(entries.map(|member| (member.user, member.affiliation)));
-            after = part.next;
-            if after.is_none() {
-                return Ok(affiliations);
-            }
-        }
+        let mut members = operator::all_members(self.node, room).await?;
+        members.retain(|member| member.affiliation != Affiliation::None);
+        Ok(members.into_iter().map(|member| (member.user, member.affiliation)).collect())
     }
 
     async fn change_room(

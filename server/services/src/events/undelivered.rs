@@ -112,19 +112,12 @@ async fn absent_members(
     room: BareJid,
     messages: &[StanzaId],
 ) -> Result<Vec<AbsentMember>, RoomError> {
-    let (mut members, mut after) = (Vec::new(), None);
-    loop {
-        let page = operator::members(node, &room, after, usize::MAX).await?;
-        let users = page.entries.into_iter().filter(|member| member.affiliation >= Affiliation::Member);
-        let is_local = |user: &BareJid| user.node().is_some() && node.serves(user.domain().as_str());
-        members.extend(users.map(|member| member.user).filter(is_local));
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
+    let affiliated = operator::all_members(node, &room).await?;
+    let users = affiliated.into_iter().filter(|member| member.affiliation >= Affiliation::Member);
+    let is_local = |user: &BareJid| user.node().is_some() && node.serves(user.domain().as_str());
+    let mut members: Vec<_> = users.map(|member| member.user).filter(is_local).collect();
     let mut sessions = HashMap::<NodeId, HashMap<BindIndex, BareJid>>::new();
-    let mut has_more = !members.is_empty();
+    let (mut has_more, mut after) = (!members.is_empty(), None);
     while has_more {
         let page = operator::occupants(node, &room, after, usize::MAX).await?;
         let clients = page.entries.iter().flat_map(|occupant| &occupant.clients);

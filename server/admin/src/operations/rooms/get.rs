@@ -45,18 +45,11 @@ impl Operation for GetRoom {
     async fn run(self, call: &Call<'_>) -> Result<Room, Error> {
         let room = call.room(&self.room)?;
         let Overview { summary, subject, options } = operator::overview(call.node, &room).await?;
-        let (mut owners, mut members, mut after) = (Vec::new(), 0, None);
-        loop {
-            let listed = operator::members(call.node, &room, after, usize::MAX).await?;
-            for member in listed.entries {
-                members += usize::from(member.affiliation >= Affiliation::Member);
-                if member.affiliation == Affiliation::Owner {
-                    owners.push(member.user.into_inner());
-                }
-            }
-            after = listed.next;
-            if after.is_none() {
-                break;
+        let (mut owners, mut members) = (Vec::new(), 0);
+        for member in operator::all_members(call.node, &room).await? {
+            members += usize::from(member.affiliation >= Affiliation::Member);
+            if member.affiliation == Affiliation::Owner {
+                owners.push(member.user.into_inner());
             }
         }
         let (occupants, messages) = (summary.occupants, summary.messages);

@@ -82,6 +82,13 @@ pub struct Limit(pub usize);
 impl Limit {
     /// The largest limit.
     pub const MAX: usize = 500;
+
+    /// Shortens sorted `items` to one page. Returns its last item if more follow.
+    pub fn truncate<T>(self, items: &mut Vec<T>) -> Option<&T> {
+        let has_more = items.len() > self.0;
+        items.truncate(self.0);
+        items.last().filter(|_| has_more)
+    }
 }
 
 impl Default for Limit {

@@ -67,9 +67,7 @@ impl Operation for ListContacts {
         call.need_existing(&user).await?;
         let limit = u16::try_from(self.limit.0 + 1).unwrap_or(u16::MAX);
         let mut items = call.node.storage.ask(ListRosterItems { owner: user, after, limit }).await?;
-        let has_more = items.len() > self.limit.0;
-        items.truncate(self.limit.0);
-        let next = items.last().filter(|_| has_more).map(|item| item.jid.to_string());
+        let next = self.limit.truncate(&mut items).map(|item| item.jid.to_string());
         Ok(Page { items: items.into_iter().filter(|item| item.listed).map(Contact::from).collect(), next })
     }
 }

@@ -45,9 +45,7 @@ impl Operation for ListBlocks {
         let mut blocked: Vec<_> = list.blocked().map(|jid| jid.as_str()).filter(is_later).collect();
         blocked.sort_unstable();
         blocked.dedup();
-        let has_more = blocked.len() > self.limit.0;
-        blocked.truncate(self.limit.0);
-        let next = blocked.last().filter(|_| has_more).map(|last| (*last).to_owned());
+        let next = self.limit.truncate(&mut blocked).map(|last| (*last).to_owned());
         let items = blocked.into_iter().map(|address| BlockedAddress { address: address.to_owned() });
         Ok(Page { items: items.collect(), next })
     }

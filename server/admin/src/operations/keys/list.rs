@@ -31,9 +31,7 @@ impl Operation for ListKeys {
         let mut keys = call.node.storage.ask(ListApiKeys).await?;
         keys.retain(|key| self.after.as_ref().is_none_or(|after| key.name > *after));
         keys.sort_by(|a, b| a.name.cmp(&b.name));
-        let has_more = keys.len() > self.limit.0;
-        keys.truncate(self.limit.0);
-        let next = keys.last().filter(|_| has_more).map(|key| key.name.clone());
+        let next = self.limit.truncate(&mut keys).map(|key| key.name.clone());
         Ok(Page { items: keys.into_iter().map(Key::from).collect(), next })
     }
 }

@@ -29,9 +29,7 @@ impl Operation for ListBans {
         let (mut bans, now) = (call.node.storage.ask(althing_storage::ListBans).await?, call.node.now());
         bans.retain(|ban| ban.is_active(now) && self.after.as_ref().is_none_or(|after| ban.network > *after));
         bans.sort_by(|one, other| one.network.cmp(&other.network));
-        let has_more = bans.len() > self.limit.0;
-        bans.truncate(self.limit.0);
-        let next = bans.last().filter(|_| has_more).map(|ban| ban.network.clone());
+        let next = self.limit.truncate(&mut bans).map(|ban| ban.network.clone());
         Ok(Page { items: bans.into_iter().map(ListedBan::from).collect(), next })
     }
 }

@@ -98,14 +98,13 @@ impl Operation for ListUsers {
                 break;
             }
         }
-        let has_more = users.len() > self.limit.0;
-        users.truncate(self.limit.0);
+        let next = self.limit.truncate(&mut users).map(BareJid::to_string);
         let items = users.iter().map(|user| ListedUser {
             user: user.to_string(),
             disabled: disabled.contains(user),
             sessions: call.node.routes.locate_account(user).len(),
         });
         let items = items.filter(|item| self.disabled.is_none_or(|wanted| item.disabled == wanted));
-        Ok(Page { items: items.collect(), next: users.last().filter(|_| has_more).map(BareJid::to_string) })
+        Ok(Page { items: items.collect(), next })
     }
 }

@@ -62,9 +62,7 @@ impl Operation for ListWebhooks {
         let mut webhooks = all(call).await?;
         webhooks.retain(|webhook| self.after.as_ref().is_none_or(|after| webhook.name > *after));
         webhooks.sort_by(|a, b| a.name.cmp(&b.name));
-        let has_more = webhooks.len() > self.limit.0;
-        webhooks.truncate(self.limit.0);
-        let next = webhooks.last().filter(|_| has_more).map(|webhook| webhook.name.clone());
+        let next = self.limit.truncate(&mut webhooks).map(|webhook| webhook.name.clone());
         let (enabled, mut items) = (call.node.storage.ask(GetEventSwitch).await?, Vec::new());
         for webhook in webhooks {
             items.push(status_of(call, webhook, enabled).await?);

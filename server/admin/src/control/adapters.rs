@@ -26,7 +26,7 @@ use crate::operations::audit::Outcome::{Begun, Done, Pending, Step};
 use crate::operations::sessions::{Announce, EndSessions, ListSessions, Session, SessionTransport};
 use crate::operations::users::{self, PutUser, UserAction};
 use crate::operations::values::{Limit, Password, Progress};
-use crate::operations::{Error, ErrorKind, groups, invitations, parse_address, server};
+use crate::operations::{Error, groups, if_found, invitations, parse_address, server};
 use crate::telemetry::LogFilter;
 
 /// How long the answer waits for the deletion of an account. It is less than the timeout of the admin socket.
@@ -252,13 +252,6 @@ async fn change_user(gate: &Gate<'_>, put: PutUser) -> Result<Answer, Error> {
 /// Deletes an account, however long this takes.
 pub(super) async fn delete_user(gate: &Gate<'_>, user: String) -> anyhow::Result<Answer> {
     Ok(Answer::Done { changed: gate.run(users::DeleteUser { user }).await?.changed })
-}
-
-fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Returns one page of the session list.

@@ -139,6 +139,14 @@ impl From<ReadError> for Error {
     }
 }
 
+/// `None` in place of the error [`ErrorKind::NotFound`].
+pub(crate) fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 impl From<Error> for StanzaError {
     fn from(Error { kind, detail }: Error) -> Self {
         let condition = match kind {

@@ -47,6 +47,7 @@ pub use call::Call;
 pub(crate) use caller::OPERATOR_NAME;
 pub use caller::{Caller, Role, Scope};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
+pub(crate) use error::if_found;
 pub use error::{Error, ErrorKind};
 
 /// The operations of one subject.

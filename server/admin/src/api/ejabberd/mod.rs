@@ -26,7 +26,7 @@ use super::routes::malformed;
 use super::syntax::{CommandPath, basic_key};
 use super::{perform, read_body, responses};
 use crate::operations::values::{Limit, Page};
-use crate::operations::{Caller, Error, ErrorKind, Operation, Operations, parse_address};
+use crate::operations::{Caller, Error, ErrorKind, Operation, Operations, if_found, parse_address};
 use arguments::Arguments;
 
 /// The version of a request that names none.
@@ -160,14 +160,6 @@ impl Context {
     /// An answer that is one number. Version 0 gives it a name.
     fn number(&self, name: &str, number: impl Into<Value>) -> Value {
         if self.version == 0 { json!({ name: number.into() }) } else { number.into() }
-    }
-}
-
-/// `None` in place of the error [`ErrorKind::NotFound`].
-fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(None),
-        other => other.map(Some),
     }
 }
 

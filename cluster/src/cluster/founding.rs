@@ -8,6 +8,7 @@ use async_trait::async_trait;
 
 use super::{Cluster, ClusterError};
 use crate::blocking;
+use crate::durable::remove_folder;
 use crate::members::founder::{Founder, FounderStore, Init, InitError};
 use crate::members::{ClusterIdentity, GroupError, IdentityFile};
 use crate::raft::{GroupHandle, StoreGroup, StoreMachine};
@@ -37,12 +38,8 @@ fn discard_logs(dir: &Path) -> io::Result<()> {
         )));
     }
     for log in ["routes", "store"].map(|group| dir.join(group)) {
-        match std::fs::remove_dir_all(&log) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io::Error::new(error.kind(), format!("{}: {error}", log.display())));
-            }
-            _ => {}
-        }
+        remove_folder(&log)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", log.display())))?;
     }
     Ok(())
 }

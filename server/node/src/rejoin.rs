@@ -11,6 +11,7 @@ use tracing::warn;
 use althing_base::config::Config;
 use althing_cluster::cluster::MemberView;
 use althing_cluster::controller::MembershipState;
+use althing_cluster::durable::remove_folder;
 use althing_cluster::members::Seed;
 use althing_services::identity::{CLUSTER_DIRECTORY, Identity};
 use althing_storage::embedded;
@@ -73,10 +74,7 @@ pub(super) fn discard_if_marked(config: &Config) -> anyhow::Result<()> {
     );
     let discard = || -> io::Result<()> {
         for path in LOGS.map(|name| dir.join(name)) {
-            match fs::remove_dir_all(path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            remove_folder(&path)?;
         }
         File::open(&dir)?.sync_all()
     };

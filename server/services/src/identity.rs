@@ -1,14 +1,13 @@
 //! The identity of a node, stored in its data directory: a random id and a secret.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_base::config::{Backend, Config};
+pub use althing_cluster::members::identity::replace as write;
 use althing_cluster::members::{ClusterIdentity, IdentityFile};
 
 const FILE: &str = "identity";
@@ -94,17 +93,6 @@ fn random() -> anyhow::Result<[u8; BYTES]> {
     let mut bytes = [0; BYTES];
     ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system has no randomness to give");
     Ok(bytes)
-}
-
-/// Writes the file atomically. Only its owner can read it.
-pub fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all())
 }
 
 #[cfg(test)]

@@ -224,12 +224,8 @@ impl Database {
 pub fn discard(dir: &Path) -> Result<(), StorageError> {
     let lock = lock(dir, dir)?;
     for name in [keys::DIRECTORY, keys::FJALL_DIRECTORY, keys::COPY, keys::OLD] {
-        match std::fs::remove_dir_all(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io(&dir.join(name), "remove", &error));
-            }
-            _ => {}
-        }
+        let path = dir.join(name);
+        durable::remove_folder(&path).map_err(|error| io(&path, "remove", &error))?;
     }
     // Otherwise the missing rows would count as damage.
     let unused = File::open(dir)

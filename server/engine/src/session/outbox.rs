@@ -10,6 +10,7 @@
 
 mod carbon_copies;
 mod queue;
+mod sent_stanzas;
 mod stream_management;
 
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,4 @@
-//! Stream management (XEP-0198), as far as the pipeline and routing take part in it. `session/outbox/stream_management.rs` keeps
+//! Stream management (XEP-0198), as far as the pipeline and routing take part in it. `session/outbox/sent_stanzas.rs` keeps
 //! the stanzas that the client has not acknowledged.
 
 pub mod acknowledgements;

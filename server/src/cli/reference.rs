@@ -169,7 +169,7 @@ mod tests {
 
     use super::*;
 
-    const BEGIN: &str = "<!-- Made by `althing reference xeps`; `make fix` writes it anew. -->\n";
+    const BEGIN: &str = "<!-- Made by `althing reference xeps`; run `make fix` to regenerate it. -->\n";
     const END: &str = "<!-- End of what `althing reference xeps` made. -->";
 
     fn root() -> &'static Path {

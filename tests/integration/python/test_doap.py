@@ -14,7 +14,7 @@ RDF = "http://www.w3.org/1999/02/22-rdf-syntax-ns#"
 PARTIAL = set("0060 0106 0124 0163 0317 0356 0386 0388 0484 0492".split())
 
 HEAD = f"""<?xml version='1.0' encoding='UTF-8'?>
-<!-- Made from specifications.md; `make fix` writes it anew. -->
+<!-- Made from specifications.md; run `make fix` to regenerate it. -->
 <rdf:RDF xmlns:rdf='{RDF}' xmlns='http://usefulinc.com/ns/doap#' xmlns:xmpp='{XMPP}'>
   <Project xml:lang='en'>
     <name>Althing</name>

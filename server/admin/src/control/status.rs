@@ -23,7 +23,7 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
     /// Number of sessions in the route table, on all nodes.
     pub sessions: usize,
-    /// What the node is waiting for before it accepts clients, as text for the operator.
+    /// The reason why the node does not accept clients yet, as text for the operator.
     pub waiting_for: Option<String>,
     /// The target number of replicas. Null until all members run a release that records it.
     #[serde(default)]

@@ -51,6 +51,6 @@ pub struct Changed {
 /// The progress of a long-running operation. Repeat the request to poll it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Progress {
-    /// What the operation is waiting for. Null when it is complete.
+    /// The step that the operation is waiting for. Null when it is complete.
     pub waiting_for: Option<String>,
 }

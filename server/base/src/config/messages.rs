@@ -14,13 +14,13 @@ use super::section::{Described, Kind, section, words};
 use super::validate::{Finding, finding};
 
 words! {
-    /// What is archived for users who have not said what they want.
+    /// The archiving mode for users who have set no preference.
     ArchiveWhat {
         /// Everything.
         Always = "always",
         /// Nothing.
         Never = "never",
-        /// What has to do with contacts of the roster.
+        /// Messages to and from roster contacts.
         Roster = "roster",
     }
 }
@@ -36,7 +36,7 @@ impl From<ArchiveWhat> for ArchiveDefault {
 }
 
 words! {
-    /// What has happened to a message when it is acknowledged.
+    /// The state of a message when it is acknowledged.
     Durability {
         /// It is stored.
         Commit = "commit",
@@ -48,7 +48,7 @@ words! {
 section! {
     /// Acknowledgement of messages.
     Messages = "messages" {
-        /// What the acknowledgement of a message (XEP-0198) guarantees. `commit`: the message is stored, in a cluster on a
+        /// The guarantee behind a message acknowledgement (XEP-0198). `commit`: the message is stored, in a cluster on a
         /// quorum of replicas. `memory`: the server has received the message. It can be lost if the sender's node fails at
         /// that moment.
         durability: Durability = Durability::Commit;
@@ -59,7 +59,7 @@ section! {
     }
 }
 
-/// What is another for a domain.
+/// The overrides for one domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostMessages {
@@ -74,7 +74,7 @@ impl Described for Vec<HostMessages> {
 }
 
 impl Messages {
-    /// What the acknowledgement of a message means that is kept for `account`.
+    /// The durability of acknowledged messages for `account`.
     #[must_use]
     pub fn durability_for(&self, account: &BareJid) -> Durability {
         self.durability_of(account.domain().as_str())
@@ -116,7 +116,7 @@ section! {
     Archive = "archive" {
         /// Whether messages are archived for their senders and recipients.
         enabled: bool = true;
-        /// What is archived for users who have set no preference (XEP-0441): `always` (all messages), `never` (none),
+        /// The archiving mode for users who have set no preference (XEP-0441): `always` (all messages), `never` (none),
         /// or `roster` (messages with their contacts).
         default: ArchiveWhat = ArchiveWhat::Always;
         /// Retention period for archived messages, in days. 0: keep them forever.
@@ -220,7 +220,7 @@ fn days_before(now: Timestamp, days: u32) -> Timestamp {
 }
 
 impl Archive {
-    /// What has been kept for long enough at `now`.
+    /// The retention rules at `now`.
     #[must_use]
     pub fn sweep_rules(&self, now: Timestamp) -> SweepRules {
         SweepRules {
@@ -232,7 +232,7 @@ impl Archive {
 }
 
 impl Offline {
-    /// What may wait for one user.
+    /// The quota for the offline messages of one user.
     #[must_use]
     pub fn quota(&self) -> InboxQuota {
         InboxQuota { messages: self.messages, bytes: self.bytes }

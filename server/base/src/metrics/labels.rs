@@ -118,7 +118,7 @@ labels! {
         /// The address of the client is banned.
         Banned = "banned",
     }
-    /// What a stanza waits for before it is routed.
+    /// The stage at which a stanza waits before it is routed.
     pub AdmissionStage {
         /// The lookup of a recipient who has never logged in, in a directory or another source of accounts.
         Lookup = "lookup",

@@ -32,7 +32,7 @@ pub enum Brake {
     Except(BindIndex),
 }
 
-/// What the router needs of a stanza from another server or from a component.
+/// The routing context of a stanza from another server or from a component.
 #[derive(Debug, Clone, Copy)]
 pub struct ServerOrigin<'a> {
     /// Delays the acknowledgement of the stanza.

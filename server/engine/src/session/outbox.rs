@@ -390,7 +390,7 @@ impl Outbox {
 
     /// The position up to which the client has been sent everything that is due, in bytes.
     pub(super) fn read_position(&self) -> u64 {
-        // What is deferred for an inactive client does not drain.
+        // Stanzas that are deferred for an inactive client do not drain.
         if self.is_inactive() && !self.queue.borrow().is_due() { u64::MAX } else { self.drained.get() }
     }
 

@@ -14,7 +14,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 /// A mistaken `Retry-After`, such as a Unix time, must not stop a webhook permanently.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// What a failure says about the request.
+/// The likely cause of a failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The endpoint is unreachable, or wants fewer requests (RFC 6585 §4) and at least this delay. Smaller batches would not help.

@@ -19,7 +19,7 @@ pub struct Contact {
     pub name: Option<String>,
     /// The groups in which the user's clients show it.
     pub groups: Vec<String>,
-    /// Who sees whose presence.
+    /// The presence subscription.
     pub subscription: ContactSubscription,
     /// Whether the user's subscription request to the contact is pending.
     pub pending_out: bool,

@@ -36,7 +36,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<UnblockAddress>(),
 ];
 
-/// Who sees whose presence. With `to` the user sees the contact's presence, and with `from` the contact sees the user's.
+/// The presence subscription. With `to` the user sees the contact's presence, and with `from` the contact sees the user's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the schema stays a plain list of words")]

@@ -28,7 +28,7 @@ pub struct PutContact {
     pub name: Option<String>,
     /// All groups in which the user's clients show the contact. Unchanged if omitted.
     pub groups: Option<Vec<String>>,
-    /// Who sees whose presence. If omitted, it becomes `both` for a local contact and is unchanged for others.
+    /// The presence subscription. If omitted, it becomes `both` for a local contact and is unchanged for others.
     pub subscription: Option<ContactSubscription>,
     /// Changes only the user's roster, storing the subscription as given. The caller must keep the other side consistent.
     #[serde(default)]

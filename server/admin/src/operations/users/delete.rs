@@ -33,7 +33,7 @@ pub struct DeleteUser {
 pub struct UserDeletion {
     /// False if there was no such user.
     pub changed: bool,
-    /// What the deletion is waiting for. Null if the user is gone, and the name can be used again.
+    /// The step that the deletion is waiting for. Null if the user is gone, and the name can be used again.
     pub waiting_for: Option<String>,
 }
 

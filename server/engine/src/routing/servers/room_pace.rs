@@ -1,6 +1,6 @@
 //! Lets the stanzas of a remote server or a component wait in their stream until the recipient's mailbox has space for them.
 //!
-//! Nobody retries a refused room message or response, and the recipient would not notice the gap. So these stanzas wait while this
+//! A refused room message or response is not retried, and the recipient would not notice the gap. So these stanzas wait while this
 //! server is slow. They do not wait for a client that reads slowly, which would stall the stream for all other users: its outbox
 //! buffers them.
 

@@ -592,7 +592,7 @@ pub(super) fn is_incoming_call(stanza: &Stanza) -> bool {
     }
 }
 
-/// What a push notification for this stanza is about: a message that is stored for absent users, a text in a room, or a call. The
+/// The subject of a push notification for this stanza: a message that is stored for absent users, a text in a room, or a call. The
 /// copy of a message that another device has received (XEP-0280) counts like the message.
 pub(super) fn notified_message(stanza: &Stanza) -> Option<Stanza> {
     let message = match copied(stanza) {

@@ -42,7 +42,7 @@ impl OpenRequest {
     }
 }
 
-/// What the client's responses to `<r/>` show about its count.
+/// The state of the client's count, judged by its responses to `<r/>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientCount {
     /// It advances. It may be short of a request, because clients also acknowledge without being asked (§4).

@@ -74,11 +74,16 @@ upload:
 {{- end }}
 {{- end }}
 
+{{/* A key in TOML. An address needs quotes, unless the values have put them into its name. */}}
+{{- define "althing.tomlKey" -}}
+{{- ternary . (toJson .) (regexMatch `^([A-Za-z0-9_-]+|".*"|'.*')$` .) -}}
+{{- end }}
+
 {{/* A value in TOML. Helm's toToml is of no use here: it writes 512 from a values file as 512.0. */}}
 {{- define "althing.tomlValue" -}}
 {{- $parts := list -}}
 {{- if kindIs "map" . -}}
-{{- range $key, $value := . }}{{ $parts = append $parts (printf "%s = %s" $key (include "althing.tomlValue" $value)) }}{{ end -}}
+{{- range $key, $value := . }}{{ $parts = append $parts (printf "%s = %s" (include "althing.tomlKey" $key) (include "althing.tomlValue" $value)) }}{{ end -}}
 {{- printf "{ %s }" (join ", " $parts) -}}
 {{- else if kindIs "slice" . -}}
 {{- range . }}{{ $parts = append $parts (include "althing.tomlValue" .) }}{{ end -}}

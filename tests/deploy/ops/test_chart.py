@@ -3,6 +3,7 @@
 import copy
 import json
 import os
+import re
 import subprocess
 import tomllib
 
@@ -468,3 +469,33 @@ def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default,
         assert {"name": served["targetPort"], "containerPort": port} in container["ports"]
         rules = objects["NetworkPolicy", NAME]["spec"]["ingress"]
         assert [rule["from"] for rule in rules if {"protocol": "TCP", "port": "api"} in rule["ports"]] == [clients]
+
+
+def manual_examples():
+    """The TOML blocks of the manual: fenced ones, and indented ones that begin with a table header."""
+    fenced, indented = r"```toml\n((?s:.*?))```", r"\n\n(( {4,})\[\[?[a-z_.]+\]\]?(?: +#.*)?\n(?:\2.*\n|\n)+)"
+    for page in [ROOT / "README.md", ROOT / "k8s/README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
+        for match in (match for pattern in (fenced, indented) for match in re.finditer(pattern, page.read_text())):
+            yield page.name, match[1]
+
+
+def test_every_configuration_example_of_the_manual_can_be_written_as_values():
+    examples = list(manual_examples())
+    assert len(examples) > 35
+    for page, text in examples:
+        # Some examples continue the table before them.
+        config = tomllib.loads(text if re.search(r"^ *\[", text, re.MULTILINE) else f"[[sources.ldap]]\n{text}")
+        values = {"config": copy.deepcopy(config)}
+        if "enabled" in config.get("federation", {}):
+            values["federation"] = {"enabled": values["config"]["federation"].pop("enabled")}
+        rendered = configuration(render(values))
+        for section, keys in config.items():
+            # Unlike ==, JSON tells 1 from 1.0.
+            found = {key: rendered[section][key] for key in keys}
+            assert json.dumps(found, sort_keys=True) == json.dumps(keys, sort_keys=True), page
+
+
+def test_a_key_that_is_already_quoted_gets_no_more_quotes():
+    source = {"sync": {"rooms": {'"a@conference.example.org"': "cn=A"}}}
+    [rendered] = configuration(render({"config": {"sources": {"ldap": [source]}}}))["sources"]["ldap"]
+    assert rendered["sync"]["rooms"] == {"a@conference.example.org": "cn=A"}

@@ -76,14 +76,15 @@ pub(super) async fn delete_rosteritem(context: &Context, arguments: Arguments) -
     Ok(YES.into())
 }
 
-/// The domain of a group: its host, if that has such a group or the caller cannot use server-wide groups.
+/// The domain of a group: its host, if that is isolated or has such a group, or if the caller cannot use server-wide groups.
 async fn domain_of(context: &Context, name: &str, host: &str) -> Result<Option<String>, Error> {
     let node = &context.operations.node;
     context.caller.need_domain(parse_address(host)?.domain().as_str())?;
     let domain = parse_domain(host, &node.config().xmpp.domains)?.as_str().to_owned();
     let has_all = node.config().xmpp.domains.iter().all(|domain| context.caller.has_domain(domain));
     let key = GroupName { domain: Some(&domain), name }.key();
-    Ok((!has_all || has_group(node, &key).await?).then_some(domain))
+    let is_isolated = node.config().is_isolated(&domain);
+    Ok((!has_all || is_isolated || has_group(node, &key).await?).then_some(domain))
 }
 
 pub(super) async fn srg_create(context: &Context, mut arguments: Arguments) -> Answer {

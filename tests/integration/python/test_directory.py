@@ -11,7 +11,9 @@ from harness.api import API, Api, create_key
 from harness.directory_story import (
     DISABLED,
     PASSWORD,
+    ROOM,
     configuration,
+    is_admin,
     jid,
     play,
     populate,
@@ -24,7 +26,7 @@ from harness.endpoint import DOMAIN
 from harness.ldap import MockDirectory
 from harness.node import Node
 from harness.postgres import store_config
-from harness.sources import attempt, available
+from harness.sources import attempt, available, domains
 from harness.wait import until
 
 KEY = b"a shared secret of 32 characters"
@@ -46,6 +48,10 @@ def node(directory, tmp_path):
         with node:
             yield node
     assert PASSWORD not in node.log
+
+
+def contacts(api, user):
+    return {item["contact"]: item["groups"] for item in api.items(f"/v1/users/{user}/contacts")}
 
 
 def test_a_joiner_a_mover_and_a_leaver(directory, node):
@@ -90,18 +96,71 @@ def test_what_was_there_before_the_directory_is_neither_lost_nor_taken_over(dire
     node = Node(tmp_path, base)
     with node:
         api = Api(node)
-        for user in (jid("dan"), "kim@other.test"):
+        for user in (jid("dan"), jid("bot"), "kim@other.test"):
             api.put(f"/v1/users/{user}", {})
         node.run("group", "create", "Sales")
         node.run("group", "add", "Sales", "kim@other.test")
+        node.run("group", "create", "Support")
+        node.run("group", "add", "Support", jid("bot"))
     directory.lock("dan", True)
     node.configure(configuration(directory))
     with node:
-        assert any("users of another domain" in problem for problem in sync(node)["problems"])
+        assert sync(node)["problems"] == []
+        assert contacts(api, jid("ann")) == {jid("ben"): ["Sales"], jid("cat"): ["Sales"]}
+        assert contacts(api, jid("eve")) == {jid("bot"): ["Support"]}
         assert api.items("/v1/users/kim@other.test/contacts") == []
         assert api.get(f"/v1/users/{jid('dan')}")["disabled"]
         directory.lock("dan", False)
         assert attempt(node, jid("dan"), PASSWORD) == "success"
+
+
+def test_a_stopped_round_revokes_administrators_and_adds_none(directory, node):
+    interns = [f"intern{number}" for number in range(6)]
+    for name in interns:
+        directory.add_user(name, PASSWORD)
+    set_members(directory, "Chat admins", "ann", "ben", "cat")
+    sync(node)
+    clients = {name: available(node, jid(name), PASSWORD) for name in ("ann", "ben", "cat", "dan")}
+
+    def admins():
+        return [name for name, client in clients.items() if is_admin(client)]
+
+    until(lambda: admins() == ["ann", "ben", "cat"])
+    set_members(directory, "Chat admins", "ann", "cat", "dan")
+    for name in ("ann", *interns):
+        directory.delete(directory.user_dn(name))
+    assert "7 of 11 accounts" in sync(node, fails=True)["failure"]
+    until(lambda: admins() == ["cat"])
+
+
+def test_a_deleted_group_loses_its_room(directory, node):
+    api = Api(node)
+    sync(node)
+    assert room_members(api) == ["ann", "ben", "cat"]
+    directory.delete(directory.group_dn("Sales"))
+    assert "gets no members" in sync(node)["problems"][0]
+    assert room_members(api) == []
+    api.delete(f"/v1/rooms/{ROOM}")
+    sync(node)
+    assert api.request("GET", f"/v1/rooms/{ROOM}").error == "not-found"
+
+
+def test_searches_adapt_to_the_page_limit(directory, node):
+    for limit in (100, 0):
+        directory.page_limit = limit
+        assert sync(node)["users"] == 5
+
+
+def test_two_directories_have_their_own_groups_of_the_same_name(directory, tmp_path):
+    first = configuration(directory)
+    second = first[first.index("[[sources.ldap]]") :].replace(f'"{DOMAIN}"', '"other.test"')
+    with store_config() as store, Node(tmp_path, store + API + domains("other.test") + first + second) as node:
+        api = Api(node)
+        node.run("directory", "sync")
+        for domain in (DOMAIN, "other.test"):
+            assert contacts(api, f"dan@{domain}") == {f"eve@{domain}": ["Support"]}
+        assert "several domains" in node.run("group", "show", "Support", fails=True)
+        assert "eve@other.test" in node.run("group", "show", "Support", "--domain", "other.test")
 
 
 def test_the_next_round_asks_another_server(directory, node):

@@ -7,8 +7,9 @@ import secrets
 
 import pytest
 
-from harness.api import API, Api
+from harness.api import API, Api, create_key
 from harness.client import Client
+from harness.console import Console
 from harness.endpoint import DOMAIN
 from harness.node import Node, free_address
 from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
@@ -18,6 +19,8 @@ from harness.xmpp import PING, name, outcome
 MEMBERS = int(os.environ.get("ALTHING_GROUP_MEMBERS", "70"))
 # A client gets up to 64 pushes at once.
 CONFIG = f"""{API}
+xmpp.domains = ["{DOMAIN}", "a.test", "b.test"]
+invitations.enabled = true
 limits = {{ outbox_bytes = 65536, stanza_bytes = 65536, block_entries = 10, block_bytes = 4096, roster_items = 5 }}
 """
 ROSTER = "jabber:iq:roster"
@@ -214,3 +217,50 @@ def test_members_count_as_contacts_for_privacy_lists_and_personal_eventing(node)
     assert outcome(ben.client.ask("get", pubsub.format("<items node='n'/>"), ann.jid)) == "result"
     cat.roster()
     assert cat.available == set()
+
+
+def test_a_domain_manages_its_own_groups_and_sees_no_others(node):
+    scopes = ("--scope=users:read", "--scope=users:write")
+    a, b = (Api(node, create_key(node, "--domain", domain, *scopes)) for domain in ("a.test", "b.test"))
+    for api, domain in [(a, "a.test"), (b, "b.test")]:
+        for group in ("Sales", "x" * 128):
+            assert api.put(f"/v1/groups/{group}", {"domain": domain})["changed"]
+        for user in (f"ann@{domain}", f"ben@{domain}"):
+            api.put(f"/v1/users/{user}", {})
+            api.put(f"/v1/groups/Sales/members/{user}", {"domain": domain})
+    [contact] = a.items("/v1/users/ann@a.test/contacts")
+    assert (contact["contact"], contact["groups"]) == ("ben@a.test", ["Sales"])
+    assert a.get("/v1/users/ann@a.test")["groups"] == ["Sales"]
+    assert a.post("/v1/invitations", {"groups": ["Sales"]})["invitation"]["groups"] == ["Sales"]
+    listed = a.items("/v1/groups", domain="a.test", limit=1)
+    assert [(group["domain"], group["members"]) for group in listed] == [("a.test", 2), ("a.test", 0)]
+    assert a.get("/v1/groups", domain="a.test", after="\x1fb.test\x1fA")["items"] == []
+    for path in ("", "?domain=b.test", "/Sales", "/Sales?domain=b.test"):
+        assert a.request("GET", f"/v1/groups{path}").error == "forbidden"
+    assert a.request("GET", "/v1/groups/%1Fb.test%1FSales?domain=a.test").error == "invalid"
+    assert "belongs to a.test" in node.run("group", "add", "Sales", "ann@b.test", "--domain=a.test", fails=True)
+    assert node.rows("group", "list", "--domain=b.test")[0] == {"name": "Sales", "domain": "b.test", "members": 2}
+
+    console = Console(node)
+    assert "group=Sales&amp;domain=a.test" in console.get("/console/groups").text
+    assert "ben@a.test" in console.get("/console/groups", group="Sales", domain="a.test").text
+    assert console.post("/console/groups", task="delete", group="Sales", domain="a.test").status == 303
+    assert a.items("/v1/users/ann@a.test/contacts") == []
+    assert node.api.request("DELETE", "/v1/groups/Sales").error == "not-found"
+    assert len(b.items("/v1/users/ann@b.test/contacts")) == 1
+
+
+def test_a_domain_group_and_a_server_wide_group_share_a_roster_group(node):
+    ann, ben = Member(node), Member(node)
+    group = create_group(node, ann, ben)
+    node.run("group", "create", group, "--domain", DOMAIN)
+    node.run("group", "add", group, ann.jid, ben.jid, "--domain", DOMAIN)
+    ann.expect({ben: ("both", group)}, [ben])
+    # A changed item is stored.
+    item = f"<item jid='{ben.jid}' name='Ben'><group>{group}</group></item>"
+    ann.ask("set", f"<query xmlns='{ROSTER}'>{item}</query>")
+    node.run("group", "delete", group)
+    ann.expect({ben: ("both", group)}, [ben])
+    node.run("group", "delete", group, "--domain", DOMAIN)
+    ann.expect({ben: ("none",)}, [])
+    ben.expect({}, [])

@@ -1,9 +1,12 @@
 """Certificates as OpenSSL makes them for private use: self-signed, of version 1, or without an alternative name."""
 
+import contextlib
 import json
 import socket
+import socketserver
 import ssl
 import subprocess
+import threading
 
 import pytest
 
@@ -70,6 +73,8 @@ def files(tmp_path_factory):
     made.make("usurper", issuer="other", extensions=NAMED)
     made.make("past", "past", extensions=AUTHORITY, days=-1)
     made.make("orphan", issuer="past", extensions=NAMED)
+    made.make("barred", "barred", extensions=f"{AUTHORITY}\nextendedKeyUsage=codeSigning")
+    made.make("unfit", issuer="barred", extensions=NAMED)
     made.make("p521", curve="P-521")
     made.openssl("pkey -in user.key -outform DER -out user.der")
     made.openssl("pkey -in user.key -aes128 -passout pass:word -out user.locked")
@@ -156,6 +161,66 @@ def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
     assert "P-521" in check(["p521"], "", unsupported=True)[0]
 
 
+def is_accepted(files):
+    """Whether a node that trusts ca.pem begins to log in at a PostgreSQL port that presents chain.pem."""
+    context, logins = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    context.load_cert_chain(files.folder / "chain.pem", files.folder / "leaf.key")
+
+    def serve(connection, *_):
+        with contextlib.suppress(OSError):
+            connection.recv(8)
+            connection.sendall(b"S")
+            with context.wrap_socket(connection, server_side=True) as stream:
+                logins.append(b"user" in stream.recv(1000))
+                error = b"SFATAL\0C28P01\0Mno\0\0"
+                stream.sendall(b"E" + (len(error) + 4).to_bytes(4) + error)
+
+    with socketserver.TCPServer(("127.0.0.1", 0), serve) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        url = f"host={HOST} hostaddr=127.0.0.1 port={server.server_address[1]} user=chat dbname=chat"
+        url += f" sslmode=verify-full sslrootcert={files.folder}/ca.pem connect_timeout=20"
+        node = Node(files.folder / "node", f'storage = {{ backend = "postgres", url = "{url}" }}')
+        node.execute("check", "database", code=None)
+        server.shutdown()
+    return any(logins)
+
+
+def verdicts(files, trusted="root", sent="leaf middle", expired=None, **changes):
+    """Whether OpenSSL and a node accept a chain of three certificates, with these additional extensions."""
+    for name, issuer in [("root", None), ("middle", "root"), ("leaf", "middle")]:
+        subject, usual = (HOST, NAMED) if name == "leaf" else (name, AUTHORITY)
+        files.make(name, subject, issuer, f"{usual}\n{changes.get(name, '')}", days=-1 if name == expired else 9)
+    for file, names in [("ca.pem", trusted), ("chain.pem", sent)]:
+        (files.folder / file).write_text(files.text(*(f"{name}.crt" for name in names.split())))
+    verify = f"openssl verify -purpose sslserver -verify_hostname {HOST} -trusted ca.pem -untrusted chain.pem leaf.crt"
+    return subprocess.run(verify.split(), cwd=files.folder, capture_output=True).returncode == 0, is_accepted(files)
+
+
+@pytest.mark.parametrize(
+    ("is_valid", "chain"),
+    [
+        (True, {"root": f"{AUTHORITY},pathlen:1\ncertificatePolicies=critical,1.2.3"}),
+        (True, {"trusted": "middle root", "sent": "leaf", "root": f"nameConstraints=critical,permitted;DNS:{HOST}"}),
+        (True, {"trusted": "root middle", "sent": "leaf", "leaf": AUTHORITY}),
+        (False, {"middle": "keyUsage=digitalSignature"}),
+        (False, {"root": f"{AUTHORITY},pathlen:0"}),
+        (False, {"root": "extendedKeyUsage=clientAuth"}),
+        (False, {"root": "1.2.3.4=critical,ASN1:NULL"}),
+        (False, {"leaf": "keyUsage=cRLSign"}),
+        (False, {"leaf": "nsCertType=client"}),
+        (False, {"trusted": "root middle", "expired": "root"}),
+        (False, {"trusted": "middle root", "root": "nameConstraints=critical,permitted;DNS:other.test"}),
+    ],
+)
+def test_the_limits_in_a_chain_apply_as_in_openssl(tmp_path, is_valid, chain):
+    assert verdicts(Files(tmp_path), **chain) == (is_valid, is_valid)
+
+
+@pytest.mark.parametrize("trusted", ["middle", "leaf"])
+def test_unlike_in_openssl_a_chain_need_not_reach_its_root(tmp_path, trusted):
+    assert verdicts(Files(tmp_path), trusted) == (False, True)
+
+
 def features(node, files, name, version=ssl.TLSVersion.TLSv1_3, domain=HOST):
     """What the node offers to another server that has this certificate."""
     context = node.tls_context()
@@ -172,7 +237,7 @@ def features(node, files, name, version=ssl.TLSVersion.TLSv1_3, domain=HOST):
 
 
 def test_another_server_proves_its_domain_by_a_private_certificate_only_if_that_is_trusted(files, tmp_path):
-    (tmp_path / "partners.pem").write_text(files.text("first.crt", "self.crt", "other.crt", "past.crt"))
+    (tmp_path / "partners.pem").write_text(files.text("first.crt", "self.crt", "other.crt", "past.crt", "barred.crt"))
     config = 'federation = { enabled = true, listen = [], listen_tls = ["{address}:5270"], ca = "partners.pem" }'
     with Node(tmp_path, config) as node:
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
@@ -185,5 +250,6 @@ def test_another_server_proves_its_domain_by_a_private_certificate_only_if_that_
             ("self", "other.test", False),
             ("usurper", HOST, False),
             ("orphan", HOST, False),
+            ("unfit", HOST, False),
         ]:
             assert ("EXTERNAL" in features(node, files, name, domain=domain)) == is_proven, (name, domain)

@@ -186,9 +186,12 @@ def test_active_directory_with_postgres(tmp_path):
             assert "Domain Users" in Api(node).get(f"/v1/users/{jid('eve')}")["groups"]
 
 
-@pytest.mark.parametrize("limits", ["", f'limits dn.exact="cn=chat,{BASE}" size.prtotal=unlimited'])
+@pytest.mark.parametrize(
+    "limits",
+    ["", "size.prtotal=unlimited", "size.pr=10 size.prtotal=unlimited", "size=unlimited size.prtotal=disabled"],
+)
 def test_more_entries_than_a_page(tmp_path, limits):
-    with Slapd(tmp_path / "slapd", limits).running() as slapd:
+    with Slapd(tmp_path / "slapd", limits and f'limits dn.exact="cn=chat,{BASE}" {limits}').running() as slapd:
         populate(slapd)
         slapd.apply("".join(slapd.user(f"user{number}", PASSWORD) for number in range(1200)))
         slapd.delete(slapd.group_dn("Support"))

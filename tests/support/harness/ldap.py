@@ -79,7 +79,11 @@ class Handler(socketserver.StreamRequestHandler):
         paging = b""
         if controls:
             value = split(split(controls[0][1])[0][1])[-1][1]
-            first = int(split(split(value)[0][1])[1][1] or 0)
+            (_, size), (_, cookie) = split(split(value)[0][1])
+            if int.from_bytes(size) > self.server.page_limit:
+                yield result(0x65, 11)
+                return
+            first = int(cookie or 0)
             if first and self.server.has_one_page:
                 yield result(0x65, 4)
                 return
@@ -106,6 +110,8 @@ class MockDirectory(socketserver.ThreadingTCPServer):
         self.unlisted: set[str] = set()
         # Whether it closes each connection, and whether it refuses the second page of each search.
         self.is_down = self.has_one_page = False
+        # As in OpenLDAP, a request for a larger page fails.
+        self.page_limit = 1000
         self.source = {"servers": [f"ldap://127.0.0.1:{self.server_address[1]}"], "starttls": False, "base": BASE}
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 

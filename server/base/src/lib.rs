@@ -6,3 +6,5 @@ pub mod metrics;
 pub mod rules;
 pub mod runtime;
 pub mod tls;
+
+pub use althing_storage::signature_checks;

@@ -10,38 +10,8 @@ use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use althing_proto::hex::hex;
-
+pub use althing_storage::signature_checks;
 pub use althing_storage::x509::{algorithms, verify_tls12_signature, verify_tls13_signature};
-
-/// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
-/// both require them, and have no defaults.
-#[macro_export]
-macro_rules! signature_checks {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &rustls_pki_types::CertificateDer<'_>,
-            signature: &rustls::DigitallySignedStruct,
-        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $crate::tls::trust::verify_tls12_signature(message, certificate, signature)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &rustls_pki_types::CertificateDer<'_>,
-            signature: &rustls::DigitallySignedStruct,
-        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $crate::tls::trust::verify_tls13_signature(message, certificate, signature)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            $crate::tls::trust::algorithms().supported_schemes()
-        }
-    };
-}
-pub use crate::signature_checks;
 
 /// The certificates that a client accepts. The server also has to prove that it has the key.
 #[derive(Debug)]

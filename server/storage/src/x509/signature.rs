@@ -62,3 +62,32 @@ pub fn verify_tls13_signature(
 ) -> Result<HandshakeSignatureValid, Error> {
     verify_tls13_signature_with_raw_key(message, &public_key(certificate)?, signed, &algorithms())
 }
+
+/// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
+/// both require them, and have no defaults.
+#[macro_export]
+macro_rules! signature_checks {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls::pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            $crate::x509::verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls::pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            $crate::x509::verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            $crate::x509::algorithms().supported_schemes()
+        }
+    };
+}

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use althing_proto::sasl::{Hash, ScramKeys, Secret};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
+use althing_storage::{ImportedIdentity, UploadId};
 
 /// Where a record stands in the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +114,53 @@ pub enum Record {
     Group { name: String, members: Vec<String> },
     /// An uploaded file (XEP-0363). It ends the current owner.
     File(UploadedFile),
+    /// A whole domain, before all its data. Only Althing's own exports have this and the following records.
+    Domain(DomainSettings),
+    /// The identity of the account; `None` if it is unreadable. Only its credentials may precede it.
+    Identity(Option<ImportedIdentity>),
+    /// The account has been disabled since this time.
+    DisabledSince(Timestamp),
+    /// The state of the room besides its configuration. It follows the subject.
+    RoomState { secret: [u8; 32], is_managed: bool, subject_author: Option<String> },
+    /// The reason for the preceding affiliation, and the user's hats (XEP-0317) as URI and title.
+    MemberDetails { jid: String, reason: Option<String>, hats: Vec<(String, String)> },
+    /// Begins a node of a pubsub service. Its records are those of a PEP node.
+    ServiceNode { service: String, creator: Option<String> },
+    /// An item without a payload.
+    EmptyItem { node: String, id: String, published: Option<Timestamp>, publisher: Option<String> },
+    /// A shared roster group, with the domain that it belongs to, and the domains whose directories fill it.
+    ExportedGroup { name: String, domain: Option<String>, directories: Vec<String>, members: Vec<String> },
+    /// Begins an uploaded file whose content is in the source itself.
+    EmbeddedFile(EmbeddedFile),
+    /// The next part of that content.
+    FileChunk(Vec<u8>),
+}
+
+/// The settings of an exported domain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of `althing domain add`")]
+pub struct DomainSettings {
+    pub name: String,
+    pub rooms: Option<String>,
+    pub pubsub: Option<String>,
+    pub upload: Option<String>,
+    pub admins: Vec<String>,
+    pub retention_days: Option<u32>,
+    pub is_isolated: bool,
+}
+
+/// An uploaded file that keeps its id, and so the path of its URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of a stored upload")]
+pub struct EmbeddedFile {
+    pub owner: String,
+    pub id: UploadId,
+    pub name: String,
+    pub media_type: String,
+    pub size: u64,
+    pub uploaded: Timestamp,
+    pub expires: Option<Timestamp>,
+    pub is_lasting: bool,
 }
 
 /// A file whose URL ends with `/SECRET/NAME`.

@@ -245,7 +245,7 @@ concerns! {
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
-    imports since 4 { 340 Import, 341 CompleteKeys, 590 UpdateImport since 5 }
+    imports since 4 { 340 Import, 341 CompleteKeys, 590 UpdateImport since 5, 790 ExtendedImport since 6 }
         { 340 GetImportState, 341 GetMissingKeys, 342 CheckImportMarks, 590 ListImportMarks since 5 }
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
@@ -254,7 +254,7 @@ concerns! {
         320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters, 550 ChangeGroupMembers since 5,
         551 CreateDomainGroup since 6,
     }
-        { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5 }
+        { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5, 790 LoadUngroupedRoster since 6 }
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
     push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }

@@ -238,7 +238,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::UploadChecks { domains: futures_util::future::join_all(checks).await }
         }
         Request::ImportSettings => {
-            Answer::ImportSettings(Box::new(moving::ImportSettings::of(&gate.read_only().context.config())))
+            Answer::ImportSettings(Box::new(moving::ImportSettings::of_node(&gate.read_only().context)))
         }
     })
 }

@@ -8,18 +8,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use althing_base::config::Config;
+use althing_base::config::{Config, DomainService};
 use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms;
 use althing_services::missing_keys;
-use althing_storage::{Change, Command, ImportAction, ImportData, Imported, LifeCycle, Query};
+use althing_storage::{
+    Change, Command, ExtendedAction, ImportAction, ImportData, Imported, LifeCycle, Query,
+};
 
 use super::protocol::Answer;
 
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
 const RETRY_PERIOD: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The protocol version of [`ExtendedImport`](althing_storage::ExtendedImport), and of the queries that export its data.
+const EXTENSIONS_VERSION: u16 = 6;
 
 /// The parts of the configuration that an import depends on. The running node has to tell them, since its file may have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +60,43 @@ pub struct ImportSettings {
     pub pubsub_items: usize,
     /// `cluster.enabled`.
     pub is_cluster: bool,
+    /// The settings of each of `domains`. A node of an older release sends none.
+    #[serde(default)]
+    pub hosts: BTreeMap<String, HostSettings>,
+    /// Whether all nodes can export and import account identities, directory links and whole domains.
+    #[serde(default)]
+    pub has_extensions: bool,
+}
+
+/// The settings that move with a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostSettings {
+    /// The address of its room service, if that is enabled.
+    pub rooms: Option<String>,
+    /// The address of its pubsub service, if that is enabled.
+    pub pubsub: Option<String>,
+    /// The address of its upload service.
+    pub upload: Option<String>,
+    /// The accounts that administer only this domain.
+    pub admins: Vec<String>,
+    /// Its own retention period in days, if it has one.
+    pub retention_days: Option<u32>,
+    /// Whether it is isolated from the other domains.
+    pub is_isolated: bool,
+}
+
+impl HostSettings {
+    fn of(config: &Config, domain: &str) -> Self {
+        let host = config.host(domain);
+        HostSettings {
+            rooms: config.rooms_service(domain),
+            pubsub: config.pubsub_service(domain),
+            upload: Some(config.service_address(DomainService::Upload, domain)),
+            admins: host.map(|host| host.admins.clone()).unwrap_or_default(),
+            retention_days: host.and_then(|host| host.retention_days),
+            is_isolated: config.is_isolated(domain),
+        }
+    }
 }
 
 impl ImportSettings {
@@ -67,6 +108,8 @@ impl ImportSettings {
         let retention = |domain: &String| (domain.clone(), config.retention_days(domain));
         ImportSettings {
             retention_by_domain: domains.iter().chain(&room_domains).map(retention).collect(),
+            hosts: domains.iter().map(|name| (name.clone(), HostSettings::of(config, name))).collect(),
+            has_extensions: true,
             room_domains,
             domains,
             mechanisms: config.auth.mechanisms.clone(),
@@ -82,6 +125,28 @@ impl ImportSettings {
             pubsub_items: config.limits.pubsub_items,
             is_cluster: config.cluster.enabled,
         }
+    }
+
+    pub(super) fn of_node(node: &NodeContext) -> Self {
+        let has_extensions = node.storage.engine.has_version(EXTENSIONS_VERSION);
+        ImportSettings { has_extensions, ..Self::of(&node.config()) }
+    }
+
+    /// Adds a domain to these settings only, for a dry run.
+    pub fn add_host(&mut self, domain: &str, host: HostSettings) {
+        let days = host.retention_days.unwrap_or(self.retention_days);
+        let addresses = host.rooms.iter().cloned().chain([domain.to_owned()]);
+        self.retention_by_domain.extend(addresses.map(|address| (address, days)));
+        self.domains.push(domain.to_owned());
+        self.room_domains.extend(host.rooms.clone());
+        self.hosts.insert(domain.to_owned(), host);
+    }
+
+    /// Whether `address` is `domain` itself, or its room or pubsub service.
+    #[must_use]
+    pub fn is_part_of(&self, address: &str, domain: &str) -> bool {
+        let has = |host: &HostSettings| host.rooms.iter().chain(&host.pubsub).any(|own| own == address);
+        address == domain || self.hosts.get(domain).is_some_and(has)
     }
 
     /// Days after which the archived messages of one of `domains` or `room_domains` are deleted. 0: never.
@@ -103,7 +168,11 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 pub(super) fn is_for_import(query: &Query) -> bool {
     matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
-        || matches!(query, Query::ReadRoomRows(_) | Query::GetUploads(_))
+        || matches!(query, Query::ReadRoomRows(_) | Query::GetUploads(_) | Query::ListStoredDomains(_))
+        || matches!(
+            query,
+            Query::GetEntryLink(_) | Query::SummarizeAccounts(_) | Query::ListDirectoryGroups(_)
+        )
 }
 
 /// Answers a query of the store.
@@ -138,6 +207,13 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
             let outcomes = run(node, import.clone()).await?;
             (outcomes, import.updates.into_iter().map(|update| (update.owner, update.action)).collect())
         }
+        Command::ExtendedImport(extended) => {
+            let outcomes = run(node, extended.clone()).await?;
+            (
+                outcomes,
+                extended.import.updates.into_iter().map(|update| (update.owner, update.action)).collect(),
+            )
+        }
         _ => bail!("the change is no import"),
     };
     let mut disabled = Vec::new();
@@ -146,7 +222,8 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
         steps.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
     {
         match action {
-            ImportAction::Put(ImportData::Account { .. }) => {
+            ImportAction::Put(ImportData::Account { .. })
+            | ImportAction::Extended(ExtendedAction::Account { .. }) => {
                 tracing::info!(jid = %owner, "account imported by an operator")
             }
             ImportAction::Put(ImportData::Keys(_)) => has_keys = true,

@@ -184,7 +184,8 @@ impl Config {
     }
 
     /// The address of a service of `domain`, even if that service is off.
-    pub(super) fn service_address(&self, service: DomainService, domain: &str) -> String {
+    #[must_use]
+    pub fn service_address(&self, service: DomainService, domain: &str) -> String {
         self.host(domain).map_or_else(|| service.default_address(domain), |host| host.address(service))
     }
 

@@ -142,9 +142,20 @@ impl ImportedNodes {
         publisher: Option<Jid>,
         stamp: Option<Timestamp>,
     ) -> usize {
+        self.publish_xml(name, id, writer::to_string(payload, ns::CLIENT), publisher, stamp)
+    }
+
+    /// The same for a serialized payload, which is empty if the item has none.
+    pub fn publish_xml(
+        &mut self,
+        name: &str,
+        id: String,
+        payload: String,
+        publisher: Option<Jid>,
+        stamp: Option<Timestamp>,
+    ) -> usize {
         let (publisher, stamp) =
             (publisher.unwrap_or_else(|| self.owner.clone().into()), stamp.unwrap_or(self.now));
-        let payload = writer::to_string(payload, ns::CLIENT);
         let (bytes, node) = (payload.len(), self.node(name));
         let index = *node.indexes.entry(id.clone()).or_insert(node.items.len());
         let item = PubsubItem { id, publisher, stamp, payload: payload.into(), document_bytes: 0, number: 0 };

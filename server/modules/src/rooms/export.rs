@@ -1,23 +1,61 @@
 //! PURE: the stored settings of a room as XML, for `althing export`.
 
 use althing_proto::form::{Field, FieldKind, Form};
+use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::xml::Element;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
 
 use super::room::Settings;
+
+/// The settings of a room for an export.
+pub struct ExportedSettings {
+    /// The configuration as a form, and the subject if there is one.
+    pub elements: Vec<Element>,
+    /// Whether the room stays when it is empty.
+    pub is_persistent: bool,
+    /// Whether an application has created it.
+    pub is_managed: bool,
+    /// The secret from which its occupant ids are derived.
+    pub secret: [u8; 32],
+    /// The user who has set the subject.
+    pub subject_author: Option<BareJid>,
+}
+
+impl ExportedSettings {
+    /// Reads a stored row. `None` if the room is being destroyed.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn read(row: &[u8], with_password: bool) -> Result<Option<Self>, serde_json::Error> {
+        let settings: Settings = serde_json::from_slice(row)?;
+        if !settings.is_in_use() {
+            return Ok(None);
+        }
+        let fields = settings.options.form().fields.into_iter();
+        let fields = fields.filter(|field| with_password || field.kind != Some(FieldKind::TextPrivate));
+        let fields = fields.map(|field| Field { label: None, options: Vec::new(), ..field }).collect();
+        let subject = settings.subject.as_ref().map(|subject| {
+            Element::builder("subject", ns::CLIENT)
+                .set(name!("nick"), subject.address.resource().as_str())
+                .set(name!("stamp"), subject.stamp.to_xep0082())
+                .append(subject.text.as_str())
+                .build()
+        });
+        Ok(Some(ExportedSettings {
+            elements: [Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect(),
+            is_persistent: settings.options.is_persistent,
+            is_managed: settings.is_managed,
+            secret: settings.secret,
+            subject_author: settings.subject.map(|subject| subject.user),
+        }))
+    }
+}
 
 /// The configuration as a form without the password, and the subject if there is one. `None` if the room is being destroyed.
 ///
 /// # Errors
 /// The row is damaged.
 pub fn settings_elements(row: &[u8]) -> Result<Option<Vec<Element>>, serde_json::Error> {
-    let settings: Settings = serde_json::from_slice(row)?;
-    if !settings.is_in_use() {
-        return Ok(None);
-    }
-    let fields = settings.options.form().fields.into_iter();
-    let fields = fields.filter(|field| field.kind != Some(FieldKind::TextPrivate));
-    let fields = fields.map(|field| Field { label: None, options: Vec::new(), ..field }).collect();
-    let subject = settings.subject.map(|it| Element::builder("subject", ns::CLIENT).append(it.text).build());
-    Ok(Some([Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect()))
+    Ok(ExportedSettings::read(row, false)?.map(|settings| settings.elements))
 }

@@ -52,6 +52,16 @@ pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
+pub(super) fn attribute(element: &Element, name: &str) -> Outcome<String> {
+    let value = element.attr(name).filter(|value| !value.is_empty());
+    Ok(value.ok_or_else(|| format!("<{}> has no `{name}`", element.name()))?.to_owned())
+}
+
+pub(super) fn time(element: &Element, name: &str) -> Outcome<Option<Timestamp>> {
+    let invalid = || format!("`{name}` of <{}> is no time like 2026-01-31T12:00:00Z", element.name()).into();
+    element.attr(name).map(|text| Timestamp::from_xep0082(text.trim()).ok_or_else(invalid)).transpose()
+}
+
 pub(super) fn text_element(name: &str, namespace: &str, text: &str) -> Element {
     Element::builder(name, namespace).append(text).build()
 }

@@ -1,5 +1,6 @@
 //! Recognizes the data of other servers, and reads it as records.
 
+mod althing;
 mod ejabberd;
 mod elements;
 mod index;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use althing_proto::foreign::document::Document;
 use althing_proto::ns;
 use althing_proto::sasl::{Mechanism, Secret};
-use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 
 use percent_encoding::percent_decode_str;
 
-use super::elements::{self, Contact, EncodedKeys, into_client};
+use super::althing::{self, NAMESPACE as ALTHING};
+use super::elements::{self, Contact, EncodedKeys, attribute, into_client, time};
 use super::index::{Entry, Index};
 use super::output::{Failure, Outcome, Output};
 use super::profile::Profile;
@@ -32,8 +32,6 @@ const SCRAM: &str = "urn:xmpp:pie:0#scram";
 const ARCHIVE: &str = "urn:xmpp:pie:0#mam";
 /// §5.
 const XINCLUDE: &str = "http://www.w3.org/2001/XInclude";
-/// The namespace of the additions of `althing export` to a user.
-const ALTHING: &str = "urn:althing:export:0";
 /// The attributes that Prosody adds to a user.
 const PROSODY: &str = "http://prosody.im/protocol/extended-xep0227";
 /// Maximum number of open elements and included files, which are read by recursion.
@@ -177,6 +175,9 @@ enum Level {
         jid: String,
     },
     Affiliations,
+    /// The levels of Althing, which also has rooms: a node of a pubsub service, and an uploaded file.
+    ServiceNode,
+    Upload,
 }
 
 struct Input {
@@ -271,8 +272,8 @@ impl Walk {
                 }
                 self.read_element(input, &level, &tag, out)
             });
-            self.has_lost_node |=
-                outcome.is_err() && matches!(level, Level::User { .. } | Level::NodeSettings);
+            self.has_lost_node |= outcome.is_err()
+                && matches!(level, Level::User { .. } | Level::ServiceNode | Level::NodeSettings);
             out.settle(outcome)?;
             self.done +=
                 input.document.offset() - std::mem::replace(&mut input.counted, input.document.offset());
@@ -300,8 +301,8 @@ impl Walk {
             (Level::User { .. }, "query", ns::PRIVATE) => Ok(Level::Private),
             (Level::User { .. }, "offline-messages", FORMAT) => Ok(Level::Waiting),
             (Level::User { .. }, "archive", ARCHIVE) => Ok(Level::Archive),
-            (Level::User { .. }, "pubsub", ns::PUBSUB_OWNER) => Ok(Level::NodeSettings),
-            (Level::User { .. }, "pubsub", ns::PUBSUB) => Ok(Level::Nodes),
+            (Level::User { .. } | Level::ServiceNode, "pubsub", ns::PUBSUB_OWNER) => Ok(Level::NodeSettings),
+            (Level::User { .. } | Level::ServiceNode, "pubsub", ns::PUBSUB) => Ok(Level::Nodes),
             (Level::Nodes, "items", ns::PUBSUB) => self.begin_items(tag, out),
             (Level::Nodes, "archive", ARCHIVE) => Ok(Level::NodeHistory),
             (Level::Host(_), "muc", tigase::MUC) => {
@@ -309,14 +310,23 @@ impl Walk {
                 input.document.declare("xi", XINCLUDE);
                 Ok(Level::Rooms)
             }
-            (Level::Rooms, "room", FORMAT | tigase::MUC) => {
+            (Level::Server, "node", ALTHING) => {
+                (self.nodes, self.has_lost_node) = (HashSet::new(), false);
+                althing::service_node(tag).and_then(|node| out.put(node)).map(|()| Level::ServiceNode)
+            }
+            (Level::Host(_), "upload", ALTHING) => {
+                althing::file(tag).and_then(|file| out.put(file)).map(|()| Level::Upload)
+            }
+            (Level::Rooms, "room", FORMAT | tigase::MUC) | (Level::Server, "room", ALTHING) => {
                 self.has_room = false;
                 attribute(tag, "jid").map(|jid| Level::Room { jid })
             }
-            (Level::Room { .. }, name, _) if name != "config" && !self.has_room => {
+            (Level::Room { .. }, name, _) if !["config", "x"].contains(&name) && !self.has_room => {
                 Err("the room has no configuration before this data".into())
             }
-            (Level::Room { .. }, "affiliations", _) => Ok(Level::Affiliations),
+            (Level::Room { .. }, "affiliations", _) | (Level::Room { .. }, "query", ns::MUC_ADMIN) => {
+                Ok(Level::Affiliations)
+            }
             (Level::Room { .. }, "archive", ARCHIVE) => Ok(Level::Archive),
             // §5: deeper down, it can be data of the user.
             (Level::Server | Level::Host(_) | Level::User { .. } | Level::Rooms, "include", XINCLUDE) => {
@@ -411,7 +421,27 @@ impl Walk {
             (Level::User { .. }, "plain-credentials", tigase::PLAIN) => {
                 tigase::password(&document.complete()?)?
             }
-            (Level::User { .. }, "account", ALTHING) => return read_account(&document.complete()?, out),
+            (Level::User { .. }, "account", ALTHING) => {
+                return althing::read_account(document.complete().map_err(Failure::from), out);
+            }
+            (Level::Server, "domain", ALTHING) => {
+                // Without its settings, an isolated domain could be imported into an open one.
+                let domain = document.complete().map_err(Failure::from).and_then(|it| althing::domain(&it));
+                domain
+                    .map_err(|_| Failure::Fatal("<domain> is corrupt: export the domain again".to_owned()))?
+            }
+            (Level::Server, "group", ALTHING) => althing::group(&document.complete()?)?,
+            (Level::Upload, "chunk", ALTHING) => althing::file_chunk(&document.complete()?)?,
+            (Level::Room { jid }, "x", ns::DATA_FORMS) => {
+                let room = althing::room(jid, &document.complete()?)?;
+                self.has_room = true;
+                room
+            }
+            (Level::Room { .. }, "subject", FORMAT) => althing::subject(&document.complete()?)?,
+            (Level::Room { .. }, "state", ALTHING) => althing::room_state(&document.complete()?)?,
+            (Level::Affiliations, "item", ns::MUC_ADMIN) => {
+                return althing::read_member(&document.complete()?, out);
+            }
             (Level::User { .. }, "query", ns::PRIVACY) => return read_privacy(&document.complete()?, out),
             (Level::User { .. } | Level::Room { .. }, "vCard", ns::VCARD) => {
                 Record::Vcard(document.complete()?)
@@ -423,7 +453,7 @@ impl Walk {
             {
                 Record::SubscriptionRequest(into_client(document.complete()?, &PIE))
             }
-            (Level::Roster, "item", ns::ROSTER) => contact(&document.complete()?)?,
+            (Level::Roster, "item", ns::ROSTER) => return read_contact(&document.complete()?, out),
             (Level::Private, ..) => Record::Private(document.complete()?),
             (Level::Waiting, "message", FORMAT | ns::SERVER) => {
                 Record::Waiting { stamp: None, message: into_client(document.complete()?, &PIE) }
@@ -523,16 +553,6 @@ fn read_node_list(list: &Element, out: &mut Output<'_>) -> Outcome {
     })
 }
 
-fn attribute(element: &Element, name: &str) -> Outcome<String> {
-    let value = element.attr(name).filter(|value| !value.is_empty());
-    Ok(value.ok_or_else(|| format!("<{}> has no `{name}`", element.name()))?.to_owned())
-}
-
-fn time(element: &Element, name: &str) -> Outcome<Option<Timestamp>> {
-    let invalid = || format!("`{name}` of <{}> is no time like 2026-01-31T12:00:00Z", element.name()).into();
-    element.attr(name).map(|text| Timestamp::from_xep0082(text.trim()).ok_or_else(invalid)).transpose()
-}
-
 /// `[HASH,]STORED_KEY,SERVER_KEY,SALT,ITERATIONS`, which older versions of ejabberd write as the password.
 fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
     let values: Vec<&str> = values.split(',').collect();
@@ -544,11 +564,15 @@ fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
     EncodedKeys { hash, iterations, salt, stored_key, server_key }.to_record()
 }
 
-fn read_account(account: &Element, out: &mut Output<'_>) -> Outcome {
-    // Althing keeps both kinds of vCards, so a missing one stays missing.
-    out.profile = None;
-    out.put_all(matches!(account.attr("disabled"), Some("true" | "1")).then_some(Record::Disabled))?;
-    out.put_all(time(account, "created")?.map(Record::Created))
+/// An item that groups have changed contains the user's own version, if there is one. The imported groups add the rest again.
+fn read_contact(item: &Element, out: &mut Output<'_>) -> Outcome {
+    match item
+        .get_child("without-groups", ALTHING)
+        .map_or(Some(item), |own| own.get_child("item", ns::ROSTER))
+    {
+        Some(own) => out.put(contact(own)?),
+        None => out.omit("contacts from a shared roster group come with that group"),
+    }
 }
 
 /// §4.4. Openfire writes an empty group for a contact without groups.
@@ -579,22 +603,26 @@ fn read_privacy(query: &Element, out: &mut Output<'_>) -> Outcome {
 
 /// §4.10.2.
 fn item(node: &str, mut item: Element) -> Outcome<Record> {
-    Ok(Record::Item {
-        node: node.to_owned(),
-        id: attribute(&item, "id")?,
-        published: time(&item, "published")?,
-        publisher: item.attr("publisher").map(str::to_owned),
-        payload: item.unshift_child().ok_or("<item> has no payload")?,
-    })
+    let (node, id, published) = (node.to_owned(), attribute(&item, "id")?, time(&item, "published")?);
+    let publisher = item.attr("publisher").map(str::to_owned);
+    match item.unshift_child() {
+        Some(payload) => Ok(Record::Item { node, id, published, publisher, payload }),
+        // Only Althing writes the time, and its nodes can have such items (XEP-0060 §4.3).
+        None if published.is_some() => Ok(Record::EmptyItem { node, id, published, publisher }),
+        None => Err("<item> has no payload".into()),
+    }
 }
 
-/// §4.11. In the archive of a room, Tigase adds the attribute `sender`.
+/// §4.11. In the archive of a room, Tigase adds the attribute `sender`, and Althing `author`.
 fn archived(mut result: Element) -> Outcome<Record> {
     let mut forwarded = result.remove_child("forwarded", ns::FORWARD).ok_or("<result> has no <forwarded>")?;
     let delay = forwarded.get_child("delay", ns::DELAY).ok_or("<forwarded> has no <delay>")?;
     let stamp = time(delay, "stamp")?.ok_or("<delay> has no `stamp`")?;
     let message = forwarded.take_contents_as_children().find(|child| child.name() == "message");
     let message = into_client(message.ok_or("<forwarded> has no <message>")?, &[ns::FORWARD]);
-    let (id, author) = (result.attr("id").map(str::to_owned), result.attr("sender").map(str::to_owned));
+    let (id, author) = (
+        result.attr("id").map(str::to_owned),
+        result.attr("sender").or(result.attr("author")).map(str::to_owned),
+    );
     Ok(Record::Archived { id, stamp, author, message })
 }

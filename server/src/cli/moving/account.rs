@@ -72,6 +72,9 @@ pub(super) struct Account {
     credentials: Credentials,
     created: Option<Timestamp>,
     is_disabled: bool,
+    disabled_since: Option<Timestamp>,
+    /// Whether a directory checks its password.
+    pub(super) is_linked: bool,
     roster: BTreeMap<BareJid, RosterItem>,
     vcard: Option<Element>,
     /// The `<query/>` for each namespace.
@@ -97,6 +100,8 @@ impl Account {
             credentials: Credentials::default(),
             created: None,
             is_disabled: false,
+            disabled_since: None,
+            is_linked: false,
             roster: BTreeMap::new(),
             vcard: None,
             private: BTreeMap::new(),
@@ -143,6 +148,7 @@ impl Account {
             Record::Keys(hash, keys) => *self.credentials.keys_mut(hash) = checked_keys(hash, keys)?,
             Record::Created(time) => self.created = Some(time.min(context.now)),
             Record::Disabled => self.is_disabled = true,
+            Record::DisabledSince(time) => self.disabled_since = Some(time),
             _ if self.collected_bytes > MAX_COLLECTED_BYTES => {
                 let most = MAX_COLLECTED_BYTES >> 20;
                 return Err(Unusable::Skipped(format!(
@@ -219,6 +225,10 @@ impl Account {
                 let publisher = publisher.map(|jid| address(&jid, "the publisher")).transpose()?;
                 return Ok(self.nodes.publish(&node, id, &payload, publisher, published));
             }
+            Record::EmptyItem { node, id, published, publisher } => {
+                let publisher = publisher.map(|jid| address(&jid, "the publisher")).transpose()?;
+                self.nodes.publish_xml(&node, id, String::new(), publisher, published);
+            }
             _ => return Err("this data does not belong to an account".into()),
         }
         Ok(0)
@@ -259,28 +269,21 @@ impl Account {
             let NewDocument { content, note, words, shown } = vcard_document(&self.user, &vcard);
             ImportData::Document { name: ns::VCARD.to_owned(), content, note, words, shown }
         }));
-        let (mut nodes, left_out) = self.nodes.finish();
-        (0..left_out)
-            .for_each(|_| context.report.skip(context.origin, "the node has newer items, and keeps no more"));
-        for node in &mut nodes {
-            if let ImportData::Node { affiliations, .. } = node
-                && affiliations.len() > MAX_NODE_USERS
-            {
-                // Without a ban, its user could read the node.
-                affiliations.sort_by_key(|(_, affiliation)| *affiliation != Affiliation::Outcast);
-                let reason = format!("a PEP node has at most {MAX_NODE_USERS} affiliations");
-                affiliations
-                    .drain(MAX_NODE_USERS..)
-                    .for_each(|_| context.report.skip(context.origin, &reason));
-            }
-        }
-        data.extend(nodes);
+        data.extend(finish_nodes(self.nodes, context));
         data.push(ImportData::Standing {
             created: self.created,
-            disabled: self.is_disabled.then_some(context.now),
+            disabled: self.is_disabled.then_some(self.disabled_since.unwrap_or(context.now)),
         });
         data.extend((!self.credentials.is_empty()).then(|| ImportData::Keys(Box::new(self.credentials))));
         data
+    }
+
+    /// Only the nodes, for a pubsub service.
+    pub(super) fn into_nodes(self, context: &mut Context<'_>) -> Vec<ImportData> {
+        if self.nodes.most_items() > context.settings.pubsub_items {
+            context.report.warn("a node loses its oldest items with the next one: raise limits.pubsub_items");
+        }
+        finish_nodes(self.nodes, context)
     }
 
     /// Reports what the configuration of this server does not let the user keep or do.
@@ -290,7 +293,10 @@ impl Account {
         let can_log_in =
             mechanisms.any(|mechanism| mechanism.hash().is_none_or(|hash| self.credentials.has(hash)));
         let warnings = [
-            (self.credentials.is_empty(), "the source has no password: set one with `althing user passwd`"),
+            (
+                self.credentials.is_empty() && !self.is_linked,
+                "the source has no password: set one with `althing user passwd`",
+            ),
             (
                 !self.credentials.is_empty() && !can_log_in,
                 "the user cannot log in: add PLAIN or the mechanism of the old server to auth.mechanisms",
@@ -313,6 +319,23 @@ impl Account {
             .filter(|(applies, _)| *applies)
             .for_each(|(_, warning)| context.report.warn(warning));
     }
+}
+
+fn finish_nodes(nodes: ImportedNodes, context: &mut Context<'_>) -> Vec<ImportData> {
+    let (mut nodes, left_out) = nodes.finish();
+    (0..left_out)
+        .for_each(|_| context.report.skip(context.origin, "the node has newer items, and keeps no more"));
+    for node in &mut nodes {
+        if let ImportData::Node { affiliations, .. } = node
+            && affiliations.len() > MAX_NODE_USERS
+        {
+            // Without a ban, its user could read the node.
+            affiliations.sort_by_key(|(_, affiliation)| *affiliation != Affiliation::Outcast);
+            let reason = format!("a PEP node has at most {MAX_NODE_USERS} affiliations");
+            affiliations.drain(MAX_NODE_USERS..).for_each(|_| context.report.skip(context.origin, &reason));
+        }
+    }
+    nodes
 }
 
 fn checked_keys(hash: Hash, keys: ScramKeys) -> Result<ScramKeys, Unusable> {

@@ -2,6 +2,7 @@
 //!
 //! One page of one account is in memory at a time. The same data always gives the same bytes.
 
+mod domain;
 mod personal;
 mod rooms;
 
@@ -23,14 +24,16 @@ use althing_proto::form::{Field, Form, FormKind};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::pubsub::{MAX_ITEMS, NodeConfig};
+use althing_proto::roster::RosterItem;
 use althing_proto::sasl::{Credentials, Mechanism};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_storage::{
-    AccountStatus, ArchiveQuery, GetAccountStatus, GetArchivePreferences, GetInboxMessage, GetNodeOptions,
-    ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument,
-    LoadPrivacy, LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, WhichList,
+    AccountStatus, ArchiveQuery, GetAccountIds, GetAccountStatus, GetArchivePreferences, GetEntryLink,
+    GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes,
+    ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE, NodeName,
+    PubsubItem, PubsubNode, ReadArchive, ReadItems, WhichList,
 };
 
 use super::messages::{is_id_by, remove_children};
@@ -54,6 +57,9 @@ const ACCOUNTS_PER_PAGE: usize = 500;
 pub(in crate::cli) struct ExportArgs {
     #[command(flatten)]
     options: AccountOptions,
+    /// Only this domain, but all of it: settings, accounts, uploaded files, rooms, pubsub nodes and groups
+    #[arg(long, conflicts_with_all = ["user", "personal", "room", "rooms", "groups"], value_parser = BareJid::new)]
+    domain: Option<BareJid>,
     /// Only this account
     #[arg(long, value_name = "JID")]
     user: Option<String>,
@@ -95,13 +101,19 @@ struct Counts {
     accounts: u64,
     rooms: u64,
     groups: u64,
+    nodes: u64,
+    files: u64,
+    missing_files: u64,
+    /// Roster items that groups have added or changed.
+    group_contacts: u64,
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ending = |count: u64| if count == 1 { "" } else { "s" };
         write!(f, "{} account{}", self.accounts, ending(self.accounts))?;
-        let others = [(self.rooms, "room"), (self.groups, "group")];
+        let others =
+            [(self.rooms, "room"), (self.groups, "group"), (self.nodes, "pubsub node"), (self.files, "file")];
         let mut others = others.into_iter().filter(|(count, _)| *count > 0);
         others.try_for_each(|(count, noun)| write!(f, ", {count} {noun}{}", ending(count)))
     }
@@ -112,6 +124,13 @@ pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     ensure!(args.until.is_none() || args.since <= args.until, "--since is later than --until");
     let mut store = Store::open(&args.options)?;
     let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
+    if let Some(domain) = &args.domain {
+        store.require_extensions()?;
+        ensure!(
+            store.settings.hosts.contains_key(domain.as_str()),
+            "{domain} is not a domain of this server: `althing domain list` shows all"
+        );
+    }
     if let Some(user) = user.as_ref().filter(|_| args.personal) {
         return personal::export(args, store, user);
     }
@@ -124,7 +143,20 @@ pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
         written
     };
     note(format!("exported {counts}"));
-    store.close()
+    if !store.settings.has_extensions {
+        note(
+            "not exported: account ids, directory links, and which contacts come from groups; upgrade all nodes first",
+        );
+    } else if counts.group_contacts > 0 && counts.groups == 0 {
+        note("not exported: the shared roster groups that some contacts come from; --groups adds them");
+    }
+    store.close()?;
+    ensure!(
+        counts.missing_files == 0,
+        "the export is written, but lacks {} of the uploaded files",
+        counts.missing_files
+    );
+    Ok(())
 }
 
 /// Writes the document. Also returns the uploaded files that it names.
@@ -134,10 +166,12 @@ fn write_all(
     args: &ExportArgs,
     only: Option<&BareJid>,
 ) -> anyhow::Result<(Counts, Vec<UploadedFile>)> {
-    let has_all_accounts = only.is_none() && args.room.is_empty() && !args.rooms && !args.groups;
+    let has_all_accounts =
+        only.is_none() && args.domain.is_none() && args.room.is_empty() && !args.rooms && !args.groups;
     let kinds = [("accounts", has_all_accounts), ("rooms", args.rooms), ("groups", args.groups)];
     let kinds = kinds.into_iter().filter(|(_, is_exported)| *is_exported).map(|(kind, _)| kind.to_owned());
-    let targets = kinds.chain(only.into_iter().chain(&args.room).map(BareJid::to_string)).collect();
+    let targets =
+        kinds.chain(only.into_iter().chain(&args.room).chain(&args.domain).map(BareJid::to_string)).collect();
     // An older node does not know this request. After any other error, the first query fails too.
     drop(store.send(Request::ExportBegin { targets }));
     let (start, end) = (args.since, args.until);
@@ -145,6 +179,7 @@ fn write_all(
         store,
         out: Output { file: BufWriter::new(out), open: Vec::new() },
         is_personal: args.personal,
+        domain: args.domain.as_ref().map(BareJid::to_string),
         period: ArchiveQuery { start, end, limit: MAX_PAGE as u32, ..ArchiveQuery::default() },
         counts: Counts::default(),
         files: Vec::new(),
@@ -152,6 +187,11 @@ fn write_all(
     };
     writeln!(export.out.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
     export.out.start("server-data", PIE, &[])?;
+    if let Some(domain) = &args.domain
+        && let Some(host) = export.store.settings.hosts.get(domain.as_str()).cloned()
+    {
+        export.whole_domain(domain.as_str(), &host)?;
+    }
     if only.is_some() || has_all_accounts {
         export.accounts(only)?;
     }
@@ -159,7 +199,7 @@ fn write_all(
     if args.rooms {
         export.each_room(|export, room| export.room(room).map(drop))?;
     }
-    if args.groups {
+    if args.groups || has_all_accounts && export.store.settings.has_extensions {
         export.groups()?;
     }
     export.out.end()?;
@@ -236,6 +276,8 @@ struct Export<'a, 'o> {
     out: Output<'o>,
     /// Whether the export is meant for the user.
     is_personal: bool,
+    /// The only domain, which is exported as a whole.
+    domain: Option<String>,
     /// The query for the first page of an archive.
     period: ArchiveQuery,
     counts: Counts,
@@ -251,11 +293,19 @@ fn result(id: &str, stamp: Timestamp, stanza: Element) -> Element {
 }
 
 impl Export<'_, '_> {
+    fn includes(&self, domain: &str) -> bool {
+        self.domain.as_deref().is_none_or(|only| only == domain)
+    }
+
+    fn domains(&self) -> Vec<String> {
+        self.store.settings.domains.iter().filter(|domain| self.includes(domain)).cloned().collect()
+    }
+
     /// Writes all accounts, or `only` one.
     fn accounts(&mut self, only: Option<&BareJid>) -> anyhow::Result<()> {
         let domains = match only {
             Some(user) => vec![user.domain().as_str().to_owned()],
-            None => self.store.settings.domains.clone(),
+            None => self.domains(),
         };
         for domain in domains {
             self.out.start("host", PIE, &[("jid", &domain)])?;
@@ -293,8 +343,12 @@ impl Export<'_, '_> {
         }
         let mut account = Element::bare("account", EXTENSION);
         account.set(name!("created"), standing.account.created.to_xep0082());
-        if standing.disabled.is_some() {
+        if let Some(since) = standing.disabled {
             account.set(name!("disabled"), "true");
+            account.set(name!("disabled-since"), since.to_xep0082());
+        }
+        if self.store.settings.has_extensions && !self.is_personal {
+            self.add_identity(user, &mut account)?;
         }
         self.out.element(&account)?;
         self.roster(user)?;
@@ -310,7 +364,8 @@ impl Export<'_, '_> {
         }
         self.out.end_if_open("query")?;
         self.privacy_lists(user)?;
-        self.nodes(user)?;
+        let nodes = self.store.list(ListPubsubNodes::of(user))?;
+        self.nodes(user, &nodes)?;
         self.waiting_messages(user)?;
         if let Some(preferences) = self.store.ask(GetArchivePreferences { user: user.clone() })? {
             self.out.element(&write_archive_preferences(&preferences))?;
@@ -320,13 +375,64 @@ impl Export<'_, '_> {
             self.room_messages_of(user)?;
             self.files_of(user)?;
         }
-        Ok(self.out.end()?)
+        self.out.end()?;
+        if self.domain.is_some() {
+            self.embed_files(user)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the facts that tell the user from other holders of the name. Older releases ignore them inside `<account/>`.
+    fn add_identity(&mut self, user: &BareJid, account: &mut Element) -> anyhow::Result<()> {
+        if let Some(id) =
+            self.store.ask(GetAccountIds { users: vec![user.clone()] })?.pop().filter(|id| id.0 != 0)
+        {
+            account.set(name!("id"), id.0.to_string());
+        }
+        if let Some(link) = self.store.ask(GetEntryLink { user: user.clone() })? {
+            let digests: Vec<String> = link.profile.values.iter().map(u64::to_string).collect();
+            let entry = Element::builder("directory-entry", EXTENSION)
+                .set(name!("id"), STANDARD.encode(&link.entry))
+                .attr(name!("left").to_owned(), link.left.map(|time| time.to_xep0082()))
+                .set(name!("profile"), digests.join(" "));
+            account.append_child(entry.build());
+        }
+        Ok(())
+    }
+
+    /// The listed items as clients see them, for other servers. An item that groups have changed also has the user's own version.
+    fn contacts(&mut self, user: &BareJid, items: &[RosterItem]) -> anyhow::Result<Vec<Element>> {
+        let listed = items.iter().filter(|item| item.listed);
+        if self.is_personal || !self.store.settings.has_extensions {
+            return Ok(listed.map(item_element).collect());
+        }
+        let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
+        for contact in ungrouped.unsubscribed.iter().filter(|it| self.includes(it.domain().as_str())) {
+            note(format_args!(
+                "not exported: {user} no longer shares presence with {contact}; their group restores it on import"
+            ));
+        }
+        let mut elements = Vec::new();
+        for item in listed {
+            let own = ungrouped.items.get(&item.jid).filter(|own| own.listed);
+            if own == Some(item) || !self.includes(item.jid.domain().as_str()) {
+                elements.extend(own.map(item_element));
+                continue;
+            }
+            let mut element = item_element(item);
+            element.append_child(
+                Element::builder("without-groups", EXTENSION).append_all(own.map(item_element)).build(),
+            );
+            elements.push(element);
+            self.counts.group_contacts += 1;
+        }
+        Ok(elements)
     }
 
     /// §4.4, §4.9.
     fn roster(&mut self, user: &BareJid) -> anyhow::Result<()> {
         let items = self.store.ask(LoadRoster { owner: user.clone() })?.items;
-        let listed: Vec<Element> = items.iter().filter(|item| item.listed).map(item_element).collect();
+        let listed = self.contacts(user, &items)?;
         self.out.list("query", ns::ROSTER, &listed)?;
         for item in items {
             let Some(request) = item.pending_in else { continue };
@@ -365,8 +471,7 @@ impl Export<'_, '_> {
     }
 
     /// §4.10.
-    fn nodes(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let nodes = self.store.list(ListPubsubNodes::of(user))?;
+    fn nodes(&mut self, user: &BareJid, nodes: &[(String, PubsubNode)]) -> anyhow::Result<()> {
         if nodes.is_empty() {
             return Ok(());
         }
@@ -379,7 +484,7 @@ impl Export<'_, '_> {
         }
         self.out.end()?;
         self.out.start("pubsub", ns::PUBSUB, &[])?;
-        for (name, node) in &nodes {
+        for (name, node) in nodes {
             self.out.start("items", ns::PUBSUB, &[("node", name)])?;
             self.items(user, name, node)?;
             self.out.end()?;

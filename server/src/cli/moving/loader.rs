@@ -2,8 +2,11 @@
 //!
 //! One small batch is in progress at a time, so the changes of users wait for at most one of them.
 
+mod domains;
 mod files;
 mod groups;
+mod identity;
+mod rooms;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -19,9 +22,9 @@ use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
 use althing_services::missing_keys;
 use althing_storage::{
-    GetAccount, GetImportState, ImportAction, ImportData, ImportPlace, ImportState, ImportUpdate, Imported,
-    ListAccounts, ListImportMarks, MAX_IMPORT_ENTRIES, ReadRoomRows, RoomChange, RoomPart, UpdateImport,
-    import_digest,
+    EntryLink, ExtendedAction, GetAccount, GetImportState, GroupName, ImportAction, ImportData, ImportPlace,
+    ImportState, ImportUpdate, Imported, ImportedIdentity, ListAccounts, ListImportMarks, MAX_IMPORT_ENTRIES,
+    ReadRoomRows, RoomPart, UpdateImport, import_digest,
 };
 
 use super::ImportArgs;
@@ -35,8 +38,6 @@ use crate::cli::backup::{Progress, note};
 
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
 const BATCH_BYTES: usize = 48 << 10;
-/// Number of changed rows of a room in one entry.
-const ROOM_ROWS_PER_ENTRY: usize = 50;
 /// Number of accounts that are listed at a time.
 const ACCOUNTS_PER_PAGE: usize = 500;
 /// An archive is read again from this long before its last imported message, since the old server may store a message after later ones.
@@ -46,8 +47,6 @@ const NEVER: Timestamp = Timestamp::from_millis(253_402_300_799_999);
 
 const OTHER_SOURCE: &str = "it was imported from another kind of source, or by an earlier release: its password and other \
                             data are not replaced by newer ones";
-const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
-                            here. Bans stay";
 const DAMAGED: &str = "data that the source no longer has stays, because a part of the source cannot be used";
 
 /// The account or room whose records arrive.
@@ -56,6 +55,12 @@ struct Owner {
     origin: Origin,
     /// Whether it is on this server already.
     exists: bool,
+    /// The state of an account, until its identity is known. Nothing is stored before that.
+    undecided: Option<ImportState>,
+    /// The directory link that the account gets.
+    link: Option<EntryLink>,
+    /// Whether its profile here comes only from a directory, and gives way to the imported one.
+    overwrites: bool,
     earlier: Earlier,
     /// Whether some of its data could not be used. Missing data may then still be in the source.
     is_damaged: bool,
@@ -78,9 +83,17 @@ enum SkipReason {
     RoomDomain(String),
     #[error("an account with this name exists here: if it is the same person, import again with --merge")]
     AccountExists,
+    #[error(
+        "the account here belongs to another directory entry: if it is the same person, import again with --merge --only JID"
+    )]
+    OtherEntry,
+    #[error("the identity of the account is corrupt, so another person could get its data")]
+    UnreadableIdentity,
     #[error("a room with this address exists here: to replace it, destroy it and import again")]
     RoomExists,
-    #[error("it was deleted here after an earlier import: --only JID imports it again")]
+    #[error(
+        "it was deleted here after an earlier import: --only JID imports it again, and --only DOMAIN a whole domain"
+    )]
     Deleted,
 }
 
@@ -130,6 +143,13 @@ pub(super) struct Loader<'a> {
     progress: Progress,
     /// `None` if the records that arrive are not imported.
     owner: Option<Owner>,
+    /// The node or file whose records arrive instead.
+    service_node: Option<domains::ServiceNode>,
+    file: Option<files::IncomingFile>,
+    /// The domain that the source has as a whole.
+    moved_domain: Option<String>,
+    /// The digests of skipped accounts whose names may belong to other people here.
+    namesakes: HashSet<u64>,
     damage: Damage,
     batch: Batch,
     /// The addresses of `--only` that the source has.
@@ -179,6 +199,10 @@ impl<'a> Loader<'a> {
             report: Report::new(args.dry_run, args.verbose),
             progress: Progress::default(),
             owner: None,
+            service_node: None,
+            file: None,
+            moved_domain: None,
+            namesakes: HashSet::new(),
             damage: Damage::NotYet,
             batch: Batch::default(),
             found: BTreeSet::new(),
@@ -226,18 +250,6 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Makes the rooms that run read their rows again.
-    fn refresh_rooms(&mut self) -> anyhow::Result<()> {
-        for (room, origin) in std::mem::take(&mut self.changed_rooms) {
-            self.queue(
-                &room,
-                ImportAction::RoomRows(Vec::new()),
-                Note { origin, kind: None, effect: Effect::Known },
-            )?;
-        }
-        self.flush()
-    }
-
     /// Reports what the operator has to know of the import as a whole.
     fn warn_of_settings(&mut self) {
         let settings = &self.store.settings;
@@ -254,7 +266,7 @@ impl<'a> Loader<'a> {
         if self.report.total(Kind::WaitingMessages) > 0 && !settings.has_offline {
             self.report.warn("users do not get their waiting messages until offline.enabled is true");
         }
-        if self.report.total(Kind::Files) > 0 && settings.upload_days > 0 {
+        if self.report.total(Kind::Files) > 0 && settings.upload_days > 0 && self.moved_domain.is_none() {
             let days = settings.upload_days;
             self.report.warn(&format!(
                 "upload.expiry_days = {days} deletes imported files too, counted from their import; 0 keeps those that are \
@@ -270,13 +282,32 @@ impl<'a> Loader<'a> {
             Record::Group { name, members } => {
                 self.end_owner()?;
                 self.flush()?;
-                self.add_group(origin, &name, &members)
+                self.add_group(origin, GroupName { domain: None, name: &name }, &members, None)
             }
+            Record::ExportedGroup { name, domain, directories, members } => {
+                self.end_owner()?;
+                self.flush()?;
+                let name = GroupName { domain: domain.as_deref(), name: &name };
+                self.add_group(origin, name, &members, Some(&directories))
+            }
+            Record::Domain(domain) => self.end_owner().and_then(|()| self.add_domain(domain)),
+            Record::ServiceNode { service, creator } => {
+                self.end_owner()?;
+                self.begin_service_node(origin, &service, creator.as_deref());
+                Ok(())
+            }
+            Record::EmbeddedFile(file) => {
+                self.end_owner()?;
+                self.flush()?;
+                self.begin_file(origin, &file)
+            }
+            Record::FileChunk(bytes) => self.add_chunk(&bytes),
             Record::File(file) => {
                 self.end_owner()?;
                 self.flush()?;
                 self.add_file(origin, &file)
             }
+            record if self.service_node.is_some() => self.add_to_service_node(origin, record),
             record => self.add_to_owner(origin, record),
         }
     }
@@ -298,11 +329,12 @@ impl<'a> Loader<'a> {
             self.report.broken(origin, &format!("{:?} is no address", format!("{name}@{host}")));
             return Ok(());
         };
-        let (is_named, is_room) = (self.args.only.contains(&jid), config.is_some());
+        let (is_named, is_room) = (self.is_named(&jid), config.is_some());
         if !is_named && !self.args.only.is_empty() {
             return Ok(());
         }
-        self.found.extend(is_named.then(|| jid.clone()));
+        let domain = BareJid::from_parts(None, jid.domain());
+        self.found.extend(self.args.only.iter().filter(|only| **only == jid || **only == domain).cloned());
         self.accounts.extend((!is_room).then(|| digest_of(&jid)));
         self.report.owner = Some(jid.clone());
         let state = match self.select(&jid, is_room, is_named)? {
@@ -341,12 +373,18 @@ impl<'a> Loader<'a> {
             }
             None => Draft::Account(Box::new(Account::new(jid.clone(), now))),
         };
-        let mut owner =
-            Owner { jid, origin: origin.clone(), exists, earlier, is_damaged, archive: None, draft };
-        if !is_room {
-            self.begin_account(&mut owner, state, is_named)?;
-        }
-        self.owner = Some(owner);
+        self.owner = Some(Owner {
+            jid,
+            origin: origin.clone(),
+            exists,
+            undecided: (!is_room).then_some(state),
+            link: None,
+            overwrites: false,
+            earlier,
+            is_damaged,
+            archive: None,
+            draft,
+        });
         Ok(())
     }
 
@@ -355,26 +393,14 @@ impl<'a> Loader<'a> {
         Ok(Earlier::new(self.source, marks))
     }
 
-    fn begin_account(
-        &mut self,
-        owner: &mut Owner,
-        state: ImportState,
-        recreates: bool,
-    ) -> anyhow::Result<()> {
-        let (origin, domain) = (owner.origin.clone(), owner.jid.domain().as_str());
-        if state != ImportState::Imported {
-            let account = ImportData::Account { now: clock::now(), merges: self.args.merge, recreates };
-            return self.put(owner, &origin, account);
-        }
-        self.report.count(Kind::Accounts, Effect::Known);
-        if owner.earlier.own(&ImportPlace::Keys).is_none() {
-            if owner.earlier.has(&ImportPlace::Keys) {
-                self.report.warn(OTHER_SOURCE);
-            }
-        } else if self.continued.iter().all(|(known, _)| known != domain) {
-            self.continued.push((domain.to_owned(), origin));
-        }
-        Ok(())
+    /// Whether `--only` names this address or its domain.
+    fn is_named(&self, jid: &BareJid) -> bool {
+        let (settings, host) = (&self.store.settings, jid.domain().as_str());
+        self.args.only.iter().any(|only| only == jid || settings.is_part_of(host, only.as_str()))
+    }
+
+    fn is_selected(&self, jid: &BareJid) -> bool {
+        self.args.only.is_empty() || self.is_named(jid)
     }
 
     /// The state of this address on the server, or the reason to skip it.
@@ -394,7 +420,6 @@ impl<'a> Loader<'a> {
         }
         Ok(match self.store.ask(GetImportState { owner: jid.clone(), is_room })? {
             ImportState::Other if is_room => Err(SkipReason::RoomExists),
-            ImportState::Other if !self.args.merge => Err(SkipReason::AccountExists),
             ImportState::Deleted if !is_named => Err(SkipReason::Deleted),
             state => Ok(state),
         })
@@ -402,6 +427,19 @@ impl<'a> Loader<'a> {
 
     fn add_to_owner(&mut self, origin: &Origin, mut record: Record) -> anyhow::Result<()> {
         let (Some(mut owner), now) = (self.owner.take(), clock::now()) else { return Ok(()) };
+        match record {
+            Record::Identity(identity) if owner.undecided.is_some() => {
+                self.owner = self.begin_account(&mut owner, identity)?.then_some(owner);
+                return Ok(());
+            }
+            Record::Identity(ref identity) if *identity == Some(ImportedIdentity::default()) => {
+                self.owner = Some(owner);
+                return Ok(());
+            }
+            Record::Keys(..) | Record::Password(_) => {}
+            _ if self.begin_account(&mut owner, Some(ImportedIdentity::default()))? => {}
+            _ => return Ok(()),
+        }
         let is_archived = matches!(record, Record::Archived { .. });
         if let Record::Archived { stamp, .. } = &mut record {
             // A message from the future would never expire.
@@ -439,11 +477,14 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Whether an imported account was deleted here, and is not being imported again.
+    /// Whether an imported account was deleted here and is not being imported again, or its name belongs to another person.
     fn is_deleted(&mut self, user: &BareJid) -> anyhow::Result<bool> {
+        if self.namesakes.contains(&digest_of(user)) {
+            return Ok(true);
+        }
         let is_local = self.store.settings.domains.iter().any(|domain| domain == user.domain().as_str());
         Ok(is_local
-            && !self.args.only.contains(user)
+            && !self.is_named(user)
             && self.store.ask(GetImportState { owner: user.clone(), is_room: false })?
                 == ImportState::Deleted)
     }
@@ -486,64 +527,11 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Queues all data of a room but its messages, unless that is done. Returns `false` if the room is skipped.
-    fn begin_room(&mut self, owner: &mut Owner) -> anyhow::Result<bool> {
-        let Draft::Room(room) = &mut owner.draft else { return Ok(true) };
-        let data = match room.begin(clock::now()) {
-            Ok(data) if data.is_empty() => return Ok(true),
-            Ok(data) => data,
-            Err(unusable) => {
-                self.report_unusable(&owner.origin, unusable);
-                return Ok(false);
-            }
-        };
-        let (settings, members) = (room.rows.settings_digest()?, room.rows.members_digest());
-        let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
-        let origin = owner.origin.clone();
-        if let Some(earlier) = earlier(ImportPlace::RoomSettings).zip(earlier(ImportPlace::RoomMembers)) {
-            let mut changes =
-                if earlier.0 == settings { Vec::new() } else { room.rows.settings_changes()? };
-            if earlier.1 != members {
-                let stored = self.store.list(ReadRoomRows::new(&owner.jid, RoomPart::Affiliations))?;
-                changes.extend(room.rows.member_changes(stored.iter().map(|row| &row.value[..]))?);
-            }
-            if earlier != (settings, members) {
-                self.report.warn(CHANGED_ROOM);
-            }
-            if !self.change_room(owner, changes)? || earlier == (settings, members) {
-                return Ok(true);
-            }
-        } else {
-            data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
-            if owner.earlier.has(&ImportPlace::RoomMembers) {
-                self.report.warn(OTHER_SOURCE);
-                return Ok(true);
-            }
-        }
-        self.mark(owner, ImportPlace::RoomSettings, settings)?;
-        self.mark(owner, ImportPlace::RoomMembers, members).map(|()| true)
-    }
-
-    /// Queues the changes of a room that was imported before. Returns `false` if some are held back.
-    fn change_room(&mut self, owner: &Owner, mut changes: Vec<RoomChange>) -> anyhow::Result<bool> {
-        let all = changes.len();
-        changes.retain(|change| {
-            !(owner.is_damaged && matches!(change, RoomChange::Affiliation { value: None, .. }))
-        });
-        if changes.len() < all {
-            self.report.warn(DAMAGED);
-        }
-        self.report.count(Kind::Rooms, if changes.is_empty() { Effect::Known } else { Effect::Changed });
-        for part in changes.chunks(ROOM_ROWS_PER_ENTRY) {
-            let note = Note { origin: owner.origin.clone(), kind: None, effect: Effect::Changed };
-            self.queue(&owner.jid, ImportAction::RoomRows(part.to_vec()), note)?;
-            self.batch.existing.insert(owner.jid.clone());
-        }
-        Ok(changes.len() == all)
-    }
-
     fn end_owner(&mut self) -> anyhow::Result<()> {
+        self.end_service_node()?;
+        self.end_file();
         if let Some(mut owner) = self.owner.take()
+            && self.begin_account(&mut owner, Some(ImportedIdentity::default()))?
             && self.begin_room(&mut owner)?
         {
             self.end_account(&mut owner)?;
@@ -567,6 +555,7 @@ impl<'a> Loader<'a> {
         let Draft::Account(account) = &mut owner.draft else { return Ok(()) };
         let (now, salt, origin) = (clock::now(), random()?, owner.origin.clone());
         let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
+        account.is_linked = owner.link.is_some();
         let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);
         if had_password && !account.has_password() && self.coverage.has_all_accounts && !owner.is_damaged {
             // The old server has deleted the account, but not all of its data.
@@ -604,7 +593,8 @@ impl<'a> Loader<'a> {
         if is_held_back {
             self.report.warn(DAMAGED);
         }
-        data.into_iter().try_for_each(|data| self.put(owner, &origin, data))
+        data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
+        self.update_link(owner)
     }
 
     /// Disables the accounts whose passwords an earlier import has brought from this source, and that it no longer has.
@@ -648,8 +638,7 @@ impl<'a> Loader<'a> {
     /// Queues data of an owner, unless an earlier import has brought the same.
     fn put(&mut self, owner: &mut Owner, origin: &Origin, data: ImportData) -> anyhow::Result<()> {
         let kind = Kind::of(&data);
-        let is_known =
-            owner.exists && matches!(kind, Some(Kind::Accounts | Kind::Rooms)) && self.args.dry_run;
+        let is_known = owner.exists && kind == Some(Kind::Rooms) && self.args.dry_run;
         let effect = if is_known { Effect::Known } else { owner.earlier.compare(&data) };
         if effect == Effect::Known {
             kind.into_iter().for_each(|kind| self.report.count(kind, effect));
@@ -658,7 +647,11 @@ impl<'a> Loader<'a> {
             self.report.skip(origin, &format!("{kind}: larger than this server stores"));
             owner.archive = None;
         } else {
-            self.queue(&owner.jid, ImportAction::Put(data), Note { origin: origin.clone(), kind, effect })?;
+            let action = match owner.overwrites && matches!(kind, Some(Kind::Vcards | Kind::PepNodes)) {
+                true => ImportAction::Extended(ExtendedAction::Overwrite(data)),
+                false => ImportAction::Put(data),
+            };
+            self.queue(&owner.jid, action, Note { origin: origin.clone(), kind, effect })?;
             if owner.exists {
                 self.batch.existing.insert(owner.jid.clone());
             }
@@ -740,7 +733,7 @@ impl<'a> Loader<'a> {
 
     /// With `--only`, the data of others is of no interest.
     fn is_of_interest(&self) -> bool {
-        self.args.only.is_empty() || self.owner.is_some()
+        self.args.only.is_empty() || self.owner.is_some() || self.service_node.is_some()
     }
 }
 

@@ -4,7 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `loader.rs` | decides which accounts and rooms are imported, and sends their data in batches |
-//! | `loader/` | the same for shared groups and uploaded files |
+//! | `loader/` | the same for domains, account identities, rooms, shared groups and uploaded files |
 //! | `earlier.rs` | PURE: finds what the source has changed since an earlier import |
 //! | `account.rs` | PURE: checks the records of an account, and converts them for the store |
 //! | `room.rs` | PURE: the same for a room |
@@ -55,7 +55,7 @@ pub(super) struct ImportArgs {
     /// Merge data into existing accounts, which keep their passwords and current data
     #[arg(long)]
     merge: bool,
-    /// Only this account or room, even if it was deleted after an earlier import; can be repeated
+    /// Only this account, room or domain, even if it was deleted after an earlier import; can be repeated
     #[arg(long, value_name = "JID", value_parser = BareJid::new)]
     only: Vec<BareJid>,
     /// Skip messages older than archive.retention_days, instead of stopping at the first one

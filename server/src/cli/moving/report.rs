@@ -24,6 +24,7 @@ const MAX_TEXT_CHARS: usize = 400;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
+    Domains,
     Accounts,
     Passwords,
     Contacts,
@@ -38,6 +39,8 @@ pub(super) enum Kind {
     ArchivedMessages,
     Rooms,
     RoomMessages,
+    PubsubNodes,
+    PubsubItems,
     GroupMembers,
     Files,
 }
@@ -80,6 +83,7 @@ impl Kind {
 
     pub(super) const fn name(self) -> &'static str {
         match self {
+            Kind::Domains => "domains",
             Kind::Accounts => "accounts",
             Kind::Passwords => "passwords",
             Kind::Contacts => "contacts",
@@ -94,6 +98,8 @@ impl Kind {
             Kind::ArchivedMessages => "archived messages",
             Kind::Rooms => "rooms",
             Kind::RoomMessages => "messages in rooms",
+            Kind::PubsubNodes => "pubsub nodes",
+            Kind::PubsubItems => "pubsub items",
             Kind::GroupMembers => "members of groups",
             Kind::Files => "uploaded files",
         }

@@ -12,6 +12,8 @@ use super::messages::{Message, SameTime, Unusable, address};
 
 /// Maximum number of affiliations: the highest value of `rooms.affiliations`.
 const MAX_AFFILIATIONS: usize = 100_000;
+/// Maximum size of the reason and the hats of one member, in bytes.
+const MAX_DETAILS_BYTES: usize = 16 << 10;
 
 /// A room that is being read.
 pub(super) struct Room {
@@ -93,6 +95,21 @@ impl Room {
             Record::Subject { text, nick, stamp } => {
                 self.rows.set_subject(text, nick.as_deref(), stamp.unwrap_or(context.now))?;
             }
+            Record::RoomState { secret, is_managed, subject_author } => {
+                let author = subject_author.map(|jid| address(&jid, "the author")).transpose()?;
+                self.rows.restore_state(secret, is_managed, author.map(|jid| jid.into_bare()));
+            }
+            Record::MemberDetails { jid, reason, hats } => {
+                let texts = hats.iter().flat_map(|(uri, title)| [uri, title]).chain(&reason);
+                if texts.map(String::len).sum::<usize>() > MAX_DETAILS_BYTES {
+                    return Err("the reason and the hats of the member are too long".into());
+                }
+                if !self.rows.describe_member(&address(&jid, "the affiliated")?.into_bare(), reason, hats) {
+                    return Err(Unusable::Skipped(
+                        "hats and nicknames of users without an affiliation are not imported".to_owned(),
+                    ));
+                }
+            }
             Record::Vcard(vcard) => self.rows.set_vcard(vcard)?,
             _ => return Err("this data does not belong to a room".into()),
         }
@@ -104,7 +121,7 @@ impl Room {
         if std::mem::replace(&mut self.is_begun, true) {
             return Ok(Vec::new());
         }
-        if !self.rows.has_members() {
+        if !self.rows.has_members() && !self.rows.is_moved() {
             return Err(Unusable::Skipped("the room has no owner, admin or member".to_owned()));
         }
         let rows =

@@ -1,14 +1,15 @@
 //! Access to the store for an import or export: through the running node, or directly if a single server is not running.
 
 use actix_rt::SystemRunner;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use althing_admin::control::groups::{GroupAnswer, GroupRequest};
 use althing_admin::control::moving::ImportSettings;
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::domains::PutDomain;
 use althing_proto::jid::BareJid;
 use althing_storage as storage;
-use althing_storage::{Asked, Command, DiskFile, Imported, Paged, Query, UpdateImport};
+use althing_storage::{Asked, Command, DiskFile, ExtendedImport, Imported, Paged, Query, UpdateImport};
 
 use crate::cli::OTHER_ANSWER;
 use crate::cli::account_access::{AccountAccess, AccountOptions, AccountSource};
@@ -34,6 +35,26 @@ impl Store {
         Ok(Store { source, settings, runner })
     }
 
+    /// Fails unless all nodes can move directory links and whole domains.
+    pub(super) fn require_extensions(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.settings.has_extensions,
+            "a node runs an older release, which cannot move domains or directory links: upgrade all nodes first"
+        );
+        Ok(())
+    }
+
+    /// Runs [`PutDomain`], and reads the settings again.
+    pub(super) fn put_domain(&mut self, input: serde_json::Value) -> anyhow::Result<()> {
+        let AccountSource::Node(node) = &mut self.source else { bail!("the server is not running") };
+        self.runner.block_on(node.run::<PutDomain>(input))?;
+        let Answer::ImportSettings(settings) = self.send(Request::ImportSettings)? else {
+            bail!(OTHER_ANSWER)
+        };
+        self.settings = *settings;
+        Ok(())
+    }
+
     /// Answers a query.
     pub(super) fn ask<Q: Asked>(&mut self, question: Q) -> anyhow::Result<Q::Answer> {
         let query: Query = question.into();
@@ -57,7 +78,9 @@ impl Store {
 
     /// Stores a batch.
     pub(super) fn import(&mut self, import: UpdateImport) -> anyhow::Result<Vec<Imported>> {
-        let request = Request::Import { command: Command::from(import).encode()? };
+        let command: Command =
+            if import.is_extended() { ExtendedImport { import }.into() } else { import.into() };
+        let request = Request::Import { command: command.encode()? };
         let Answer::Imported { outcomes } = self.send(request)? else { bail!(OTHER_ANSWER) };
         Ok(outcomes)
     }
@@ -79,10 +102,15 @@ impl Store {
         self.runner.block_on(self.source.ask(request))
     }
 
+    /// Creates a shared roster group, unless it exists.
+    pub(super) fn create_group(&mut self, group: &str) -> anyhow::Result<()> {
+        self.send(Request::Group { action: GroupRequest::Create { group: group.to_owned() } }).map(drop)
+    }
+
     /// Adds a user to a shared roster group, which is created if necessary. Returns the reason if not all members are contacts of
     /// the user now.
     pub(super) fn add_to_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<Option<String>> {
-        self.send(Request::Group { action: GroupRequest::Create { group: group.to_owned() } })?;
+        self.create_group(group)?;
         let add = GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: true };
         Ok(match self.send(Request::Group { action: add }) {
             Ok(Answer::Group { result: GroupAnswer::Member { skipped: 0, .. } }) => None,

@@ -12,7 +12,7 @@ use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Ro
 use crate::keyspace::{Holds, Keyspace};
 
 /// `4` user: the [`EntryLink`].
-const LINKS: Keyspace = Keyspace::of_users(b'4', Holds::Data);
+pub(super) const LINKS: Keyspace = Keyspace::of_users(b'4', Holds::Data);
 /// `:` domain NUL 0: the [`DirectoryState`]. `:` domain NUL 1 name: the name of a roster group that the directory has filled.
 const DIRECTORIES: Keyspace = Keyspace::of_nobody(b':', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LINKS, DIRECTORIES];

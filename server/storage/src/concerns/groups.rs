@@ -8,6 +8,7 @@
 
 mod derived;
 mod name;
+mod ungrouped;
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -24,6 +25,7 @@ use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
 pub use derived::*;
 pub use name::GroupName;
+pub use ungrouped::{LoadUngroupedRoster, UngroupedRoster};
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%', Holds::Data);

@@ -3,6 +3,7 @@
 //! An [`Import`] only adds, and [`UpdateImport`] also follows the changes of the source. A mark stays when its data is changed or deleted
 //! here, so a contact that the user has removed does not come back, and a message is not delivered twice.
 
+mod extended;
 mod keys;
 mod rooms;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use crate::{
     SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
 };
 
+pub use extended::{ExtendedAction, ExtendedImport, ImportedIdentity};
 pub(crate) use keys::index_keys;
 pub use keys::{CompleteKeys, GetMissingKeys};
 pub use rooms::RoomData;

@@ -97,6 +97,7 @@ impl Command {
             | Command::MarkLeaver(_)
             | Command::Import(_)
             | Command::UpdateImport(_)
+            | Command::ExtendedImport(_)
             | Command::SetDisabled(_)
             | Command::SetCredentials(_)
             | Command::UseResetLink(_)

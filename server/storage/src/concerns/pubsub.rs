@@ -204,7 +204,7 @@ pub(super) fn within(kind: &Keyspace, owner: &BareJid, node: &str) -> Vec<u8> {
     [kind.of(owner).as_slice(), &length, node.as_bytes()].concat()
 }
 
-fn item_key(owner: &BareJid, node: &str, number: u64) -> Vec<u8> {
+pub(super) fn item_key(owner: &BareJid, node: &str, number: u64) -> Vec<u8> {
     [within(&ITEMS, owner, node).as_slice(), &number.to_be_bytes()].concat()
 }
 

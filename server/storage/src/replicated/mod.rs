@@ -65,7 +65,7 @@
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.
-//! - `Import` and `UpdateImport` find their marks. `CompleteKeys` finds other keys and returns `false`.
+//! - `Import`, `UpdateImport` and `ExtendedImport` find their marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` and `RevokeDevices` find no tokens.
 //! - `SettlePushes` and `RecordRoomNotified` lead to the same rows. `OweRoomPush` may cause one more notification.
 //! - `SwapAcmeRow` finds its own version and returns `true`.

@@ -11,13 +11,13 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::vcard::Photo;
-use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, import_digest};
 
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
-use super::{Member, filtered};
+use super::{Hat, Member, filtered};
 use crate::pubsub::import::UnusedOption;
 use crate::rooms::options::PREFIX;
 
@@ -49,6 +49,10 @@ pub struct ImportedRoom {
     /// The members whose accounts were deleted here. Their names may belong to others by now.
     deleted: BTreeSet<BareJid>,
     vcard: Option<Vec<u8>>,
+    /// Whether an earlier import has created the room.
+    is_continued: bool,
+    /// The secret that the room had on another Althing server.
+    old_secret: Option<[u8; 32]>,
 }
 
 fn row(member: &Member) -> anyhow::Result<RoomChange> {
@@ -82,7 +86,15 @@ impl ImportedRoom {
         }
         (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
         (
-            ImportedRoom { jid, settings, members: BTreeMap::new(), deleted: BTreeSet::new(), vcard: None },
+            ImportedRoom {
+                jid,
+                settings,
+                members: BTreeMap::new(),
+                deleted: BTreeSet::new(),
+                vcard: None,
+                is_continued: false,
+                old_secret: None,
+            },
             unused,
         )
     }
@@ -93,8 +105,37 @@ impl ImportedRoom {
         let mut settings: Settings = serde_json::from_slice(stored)?;
         std::mem::swap(&mut settings.options, &mut self.settings.options);
         (settings.subject, settings.avatar) = (None, None);
-        self.settings = settings;
+        (self.settings, self.is_continued) = (settings, true);
         Ok(self.settings.is_in_use())
+    }
+
+    /// Takes the state that the room had on another Althing server, after its subject. With its secret, occupants keep their ids.
+    pub fn restore_state(&mut self, secret: [u8; 32], is_managed: bool, subject_author: Option<BareJid>) {
+        (self.old_secret, self.settings.is_managed) = (Some(secret), is_managed);
+        if !self.is_continued {
+            self.settings.secret = secret;
+        }
+        if let Some((subject, author)) = self.settings.subject.as_mut().zip(subject_author) {
+            subject.user = author;
+        }
+    }
+
+    /// Adds the reason for an affiliation, and the user's hats as URI and title. Returns `false` if the user has no affiliation.
+    pub fn describe_member(
+        &mut self,
+        user: &BareJid,
+        reason: Option<String>,
+        hats: Vec<(String, String)>,
+    ) -> bool {
+        let Some(member) = self.members.get_mut(user) else { return false };
+        member.reason = reason;
+        member.hats = hats.into_iter().map(|(uri, title)| Hat { uri, title }).collect();
+        true
+    }
+
+    /// Whether the room comes from another Althing server, which has kept it even if it has no members.
+    pub fn is_moved(&self) -> bool {
+        self.old_secret.is_some()
     }
 
     /// Whether the room keeps more messages than its history.
@@ -256,13 +297,15 @@ impl ImportedRoom {
             message.element().get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
         let named = item.and_then(|item| althing_proto::jid::parse(item.attr("jid")?).ok());
         let author = author.or(named.map(|jid| jid.into_bare()));
+        // The original occupant id tells the author from other holders of the name.
+        let keeps_id = author.is_none() || self.old_secret == Some(self.settings.secret);
         let mut element = filtered(message, |child| {
             let names_sender =
                 child.name() == "addresses" && child.children().any(|it| it.attr("type") == Some("ofrom"));
-            !(child.has_ns(ns::MUC_USER) || names_sender || child.has_ns(ns::OCCUPANT_ID) && author.is_some())
+            !(child.has_ns(ns::MUC_USER) || names_sender || child.has_ns(ns::OCCUPANT_ID) && !keeps_id)
         });
         element.set(name!("type"), MessageType::Groupchat.name());
-        if let Some(author) = &author {
+        if let Some(author) = author.as_ref().filter(|_| !keeps_id) {
             element.append_child(self.settings.occupant_ids(author).element(AccountId::default()));
         }
         element.append_child(stanza_id);

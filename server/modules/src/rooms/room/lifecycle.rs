@@ -38,9 +38,9 @@ pub(crate) struct Settings {
     /// The user for whom the room counts against `rooms.created_per_user`.
     creator: Option<BareJid>,
     /// Whether an application has created the room. It then needs no owner, and stays without members.
-    is_managed: bool,
+    pub(crate) is_managed: bool,
     /// The ids of messages and occupants are derived from it.
-    pub(super) secret: [u8; 32],
+    pub(crate) secret: [u8; 32],
 }
 
 impl Settings {

@@ -47,11 +47,11 @@ fn is_default(account: &AccountId) -> bool {
 pub(crate) struct Subject {
     pub(crate) text: String,
     /// The occupant who has set it, and its user.
-    pub(super) address: FullJid,
-    pub(super) user: BareJid,
+    pub(crate) address: FullJid,
+    pub(crate) user: BareJid,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) account: AccountId,
-    pub(super) stamp: Timestamp,
+    pub(crate) stamp: Timestamp,
 }
 
 /// The subject of a message that changes the subject of the room (§8.1).

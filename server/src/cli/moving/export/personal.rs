@@ -27,6 +27,17 @@ use crate::cli::backup::{Progress, note};
 /// The file with all but the uploaded files. It gets this name last.
 const DATA_FILE: &str = "data.xml";
 
+pub(super) const STAYS_IN_BUCKET: &str = "it is in the bucket: copy it from there";
+
+/// The reason why an export lacks a file.
+pub(super) fn explain(absence: Absence) -> &'static str {
+    match absence {
+        Absence::Deleted => "it was deleted meanwhile",
+        Absence::Lost => "no node has it",
+        Absence::Unreachable => "no node that is up can read it",
+    }
+}
+
 /// An uploaded file of the user.
 pub(super) struct UploadedFile {
     id: UploadId,
@@ -65,22 +76,33 @@ impl Export<'_, '_> {
 
     /// Describes the uploaded files of a user, and adds them to those that are to be copied.
     pub(super) fn files_of(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        self.each_file(user, |export, id, upload| {
+            let file = UploadedFile { id, upload };
+            let element = Element::builder("file", EXTENSION)
+                .set(name!("path"), file.path().to_string_lossy())
+                .set(name!("size"), file.upload.size.to_string())
+                .set(name!("type"), &file.upload.media_type)
+                .set(name!("uploaded"), file.upload.stored.to_xep0082());
+            export.out.element(&element.build())?;
+            export.files.push(file);
+            Ok(())
+        })
+    }
+
+    /// Calls `visit` for each uploaded file of a user that has not expired.
+    pub(super) fn each_file(
+        &mut self,
+        user: &BareJid,
+        mut visit: impl FnMut(&mut Self, UploadId, Upload) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let (now, mut after) = (clock::now(), None);
         loop {
             let page = self.store.ask(ListUploadsOf { user: user.clone(), after })?;
             after = page.rows.last().map(|(id, _)| *id);
             for (id, upload) in page.rows {
-                if upload.size == 0 || upload.expires.is_some_and(|expires| expires <= now) {
-                    continue;
+                if upload.size > 0 && upload.expires.is_none_or(|expires| expires > now) {
+                    visit(self, id, upload)?;
                 }
-                let file = UploadedFile { id, upload };
-                let element = Element::builder("file", EXTENSION)
-                    .set(name!("path"), file.path().to_string_lossy())
-                    .set(name!("size"), file.upload.size.to_string())
-                    .set(name!("type"), &file.upload.media_type)
-                    .set(name!("uploaded"), file.upload.stored.to_xep0082());
-                self.out.element(&element.build())?;
-                self.files.push(file);
             }
             if !page.more {
                 return Ok(());
@@ -137,12 +159,10 @@ async fn copy_all(
         progress.report(|| format!("uploaded file {} of {}", index + 1, files.len()));
         let path = file.path();
         let why = match file.upload.node {
-            IN_BUCKET => "it is in the bucket: copy it from there",
+            IN_BUCKET => STAYS_IN_BUCKET,
             _ => match copy(access, file, &folder.join(&path)).await? {
                 None => continue,
-                Some(Absence::Deleted) => "it was deleted meanwhile",
-                Some(Absence::Lost) => "no node has it",
-                Some(Absence::Unreachable) => "no node that is up can read it",
+                Some(absence) => explain(absence),
             },
         };
         note(format_args!("missing: {path:?}: {why}"));

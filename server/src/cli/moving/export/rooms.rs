@@ -1,20 +1,26 @@
 //! Exports rooms and shared roster groups. XEP-0227 has no elements for them, so other servers ignore them (§4).
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 
 use althing_cluster::wire;
 use althing_modules::archived_id;
-use althing_modules::rooms::export::settings_elements;
+use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::Member;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{
-    ArchiveQuery, GetGroupMembers, ListGroups, ListRooms, ReadRoomArchive, ReadRoomRows, RoomPart,
+    ArchiveQuery, GetGroupMembers, GroupName, ListDirectoryGroups, ListGroups, ListRooms, ReadRoomArchive,
+    ReadRoomRows, RoomPart,
 };
 
 use super::{ARCHIVE, EXTENSION, Export, result, stored};
+use crate::cli::backup::note;
 
 impl Export<'_, '_> {
     /// Calls `visit` for each room of the server.
@@ -47,24 +53,44 @@ impl Export<'_, '_> {
     /// Writes a room. Returns `false` if it does not exist.
     pub(super) fn room(&mut self, room: &BareJid) -> anyhow::Result<bool> {
         let row = self.store.list(ReadRoomRows::new(room, RoomPart::Settings))?.pop();
-        let Some(settings) = row.map(|row| settings_elements(&row.value)).transpose()?.flatten() else {
+        // Only a room that moves needs its secrets.
+        let is_moved = self.domain.is_some();
+        let Some(settings) =
+            row.map(|row| ExportedSettings::read(&row.value, is_moved)).transpose()?.flatten()
+        else {
             return Ok(false);
         };
+        if is_moved && !settings.is_persistent {
+            note(format_args!("not exported: the temporary room {room}"));
+            return Ok(true);
+        }
         self.out.start("room", EXTENSION, &[("jid", room.as_str())])?;
-        settings.iter().try_for_each(|element| self.out.element(element))?;
+        settings.elements.iter().try_for_each(|element| self.out.element(element))?;
+        if is_moved {
+            let state = Element::builder("state", EXTENSION)
+                .set(name!("secret"), STANDARD.encode(settings.secret))
+                .attr(name!("managed").to_owned(), settings.is_managed.then_some("true"))
+                .attr(name!("subject-author").to_owned(), settings.subject_author.map(|it| it.to_string()));
+            self.out.element(&state.build())?;
+        }
         for row in self.store.list(ReadRoomRows::new(room, RoomPart::Vcard))? {
             // The row has the request by which an owner has set the vCard.
             stored(&row.value)?.children().try_for_each(|vcard| self.out.element(vcard))?;
         }
         for row in self.store.list(ReadRoomRows::new(room, RoomPart::Affiliations))? {
-            let Member { user, affiliation, nick, reason, .. } = wire::decode(&row.value)?;
+            let Member { user, affiliation, nick, reason, hats } = wire::decode(&row.value)?;
+            let hats = hats.iter().map(|hat| {
+                Element::builder("hat", EXTENSION)
+                    .set(name!("uri"), &hat.uri)
+                    .set(name!("title"), &hat.title)
+                    .build()
+            });
             let item = Element::builder("item", ns::MUC_ADMIN)
                 .set(name!("jid"), user.as_str())
                 .set(name!("affiliation"), affiliation.name())
                 .attr(name!("nick").to_owned(), nick)
-                .append_all(
-                    reason.map(|text| Element::builder("reason", ns::MUC_ADMIN).append(text).build()),
-                );
+                .append_all(reason.map(|text| Element::builder("reason", ns::MUC_ADMIN).append(text).build()))
+                .append_all(hats);
             self.out.child_of("query", ns::MUC_ADMIN, &item.build())?;
         }
         self.out.end_if_open("query")?;
@@ -107,16 +133,43 @@ impl Export<'_, '_> {
         }
     }
 
-    /// Writes all shared roster groups with their members.
+    /// Writes the shared roster groups with their members: all, or those of the exported domain.
     pub(super) fn groups(&mut self) -> anyhow::Result<()> {
+        let mut directories = BTreeMap::<String, Vec<String>>::new();
+        if self.store.settings.has_extensions {
+            for domain in self.domains() {
+                for key in self.store.ask(ListDirectoryGroups { domain: domain.clone() })? {
+                    directories.entry(key).or_default().push(domain.clone());
+                }
+            }
+        }
         for group in self.store.list(ListGroups { after: None, limit: u64::MAX })? {
+            let label = GroupName::from_key(&group.name);
+            if label.domain.is_some_and(|domain| !self.includes(domain)) {
+                continue;
+            }
             let Some(members) = self.store.ask(GetGroupMembers { name: group.name.clone() })? else {
                 continue;
             };
-            self.out.start("group", EXTENSION, &[("name", &group.name)])?;
-            for member in members.iter().filter(|member| !member.is_leaving) {
-                let member = Element::builder("member", EXTENSION).set(name!("jid"), member.user.as_str());
-                self.out.element(&member.build())?;
+            let members = members.iter().filter(|member| !member.is_leaving).map(|member| &member.user);
+            let (own, others): (Vec<&BareJid>, Vec<_>) =
+                members.partition(|user| self.includes(user.domain().as_str()));
+            if self.domain.is_some() && label.domain.is_none() && own.is_empty() {
+                continue;
+            }
+            if !others.is_empty() {
+                note(format_args!(
+                    "not exported: the members of the group {label} in other domains ({})",
+                    others.len()
+                ));
+            }
+            let mut attributes = vec![("name", label.name)];
+            attributes.extend(label.domain.map(|domain| ("domain", domain)));
+            self.out.start("group", EXTENSION, &attributes)?;
+            let filling =
+                directories.get(&group.name).into_iter().flatten().map(|it| ("directory", it.as_str()));
+            for (element, jid) in filling.chain(own.iter().map(|user| ("member", user.as_str()))) {
+                self.out.element(&Element::builder(element, EXTENSION).set(name!("jid"), jid).build())?;
             }
             self.out.end()?;
             self.counts.groups += 1;

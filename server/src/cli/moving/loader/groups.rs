@@ -6,23 +6,24 @@ use althing_modules::groups::check_name;
 use althing_moving::model::Origin;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    CheckImportMarks, GetGroupMembers, ImportAction, ImportData, ImportEntry, ImportPlace, ImportUpdate,
-    Imported, UpdateImport,
+    CheckImportMarks, ExtendedAction, GetGroupMembers, GroupName, ImportAction, ImportData, ImportEntry,
+    ImportPlace, ImportUpdate, Imported, ListDirectoryGroups, UpdateImport,
 };
 
-use super::{DAMAGED, Loader};
+use super::{DAMAGED, Loader, SkipReason};
 use crate::cli::moving::messages::address;
 use crate::cli::moving::report::{Effect, Kind};
 
 const NO_NODE: &str = "groups need a running server: start it and import again";
 
 impl Loader<'_> {
-    /// Adds the imported accounts among `members` to a shared roster group.
+    /// Adds the imported accounts among `members` to a shared roster group. Only Althing's own exports have `directories`.
     pub(super) fn add_group(
         &mut self,
         origin: &Origin,
-        name: &str,
+        wanted: GroupName<'_>,
         members: &[String],
+        directories: Option<&[String]>,
     ) -> anyhow::Result<()> {
         let mut users = BTreeSet::new();
         for member in members {
@@ -31,23 +32,23 @@ impl Loader<'_> {
                 Err(unusable) => self.report_unusable(origin, unusable),
             }
         }
-        let (wanted, mut name) = (name, name.to_owned());
-        for number in 2.. {
-            if let Err(error) = check_name(&name) {
-                self.report.skip(origin, &error.to_string());
+        if let Some(domain) = wanted.domain {
+            self.store.require_extensions()?;
+            if !self.store.settings.hosts.contains_key(domain) {
+                self.report.skip(origin, &SkipReason::Domain(domain.to_owned()).to_string());
                 return Ok(());
-            } else if self.is_free_for(&name, &users)? {
-                break;
             }
-            name = format!("{wanted} ({number})");
         }
-        if name != wanted {
-            self.report.warn(&format!("another group has the name {wanted:?}, so this one is {name:?}"));
+        let Some(key) = self.choose_key(origin, wanted, &users, directories.unwrap_or_default())? else {
+            return Ok(());
+        };
+        self.groups.insert(key.clone());
+        let name = key.as_str();
+        if let Some(directories) = directories {
+            self.prepare_exported_group(origin, name, &users, directories)?;
         }
-        self.groups.insert(name.clone());
-        let name = name.as_str();
         for user in users {
-            if !self.args.only.is_empty() && !self.args.only.contains(&user) {
+            if !self.is_selected(&user) {
                 continue;
             }
             self.memberships.remove(&(name.to_owned(), user.clone()));
@@ -80,20 +81,97 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Whether a group with these members can have this name. In another group, strangers would get each other's presence.
-    fn is_free_for(&mut self, name: &str, users: &BTreeSet<BareJid>) -> anyhow::Result<bool> {
-        if self.groups.contains(name) {
-            return Ok(false);
-        }
-        let present = self.store.ask(GetGroupMembers { name: name.to_owned() })?.unwrap_or_default();
-        for member in present.iter().filter(|member| users.contains(&member.user)) {
-            let entry =
-                ImportEntry { owner: member.user.clone(), data: ImportData::GroupMember(name.to_owned()) };
-            if self.store.ask(CheckImportMarks { entry: Box::new(entry) })? == Some(Imported::Known) {
-                return Ok(true);
+    /// Creates a group that has no members, and leaves one that a directory has filled to that directory.
+    fn prepare_exported_group(
+        &mut self,
+        origin: &Origin,
+        key: &str,
+        users: &BTreeSet<BareJid>,
+        directories: &[String],
+    ) -> anyhow::Result<()> {
+        let domain = GroupName::from_key(key).domain;
+        let is_selected =
+            self.args.only.is_empty() || self.args.only.iter().any(|only| Some(only.as_str()) == domain);
+        if users.is_empty() && is_selected {
+            if !self.store.has_node() {
+                self.report.skip(origin, NO_NODE);
+            } else if !self.args.dry_run {
+                self.store.create_group(key)?;
             }
         }
-        Ok(present.is_empty())
+        for domain in directories {
+            if self.store.settings.domains.contains(domain)
+                && let Some(user) =
+                    users.iter().find(|user| user.domain().as_str() == domain && self.is_selected(user))
+            {
+                self.store.require_extensions()?;
+                let action = ImportAction::Extended(ExtendedAction::DirectoryGroup(key.to_owned()));
+                self.record_membership(ImportUpdate {
+                    owner: BareJid::from_parts(None, user.domain()),
+                    action,
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The key that the group gets here; `None` if it is skipped. In another group, strangers would get each other's presence.
+    fn choose_key(
+        &mut self,
+        origin: &Origin,
+        wanted: GroupName<'_>,
+        users: &BTreeSet<BareJid>,
+        directories: &[String],
+    ) -> anyhow::Result<Option<String>> {
+        for domain in directories {
+            let filled = self.store.ask(ListDirectoryGroups { domain: domain.clone() })?;
+            if let Some(key) = filled.into_iter().find(|key| GroupName::from_key(key).name == wanted.name) {
+                return Ok(Some(key));
+            }
+        }
+        let (moved, mut domain) = (self.moved_domain.clone(), wanted.domain);
+        // Even an empty group may be that of another customer.
+        if domain.is_none() && moved.is_some() && self.other_group_size(&wanted.key(), users)?.is_some() {
+            domain = moved.as_deref();
+        }
+        let mut name = wanted.name.to_owned();
+        for number in 2.. {
+            if let Err(error) = check_name(&name) {
+                self.report.skip(origin, &error.to_string());
+                return Ok(None);
+            }
+            let key = GroupName { domain, name: &name }.key();
+            if !self.groups.contains(&key)
+                && self.other_group_size(&key, users)?.is_none_or(|members| members == 0)
+            {
+                break;
+            }
+            name = format!("{} ({number})", wanted.name);
+        }
+        let chosen = GroupName { domain, name: &name };
+        if chosen.key() != wanted.key() {
+            self.report.warn(&format!(
+                "another group has the name {:?}, so this one is {:?}",
+                wanted.name,
+                chosen.to_string()
+            ));
+        }
+        Ok(Some(chosen.key()))
+    }
+
+    /// The size of the group with this key, unless there is none, or an earlier import has added one of `users` to it.
+    fn other_group_size(&mut self, key: &str, users: &BTreeSet<BareJid>) -> anyhow::Result<Option<usize>> {
+        let Some(present) = self.store.ask(GetGroupMembers { name: key.to_owned() })? else {
+            return Ok(None);
+        };
+        for member in present.iter().filter(|member| users.contains(&member.user)) {
+            let entry =
+                ImportEntry { owner: member.user.clone(), data: ImportData::GroupMember(key.to_owned()) };
+            if self.store.ask(CheckImportMarks { entry: Box::new(entry) })? == Some(Imported::Known) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(present.len()))
     }
 
     /// Removes the members that an earlier import has added, and that the source no longer has.

@@ -38,7 +38,7 @@ pub(crate) fn derived_groups_key(user: &BareJid) -> Vec<u8> {
     [MEMBERSHIPS.of(user).as_slice(), &[2]].concat()
 }
 
-fn grants_prefix(user: &BareJid) -> Vec<u8> {
+pub(super) fn grants_prefix(user: &BareJid) -> Vec<u8> {
     [MEMBERSHIPS.of(user).as_slice(), &[1]].concat()
 }
 

@@ -9,14 +9,15 @@ use crate::conformance::messages::{JULIET, archived, id, ids, keep};
 use crate::conformance::{jid, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
-    ArchiveQuery, Command, DeleteAccount, GetArchiveEnds, GetLastNumber, GetRosterItem, Query, ReadArchive,
-    Storage, SweepMessages, SweepRules,
+    AccountId, ArchiveQuery, Command, DeleteAccount, EntryLink, GetArchiveEnds, GetLastNumber, GetRosterItem,
+    LinkAccount, LoadUngroupedRoster, Query, ReadArchive, Storage, SweepMessages, SweepRules,
 };
 
 on_every_backend!(
     imported_messages_come_before_the_others_in_every_page,
     a_deleted_account_stays_deleted_and_leaves_no_missing_keys,
     a_later_import_follows_only_the_changes_of_its_own_source,
+    an_account_of_another_directory_entry_takes_no_data,
 );
 
 fn at(millis: u64) -> Timestamp {
@@ -132,4 +133,33 @@ fn golden_bytes() {
     assert_golden!(Command, [("015402036140620001010003614062060163", Command::Import(Import { entries }))]);
     let state = Query::GetImportState(GetImportState { owner: jid("a@b"), is_room: true });
     assert_golden!(Query, [("01540361406201", state)]);
+}
+
+fn linked_account(entry: u8) -> ExtendedImport {
+    let link = Some(EntryLink { entry: vec![entry], ..EntryLink::default() });
+    let identity = ImportedIdentity { id: Some(AccountId(7)), link };
+    let action = ExtendedAction::Account { now: at(1), merges: true, recreates: false, identity };
+    let updates = vec![ImportUpdate { owner: jid("j@d"), action: ImportAction::Extended(action) }];
+    ExtendedImport { import: UpdateImport { source: 1, updates } }
+}
+
+async fn an_account_of_another_directory_entry_takes_no_data(storage: Storage) {
+    storage.run(LinkAccount { user: jid("j@d"), entry: vec![2], replaces: false, now: at(1) }).await.unwrap();
+    assert_eq!(storage.run(linked_account(3)).await.unwrap(), [Imported::Conflict]);
+    assert_eq!(import(&storage, "j@d", [old("a", 0)]).await, [Imported::Conflict]);
+    assert_eq!(storage.run(linked_account(2)).await.unwrap(), [Imported::Known]);
+    assert_eq!(import(&storage, "j@d", [old("a", 0)]).await, [Imported::Added]);
+}
+
+#[test]
+fn extended_steps_have_a_command_of_their_own() {
+    assert!(Command::from(linked_account(2).import).check().is_err());
+    assert_golden!(
+        Command,
+        [("03160101036a406405000101000107010102000000", Command::ExtendedImport(linked_account(2)))]
+    );
+    assert_golden!(
+        Query,
+        [("0316036a4064", Query::LoadUngroupedRoster(LoadUngroupedRoster { owner: jid("j@d") }))]
+    );
 }

@@ -10,8 +10,8 @@ use althing_proto::stanza_id::StanzaId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ImportData, ImportEntry, MARKS, MAX_IMPORT_ENTRIES, RoomData, added, change_lists, new_node, no_session,
-    put_parts, rooms,
+    ExtendedAction, ImportData, ImportEntry, MARKS, MAX_IMPORT_ENTRIES, RoomData, added, change_lists,
+    new_node, no_session, put_parts, rooms,
 };
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::concerns::accounts::{ACCOUNTS, Account};
@@ -304,14 +304,29 @@ pub enum ImportAction {
     RoomRows(Vec<RoomChange>),
     /// Records a file that is on the disks. It has no mark, and no limit applies.
     File { id: UploadId, upload: Upload },
+    /// A step that needs an [`ExtendedImport`](super::ExtendedImport).
+    Extended(ExtendedAction),
+}
+
+impl UpdateImport {
+    /// Whether it has to be sent as an [`ExtendedImport`](super::ExtendedImport), because older nodes could not decode it.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.updates.iter().any(|update| matches!(update.action, ImportAction::Extended(_)))
+    }
+
+    pub(super) fn check_sizes(&self) -> Result<(), StorageError> {
+        within("list of ids", self.updates.len(), MAX_IMPORT_ENTRIES)?;
+        self.updates.iter().try_for_each(ImportUpdate::check)
+    }
 }
 
 impl Apply for UpdateImport {
     type Outcome = Vec<Imported>;
 
     fn check(&self) -> Result<(), StorageError> {
-        within("list of ids", self.updates.len(), MAX_IMPORT_ENTRIES)?;
-        self.updates.iter().try_for_each(ImportUpdate::check)
+        within("entry", self.is_extended().into(), 0)?;
+        self.check_sizes()
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Imported>, Refusal> {
@@ -336,6 +351,7 @@ impl ImportUpdate {
     fn check(&self) -> Result<(), StorageError> {
         match &self.action {
             ImportAction::Put(data) => data.check(&self.owner),
+            ImportAction::Extended(action) => action.check(&self.owner),
             ImportAction::File { id, upload } => record_file(self.owner.clone(), *id, upload.clone()).check(),
             _ => Ok(()),
         }
@@ -344,7 +360,8 @@ impl ImportUpdate {
     fn apply(self, rows: &mut Tx<'_, '_>, source: u64) -> Result<Imported, Refusal> {
         let ImportUpdate { owner, action } = self;
         match action {
-            ImportAction::Put(data) => put(rows, owner, data, source),
+            ImportAction::Put(data) => put(rows, owner, data, source, false),
+            ImportAction::Extended(action) => action.apply(rows, owner, source),
             ImportAction::Remove(place) => {
                 let key = mark_key(&owner, false, &place);
                 let mark = rows.get(&key)?.map(|value| read_mark(&key, &value)).transpose()?.flatten();
@@ -382,7 +399,14 @@ fn record_file(owner: BareJid, id: UploadId, upload: Upload) -> RecordUpload {
     RecordUpload { owner, id, upload, limit_bytes: None, slot: None }
 }
 
-fn put(rows: &mut Tx<'_, '_>, owner: BareJid, data: ImportData, source: u64) -> Result<Imported, Refusal> {
+/// See [`ImportAction::Put`], and for `overwrites`, [`ExtendedAction::Overwrite`].
+pub(super) fn put(
+    rows: &mut Tx<'_, '_>,
+    owner: BareJid,
+    data: ImportData,
+    source: u64,
+    overwrites: bool,
+) -> Result<Imported, Refusal> {
     if let ImportData::Room(RoomData::Message { id, stamp, .. }) = &data
         && rooms::is_missed(&*rows, &owner, *id, *stamp)?
     {
@@ -409,7 +433,13 @@ fn put(rows: &mut Tx<'_, '_>, owner: BareJid, data: ImportData, source: u64) -> 
             }
         }
         Some(_) => return Ok(Imported::Known),
-        None => data.add(rows, owner)?,
+        None if overwrites && matches!(place, ImportPlace::Document(_)) => data.replace(rows, owner, 0)?,
+        None => {
+            if overwrites && matches!(place, ImportPlace::Node(_)) {
+                place.clone().clear(rows, owner.clone())?;
+            }
+            data.add(rows, owner)?
+        }
     };
     rows.put(key, &ImportMark { place, source, digest, is_stored: result == Imported::Added })?;
     Ok(result)

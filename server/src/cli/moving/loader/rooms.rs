@@ -1,0 +1,82 @@
+//! Imports the settings and affiliations of rooms, and their changes since an earlier import.
+
+use althing_base::runtime::clock;
+use althing_storage::{ImportAction, ImportPlace, ReadRoomRows, RoomChange, RoomPart};
+
+use super::{DAMAGED, Draft, Loader, Note, OTHER_SOURCE, Owner};
+use crate::cli::moving::report::{Effect, Kind};
+
+/// Number of changed rows of a room in one entry.
+const ROOM_ROWS_PER_ENTRY: usize = 50;
+const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
+                            here. Bans stay";
+
+impl Loader<'_> {
+    /// Queues all data of a room but its messages, unless that is done. Returns `false` if the room is skipped.
+    pub(super) fn begin_room(&mut self, owner: &mut Owner) -> anyhow::Result<bool> {
+        let Draft::Room(room) = &mut owner.draft else { return Ok(true) };
+        let data = match room.begin(clock::now()) {
+            Ok(data) if data.is_empty() => return Ok(true),
+            Ok(data) => data,
+            Err(unusable) => {
+                self.report_unusable(&owner.origin, unusable);
+                return Ok(false);
+            }
+        };
+        let (settings, members) = (room.rows.settings_digest()?, room.rows.members_digest());
+        let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
+        let origin = owner.origin.clone();
+        if let Some(earlier) = earlier(ImportPlace::RoomSettings).zip(earlier(ImportPlace::RoomMembers)) {
+            let mut changes =
+                if earlier.0 == settings { Vec::new() } else { room.rows.settings_changes()? };
+            if earlier.1 != members {
+                let stored = self.store.list(ReadRoomRows::new(&owner.jid, RoomPart::Affiliations))?;
+                changes.extend(room.rows.member_changes(stored.iter().map(|row| &row.value[..]))?);
+            }
+            if earlier != (settings, members) {
+                self.report.warn(CHANGED_ROOM);
+            }
+            if !self.change_room(owner, changes)? || earlier == (settings, members) {
+                return Ok(true);
+            }
+        } else {
+            data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
+            if owner.earlier.has(&ImportPlace::RoomMembers) {
+                self.report.warn(OTHER_SOURCE);
+                return Ok(true);
+            }
+        }
+        self.mark(owner, ImportPlace::RoomSettings, settings)?;
+        self.mark(owner, ImportPlace::RoomMembers, members).map(|()| true)
+    }
+
+    /// Queues the changes of a room that was imported before. Returns `false` if some are held back.
+    fn change_room(&mut self, owner: &Owner, mut changes: Vec<RoomChange>) -> anyhow::Result<bool> {
+        let all = changes.len();
+        changes.retain(|change| {
+            !(owner.is_damaged && matches!(change, RoomChange::Affiliation { value: None, .. }))
+        });
+        if changes.len() < all {
+            self.report.warn(DAMAGED);
+        }
+        self.report.count(Kind::Rooms, if changes.is_empty() { Effect::Known } else { Effect::Changed });
+        for part in changes.chunks(ROOM_ROWS_PER_ENTRY) {
+            let note = Note { origin: owner.origin.clone(), kind: None, effect: Effect::Changed };
+            self.queue(&owner.jid, ImportAction::RoomRows(part.to_vec()), note)?;
+            self.batch.existing.insert(owner.jid.clone());
+        }
+        Ok(changes.len() == all)
+    }
+
+    /// Makes the rooms that run read their rows again.
+    pub(super) fn refresh_rooms(&mut self) -> anyhow::Result<()> {
+        for (room, origin) in std::mem::take(&mut self.changed_rooms) {
+            self.queue(
+                &room,
+                ImportAction::RoomRows(Vec::new()),
+                Note { origin, kind: None, effect: Effect::Known },
+            )?;
+        }
+        self.flush()
+    }
+}

@@ -179,8 +179,7 @@ def test_no_row_of_a_backup_has_a_text_of_an_erased_user(nodes, tmp_path):
     until(lambda: places() == words.keys(), "the store has each text")
     (result,) = second.rows("user", "erase", ann.jid)
     assert places() == set()
-    # The room of which she is the only member ends with her account, before or after the erasure reaches it.
-    assert result.pop("room_messages") in (523, 524)
+    assert result.pop("room_messages") == 524
     assert result == {"messages": 8, "items": 2, "reports": 2, "stage": None, "next": None}
     assert api.request("GET", f"/v1/users/{ann.jid}").error == "not-found"
 

@@ -251,6 +251,8 @@ async function farewell(ann) {
   await submit("Disable");
   await see("The account is disabled");
   await submit("Delete");
+  await see("is the only owner");
+  await submit("Delete user");
   await see("User deleted.");
   assert.doesNotMatch(run(althing, "user", "list", "--config", nodes[0].config), /^ann@/m);
   await go("Audit log");

@@ -9,7 +9,7 @@ use althing_modules::rooms::ownership::{OwnedRoom, owned_rooms};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 
-use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// List a user's own rooms and pubsub nodes
 ///
@@ -80,15 +80,8 @@ async fn find(call: &Call<'_>, user: &BareJid) -> Result<(Vec<OwnedRoom>, Vec<Ow
 impl Operation for GetOwnership {
     type Output = Ownership;
 
-    const SPEC: Spec = Spec {
-        name: "get_ownership",
-        method: Method::Get,
-        path: "/v1/users/{user}/ownership",
-        scope: Scope::RoomsRead,
-        errors: &[],
-        is_long: false,
-        example: r#"{"user": "ann@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::get("get_ownership", "/v1/users/{user}/ownership", Scope::RoomsRead)
+        .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Ownership, Error> {
         let (rooms, nodes) = find(call, &call.account(&self.user)?).await?;
@@ -100,15 +93,9 @@ impl Operation for GetOwnership {
 impl Operation for TransferOwnership {
     type Output = Ownership;
 
-    const SPEC: Spec = Spec {
-        name: "transfer_ownership",
-        method: Method::Post,
-        path: "/v1/users/{user}/ownership",
-        scope: Scope::RoomsWrite,
-        errors: &[ErrorKind::Conflict, ErrorKind::Full],
-        is_long: false,
-        example: r#"{"user": "ann@example.org", "to": "ben@example.org"}"#,
-    };
+    const SPEC: Spec = Spec::post("transfer_ownership", "/v1/users/{user}/ownership", Scope::RoomsWrite)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org", "to": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Ownership, Error> {
         let (user, successor) = (call.account(&self.user)?, call.account(&self.to)?);

@@ -53,7 +53,7 @@ modules! {
     offline_retrieval: None,
     offline_batch: None,
     receipts: None,
-    pub push: None,
+    pub push: Some(push::on_life_cycle),
     register: None,
     pub invitations: None,
     private: None,

@@ -28,6 +28,7 @@ mod log_level;
 mod man;
 mod moving;
 mod node_user;
+mod push;
 pub mod queues;
 mod reference;
 mod reload;

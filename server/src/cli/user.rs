@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use althing_admin::control::protocol::{DataUsage, USERS};
+use althing_admin::control::protocol::{DataUsage, Request, USERS};
 use althing_admin::control::users::UserDetails;
 use althing_base::config::decode_text;
 use althing_proto::sasl::Secret as Password;
@@ -39,8 +39,12 @@ pub(super) enum UserCommand {
     Show(UserShowArgs),
     /// List the devices of an account that have login tokens
     Devices(super::devices::ListArgs),
-    /// Revoke the login tokens of one device or of all, and end their sessions
+    /// Revoke the login tokens of one device or of all, and end their sessions and push registrations
     Revoke(super::devices::RevokeArgs),
+    /// List the push registrations of an account
+    Push(super::push::PushArgs),
+    /// Remove one or all push registrations of an account
+    RemovePush(super::push::RemoveArgs),
     /// Delete an account with its data. The user's messages stay in rooms and with their recipients
     Delete(super::delete_user::DeleteArgs),
     /// Delete an account, and remove what its user has written in rooms and to other users of this server
@@ -124,7 +128,7 @@ enum ShownAccount<'a> {
 pub(super) struct NewPassword {
     #[command(flatten)]
     secret: Secret,
-    /// Also end the sessions of clients without a login token, so that each device needs the new password
+    /// Also end all sessions and push registrations, so that each device needs the new password
     #[arg(long)]
     end_sessions: bool,
 }
@@ -178,6 +182,8 @@ pub(super) async fn user(command: &UserCommand) -> anyhow::Result<()> {
         UserCommand::ResetLink(args) => super::reset_link::create(args).await?,
         UserCommand::Devices(args) => super::devices::list(args).await?,
         UserCommand::Revoke(args) => super::devices::revoke(args).await?,
+        UserCommand::Push(args) => super::push::list(args).await?,
+        UserCommand::RemovePush(args) => super::push::remove(args).await?,
         UserCommand::Disable(account) => set_disabled(account, true).await?,
         UserCommand::Enable(account) => set_disabled(account, false).await?,
         UserCommand::PurgeSent(sender) => purge_sent(sender).await?,
@@ -193,6 +199,8 @@ async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow:
     print_line(format_args!("{jid}: password set"))?;
     if args.end_sessions {
         let ended = access.end_sessions(jid, "the password was changed").await?;
+        // This removes all push registrations. It comes last, so that no session can register again.
+        access.ask(Request::RevokeDevices { jid: jid.clone(), device: None }).await?;
         print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
         if ended.unanswered > 0 {
             bail!(

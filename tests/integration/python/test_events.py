@@ -226,6 +226,18 @@ def test_a_text_in_a_room_names_its_absent_members(cluster, api):
     assert sorted(event["data"]["users"]) == sorted([asleep.jid, absent.jid]) and event["apikey"] == "shop"
 
 
+def test_disabled_users_are_in_no_undelivered_event(cluster, api):
+    reader = Reader(api, kinds="message.undelivered")
+    author, disabled, absent = (new_user(api) for _ in range(3))
+    room = new_room(api, [author.jid, disabled.jid, absent.jid])
+    api.put(f"/v1/users/{disabled.jid}", {"disabled": True})
+    session(cluster.nodes[0], author, bind2()).chat(disabled.jid, "hello")
+    until(lambda: api.get(f"/v1/users/{disabled.jid}/delivery")["waiting"])
+    id = send(api, author.jid, room, "anybody?")
+    assert reader.until("message.undelivered", room=room, id=id)["data"]["users"] == [absent.jid]
+    assert not reader.about(disabled.jid)
+
+
 def test_a_text_in_a_room_names_members_who_have_not_acknowledged_it(cluster, api):
     reader = Reader(api, kinds="message.undelivered")
     author, silent, reached = (new_user(api) for _ in range(3))

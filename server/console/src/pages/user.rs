@@ -7,7 +7,7 @@ use althing_admin::operations::rooms::ListUserRooms;
 use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
 use althing_admin::operations::users::{
     CreateResetLink, DeleteUser, GetDelivery, GetOwnership, GetUser, ListDevices, OwnedItem, PutUser,
-    RevokeDevices, TransferOwnership, User, UserAction, UserDelivery,
+    RemovePush, RevokeDevices, TransferOwnership, User, UserAction, UserDelivery,
 };
 use althing_admin::operations::values::Time;
 
@@ -84,7 +84,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
                 } @else { (hint("Connection status is currently unavailable.")) }
                 (waiting(&delivery))
             }))
-            (ui::card("Push notifications", push(&delivery)))
+            (ui::card("Push notifications", push(visit, user, &delivery)))
             (ui::card("Sessions", if_read(&sessions, listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected."))))
             (ui::card("Devices", if_read(&devices, listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with a password appear only as sessions."))))
             (ui::card("Contacts", html! {
@@ -159,7 +159,7 @@ fn findings(
         ),
         (!is_connected, "No client is connected. New messages wait for the next connection."),
         (
-            !is_connected && (!delivery.push_enabled || delivery.push.is_empty()),
+            !is_connected && (account.disabled || !delivery.push_enabled || delivery.push.is_empty()),
             "The user will not get push notifications for them.",
         ),
         (is_push_failing, "Push notifications are failing, so a sleeping phone will not wake up."),
@@ -197,14 +197,18 @@ fn waiting(delivery: &UserDelivery) -> Markup {
     }
 }
 
-fn push(delivery: &UserDelivery) -> Markup {
+fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Markup {
     if !delivery.push_enabled {
         return hint("Push notifications are off. Set `push.enabled` to wake sleeping phones.");
     }
     let rows = delivery.push.iter().map(|push| {
+        let remove = form(user, "remove-push", "Remove")
+            .hidden("id", &push.id)
+            .confirm("Remove this push registration? An app that can still log in can register again.")
+            .command("althing user remove-push {user} {id}");
         html! {
             td { (push.service) }
-            td { (push.resource.as_deref().unwrap_or_default()) }
+            td { (push.resource.as_deref().unwrap_or_default()) @if let Some(key) = &push.key { " (API key " (key) ")" } }
             td {
                 @if push.failing_since.is_some() {
                     (ui::badge(Tone::Bad, "failing")) " since " (time(push.failing_since))
@@ -213,10 +217,11 @@ fn push(delivery: &UserDelivery) -> Markup {
                     (ui::badge(Tone::Warning, "due")) " since " (time(push.owed_since))
                 } @else { (ui::badge(Tone::Good, "no failure")) }
             }
+            td { (remove.dialog(visit)) }
         }
     });
     let hint = "No app has registered for push. The user can enable it in the app.";
-    listing(&["Service", "Client", "State"], rows, hint)
+    listing(&["Service", "Client", "State", ""], rows, hint)
 }
 
 fn session_row(visit: &Visit, session: &Session) -> Markup {
@@ -309,6 +314,10 @@ pub(super) async fn act(visit: Visit) -> Answer {
             let resource = Some(visit.raw("resource"));
             let reached = visit.run(EndSessions { user, resource, reason: None }).await?;
             (reached.unanswered == 0).then_some("Session ended.").ok_or_else(silent)?
+        }
+        "remove-push" => {
+            visit.run(RemovePush { user, id: Some(visit.field("id")) }).await?;
+            "Push registration removed."
         }
         "revoke" => {
             let revoked = visit.run(RevokeDevices { user, device: Some(visit.field("device")) }).await?;

@@ -13,6 +13,7 @@
 //! | `failures.rs` | PURE: when a failed one is repeated, and when its registration ends |
 //! | `owed.rs` | sends those that the store still has as owed |
 //! | `registrations.rs` | reads the registrations of an account |
+//! | `revocation.rs` | ends registrations together with their credentials |
 //! | `recent.rs` | remembers queries that have found nobody to notify |
 
 mod failures;
@@ -20,15 +21,14 @@ mod notify;
 mod owed;
 mod recent;
 mod registrations;
+mod revocation;
 mod room_texts;
 
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
-use althing_cluster::wire;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{RoomText, WaitingMessage};
@@ -40,18 +40,21 @@ use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_proto::{jid, ns};
 use althing_storage::{
-    DeletePrivate, GetPrivate, ListPrivate, PUSH_REGISTRATIONS, PushOutcome, PushPosition, PushResult,
-    PushServiceId, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError,
+    DeletePrivate, ListPrivate, PUSH_REGISTRATIONS, PushOrigin, PushOutcome, PushPosition,
+    PushRegistration as Registration, PushResult, PushServiceId, PutPrivate, PutPrivateWithQuota, RowQuota,
+    StorageError,
 };
 
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use notify::Pushes;
-use registrations::{end_earlier_session, has_registered, settle};
+use registrations::{Registrations, end_earlier_session, has_registered, settle};
+use revocation::undo_if_revoked;
 
 pub(crate) use althing_base::rules::alerts::is_alert;
 pub use owed::supervise;
 pub use registrations::{PushState, states};
+pub(crate) use revocation::on_life_cycle;
 pub(crate) use room_texts::{AbsentDevices, Setting};
 
 const PUSH: &str = PUSH_REGISTRATIONS;
@@ -179,15 +182,6 @@ impl PushService {
     }
 }
 
-/// The value of a stored registration. The fields must not change, because later releases read them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Registration {
-    /// The resource that has registered.
-    resource: Option<String>,
-    /// The publish options (§6) as XML. Empty if there are none.
-    options: Vec<u8>,
-}
-
 #[derive(Debug, PartialEq, Eq)]
 enum PushRequest {
     /// Registers a service (§6).
@@ -251,7 +245,12 @@ fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
 fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, view: &View<'_>) -> Outcome {
     let resource =
         packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
-    let Ok(row) = wire::encode(&Registration { resource: resource.clone(), options }) else {
+    let session = view.session.and_then(|state| view.node.sessions.get(state.index()));
+    let mut registration = Registration { resource: resource.clone(), options, ..Registration::default() };
+    if let Some(session) = session.as_ref().filter(|_| view.node.storage.has_push_origins(&owner)) {
+        registration.origin = PushOrigin { device: session.device, key: session.rights.key };
+    }
+    let Ok(row) = registration.encode() else {
         return Outcome::refuse(packet, StanzaCondition::NotAcceptable);
     };
     let rows = u32::try_from(view.node.config().push.registrations).unwrap_or(u32::MAX);
@@ -260,14 +259,15 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
     Outcome::background(async move {
         let stored = async {
             let service = PushServiceId::of(&owner, &key);
-            let question = GetPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key: key.clone() };
-            let earlier = node.storage.ask(question).await?;
-            let row =
-                PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() };
+            let existing = Registrations::read(&node, &owner).await?;
+            existing.delete_revoked(&node).await?;
+            let earlier = existing.services.into_iter().find(|it| it.id == service);
+            let row = PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row };
             node.storage.run(PutPrivateWithQuota { row, bound }).await?;
-            // A damaged row names no session, and is replaced now.
-            if let Some(Ok(Registration { resource: Some(earlier), .. })) =
-                earlier.map(|row| wire::decode(&row))
+            if let Some(session) = &session {
+                undo_if_revoked(&node, session, service).await?;
+            }
+            if let Some(earlier) = earlier.and_then(|it| it.registration.resource)
                 && Some(&earlier) != resource.as_ref()
                 && let Ok(earlier) = owner.with_resource_str(&earlier)
             {

@@ -83,6 +83,7 @@ pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), St
 
 async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> Result<(), StorageError> {
     let mut due = Registrations::read(node, account).await?;
+    due.delete_revoked(node).await?;
     let has_no_services = due.services.is_empty();
     due.services.retain(|it| {
         it.record.as_ref().is_some_and(|record| clock.is_due(record.mark()))

@@ -8,14 +8,13 @@ use tracing::warn;
 
 use althing_cluster::routes::Route;
 use althing_cluster::task::{DescribeSessions, TaskReply};
-use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_storage::{
-    GetPushLedger, ListPrivate, PushOutcome, PushPosition, PushRecord, PushResult, PushServiceId,
-    SettlePushes, StorageError,
+    GetPushLedger, GetPushStatus, ListPrivate, PushOrigin, PushOutcome, PushPosition, PushRecord, PushResult,
+    PushSelection, PushServiceId, PushStatus, SettlePushes, StorageError,
 };
 
 use super::notify::Pushes;
@@ -72,6 +71,10 @@ pub(super) async fn has_registered(node: &NodeContext, session: &FullJid) -> Res
 /// What operators see of a registration. Its node and its options are secrets.
 #[derive(Debug)]
 pub struct PushState {
+    /// Its id within the account.
+    pub id: PushServiceId,
+    /// The credentials that it depends on.
+    pub origin: PushOrigin,
     /// The address of the service.
     pub service: Jid,
     /// The resource that has registered.
@@ -86,11 +89,13 @@ pub struct PushState {
 /// The store has failed.
 pub async fn states(node: &NodeContext, account: &BareJid) -> Result<Vec<PushState>, StorageError> {
     let state = |it: Registered| PushState {
+        id: it.id,
+        origin: it.registration.origin,
         service: it.service.jid,
         resource: it.registration.resource,
         record: it.record,
     };
-    Ok(Registrations::read(node, account).await?.services.into_iter().map(state).collect())
+    Ok(Registrations::read_all(node, account).await?.services.into_iter().map(state).collect())
 }
 
 /// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.
@@ -108,34 +113,71 @@ pub(super) struct Registrations {
     /// The position of the ledger. An alert that is sent from now on covers all up to here.
     pub(super) position: PushPosition,
     pub(super) services: Vec<Registered>,
-    /// The services that the ledger has, but whose rows are deleted or damaged.
+    /// The services that the ledger has, but whose registrations are deleted, damaged, revoked or suspended.
     pub(super) lost: Vec<PushServiceId>,
+    /// Whether the account is disabled, or its domain is removed.
+    is_suspended: bool,
+    /// Revoked API keys whose registrations are still stored.
+    revoked_keys: Vec<u64>,
 }
 
 impl Registrations {
-    /// All registrations of `account`. It costs an account without any one query.
+    /// The registrations of `account` that may be notified. It costs two queries, or one for an account without registrations.
     pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
-        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
-        let mut ledger = None;
-        if !rows.is_empty() {
-            node.state::<Pushes>().unregistered.forget(account);
-            if node.storage.has_push_ledgers() {
-                ledger = node.storage.ask(GetPushLedger { user: account.clone() }).await?;
-            }
+        let mut found = Self::read_all(node, account).await?;
+        if found.is_suspended {
+            found.lost.extend(found.services.drain(..).map(|it| it.id));
         }
-        let (position, mut records) = ledger.map(|it| (it.position, it.services)).unwrap_or_default();
-        let mut services = Vec::new();
+        Ok(found)
+    }
+
+    /// Like [`read`](Self::read), but also for a suspended account.
+    async fn read_all(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
+        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
+        let (has_rows, mut services) = (!rows.is_empty(), Vec::new());
         for (key, row) in rows {
-            let (Some(service), Ok(registration)) = (PushService::of_key(&key), wire::decode(&row)) else {
+            let (Some(service), Ok(registration)) = (PushService::of_key(&key), Registration::decode(&row))
+            else {
                 warn!(jid = %account, "a push registration is damaged");
                 continue;
             };
-            let id = PushServiceId::of(account, &key);
-            let record = records.extract_if(.., |record| record.service == id).next();
-            services.push(Registered { id, service, registration, row, record });
+            services.push(Registered {
+                id: PushServiceId::of(account, &key),
+                service,
+                registration,
+                row,
+                record: None,
+            });
+        }
+        let mut status = PushStatus::default();
+        if has_rows {
+            node.state::<Pushes>().unregistered.forget(account);
+            if node.storage.has_push_origins(account) {
+                let keys = services.iter().filter_map(|it| it.registration.origin.key).collect();
+                status = node.storage.ask(GetPushStatus { user: account.clone(), keys }).await?;
+            } else if node.storage.has_push_ledgers() {
+                status.ledger = node.storage.ask(GetPushLedger { user: account.clone() }).await?;
+            }
+        }
+        let PushStatus { ledger, is_disabled, revoked_keys } = status;
+        let (position, mut records) = ledger.map(|it| (it.position, it.services)).unwrap_or_default();
+        services.retain(|it| it.registration.origin.key.is_none_or(|key| !revoked_keys.contains(&key)));
+        for registered in &mut services {
+            let id = registered.id;
+            registered.record = records.extract_if(.., |record| record.service == id).next();
         }
         let lost = records.iter().map(|record| record.service).collect();
-        Ok(Registrations { account: account.clone(), position, services, lost })
+        let is_suspended = is_disabled || !node.serves(account.domain().as_str());
+        Ok(Registrations { account: account.clone(), position, services, lost, is_suspended, revoked_keys })
+    }
+
+    /// Deletes the rows that revoked API keys have left behind, which would count towards `push.registrations`.
+    pub(super) async fn delete_revoked(&self, node: &NodeContext) -> Result<(), StorageError> {
+        if !self.revoked_keys.is_empty() {
+            let selection = PushSelection::OfKeys(self.revoked_keys.clone());
+            node.storage.remove_push_registrations(&self.account, selection).await?;
+        }
+        Ok(())
     }
 
     /// Removes the services of the devices that are connected, and returns them.

@@ -106,7 +106,7 @@ struct AbsentMember {
     received: u64,
 }
 
-/// The local members of a room that have no connected client in it that has received all `messages`.
+/// The enabled local members of a room that have no connected client in it that has received all `messages`.
 async fn absent_members(
     node: &NodeContext,
     room: BareJid,
@@ -142,7 +142,11 @@ async fn absent_members(
     for page in members.chunks(USERS_PER_EVENT) {
         let queries = Vec::from_iter(page.iter().map(|user| GetAccountStatus { user: user.clone() }));
         let found = node.storage.ask(queries).await.map_err(RoomError::Storage)?;
-        accounts.extend(page.iter().zip(found).filter_map(|(user, status)| status.map(|_| user.clone())));
+        for (user, status) in page.iter().zip(found) {
+            if status.is_some_and(|status| status.disabled.is_none()) {
+                accounts.push(user.clone());
+            }
+        }
     }
     Ok(accounts.into_iter().map(|user| AbsentMember { received: received(&user), user }).collect())
 }

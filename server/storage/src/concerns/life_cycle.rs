@@ -24,6 +24,7 @@ fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Res
         return Ok(());
     }
     update_generation(rows, user, change)?;
+    super::push::revoke_registrations(rows, user, change)?;
     for kind in keyspaces().filter(|kind| matches!(kind.holds, Holds::AccessUntil(ends) if ends(change))) {
         for key in rows.keys(&kind.of(user), usize::MAX)? {
             end_relation(rows, user, &key)?;

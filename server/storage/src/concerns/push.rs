@@ -5,6 +5,8 @@
 //!
 //! Only changes that all nodes know create a ledger. So until then, replicas of all releases store a message alike.
 
+mod registrations;
+
 use std::ops::Bound::Excluded;
 
 use althing_cluster::disk::SpaceLevel;
@@ -17,6 +19,9 @@ use super::private::namespace_key;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Holds, Keyspace};
+
+pub(crate) use registrations::revoke_registrations;
+pub use registrations::{GetPushStatus, PushOrigin, PushRegistration, PushSelection, PushStatus};
 
 /// `5` user: the [`PushLedger`].
 pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5', Holds::CheckedAccess);

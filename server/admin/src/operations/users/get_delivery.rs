@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_modules::push::{self, PushState};
-use althing_storage::{GetInboxSummary, InboxEntry, ListInbox};
+use althing_storage::{GetApiKey, GetInboxSummary, InboxEntry, ListInbox};
 
 use crate::operations::values::Time;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
@@ -57,10 +57,16 @@ pub struct WaitingMessage {
 /// A registration for push notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PushRegistration {
+    /// The id by which it is removed.
+    pub id: String,
     /// The address of the push service.
     pub service: String,
     /// The resource of the session that has registered.
     pub resource: Option<String>,
+    /// The id of the device that has registered, if known. Revoking the device removes the registration.
+    pub device: Option<String>,
+    /// The name of the API key that issued the session's login token, if any. Revoking the key removes the registration.
+    pub key: Option<String>,
     /// When the pending notification became due. Null if there is none.
     pub owed_since: Option<Time>,
     /// When notifications started failing. Null if the last one succeeded or none was sent.
@@ -72,11 +78,14 @@ pub struct PushRegistration {
 }
 
 impl From<PushState> for PushRegistration {
-    fn from(PushState { service, resource, record }: PushState) -> Self {
+    fn from(PushState { id, origin, service, resource, record }: PushState) -> Self {
         let failure = record.as_ref().and_then(|record| record.failure);
         PushRegistration {
             service: service.to_string(),
             resource,
+            id: format!("{:016x}", id.0),
+            device: origin.device.map(|device| device.to_string()),
+            key: None,
             owed_since: record.and_then(|record| record.owed_since).map(Time),
             failing_since: failure.map(|failure| Time(failure.since)),
             failures: failure.map_or(0, |failure| failure.attempts),
@@ -97,7 +106,14 @@ impl Operation for GetDelivery {
         let summary = node.storage.ask(GetInboxSummary { user: user.clone() }).await?;
         let list = ListInbox { user: user.clone(), device: None, after: None, limit: MAX_MESSAGES };
         let entries = node.storage.ask(list).await?;
-        let push = push::states(node, &user).await?;
+        let mut push = Vec::new();
+        for state in push::states(node, &user).await? {
+            let key = match state.origin.key {
+                Some(id) => node.storage.ask(GetApiKey { id }).await?.map(|key| key.name),
+                None => None,
+            };
+            push.push(PushRegistration { key, ..PushRegistration::from(state) });
+        }
         let live: Vec<_> = node.routes.locate_account(&user).iter().map(|route| route.index).collect();
         let describe = |entry: InboxEntry| WaitingMessage {
             from: entry.from.to_string(),
@@ -112,7 +128,7 @@ impl Operation for GetDelivery {
             waiting_bytes: summary.bytes,
             messages: entries.into_iter().map(describe).collect(),
             push_enabled: node.config().push.enabled,
-            push: push.into_iter().map(PushRegistration::from).collect(),
+            push,
         })
     }
 }

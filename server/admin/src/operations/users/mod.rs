@@ -14,6 +14,7 @@ mod ownership;
 mod purge_messages;
 mod put;
 mod remove_message;
+mod remove_push;
 mod revoke_devices;
 
 use althing_proto::jid::BareJid;
@@ -34,6 +35,7 @@ pub use ownership::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
 pub use put::{PutUser, UserAction, UserChange};
 pub use remove_message::RemoveUserMessage;
+pub use remove_push::{RemovePush, RemovedPush};
 pub use revoke_devices::{RevokeDevices, RevokedDevices};
 
 pub(super) const TABLE: &[Entry] = &[
@@ -50,6 +52,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ListDevices>(),
     Entry::of::<RevokeDevices>(),
     Entry::of::<GetDelivery>(),
+    Entry::of::<RemovePush>(),
     Entry::of::<GetUsage>(),
     Entry::of::<PurgePendingMessages>(),
     Entry::of::<RemoveUserMessage>(),

@@ -10,7 +10,8 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Revoke one or all of a user's devices
 ///
-/// Their tokens become invalid, and their sessions end. A device that has stored the password can log in again.
+/// Their tokens become invalid, and their sessions and push registrations end. Without `device`, all of the user's push
+/// registrations are removed. A device that has stored the password can log in again.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeDevices {

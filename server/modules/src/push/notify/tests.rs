@@ -1,6 +1,5 @@
 //! Tests of the content of notifications, and of the effects of answers on registrations.
 
-use althing_cluster::wire;
 use althing_engine::routing::drive;
 use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
@@ -36,7 +35,7 @@ fn alice() -> BareJid {
 async fn with_registration() -> (Arc<NodeContext>, Vec<u8>) {
     let node = Arc::new(crate::testing::context());
     node.has_account(&alice()).await;
-    let row = wire::encode(&Registration { resource: None, options: Vec::new() }).unwrap().to_vec();
+    let row = Registration::default().encode().unwrap();
     let bound = RowQuota { rows: 9, bytes: 9_000 };
     node.storage
         .run(PutPrivateWithQuota {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::log::{CHUNK_ENTRIES, Chunk, EventLog, HEAD_KEY, WATCH_LANE, chunk_key, lane_prefix};
 use super::{EventKind, Fact, enqueue, is_on, record};
 use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx, decode};
+use crate::concerns::accounts::DISABLED;
 use crate::concerns::inbox::InboxRow;
 use crate::concerns::messages::INBOXES;
 use crate::{MAX_PAGE, MessageOwner, RoomMessage};
@@ -108,7 +109,9 @@ impl Lookup for FindWaitingMessages {
                 messages.push(WaitingMessage { id, from, room: Some(to), users: Vec::new(), cause });
                 continue;
             };
-            if rows.read::<InboxRow>(&INBOXES.numbered(&to, seq))?.is_some_and(|row| row.id == id) {
+            if rows.read::<InboxRow>(&INBOXES.numbered(&to, seq))?.is_some_and(|row| row.id == id)
+                && rows.get(&DISABLED.of(&to))?.is_none()
+            {
                 messages.push(WaitingMessage { id, from, room: None, users: vec![to], cause });
             }
         }

@@ -473,7 +473,7 @@ def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default,
 
 def manual_examples():
     """The TOML blocks of the manual: fenced ones, and indented ones that begin with a table header."""
-    fenced, indented = r"```toml\n((?s:.*?))```", r"\n\n(( {4,})\[\[?[a-z_.]+\]\]?(?: +#.*)?\n(?:\2.*\n|\n)+)"
+    fenced, indented = r"```toml\n((?s:.*?))```", r"(?m)^(( {4,})\[\[?[a-z_.]+\]\]?(?: +#.*)?\n(?:\2.*\n)+)"
     for page in [ROOT / "README.md", ROOT / "k8s/README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
         for match in (match for pattern in (fenced, indented) for match in re.finditer(pattern, page.read_text())):
             yield page.name, match[1]

@@ -231,7 +231,7 @@ def test_a_domain_manages_its_own_groups_and_sees_no_others(node):
     [contact] = a.items("/v1/users/ann@a.test/contacts")
     assert (contact["contact"], contact["groups"]) == ("ben@a.test", ["Sales"])
     assert a.get("/v1/users/ann@a.test")["groups"] == ["Sales"]
-    assert a.post("/v1/invitations", {"groups": ["Sales"]})["invitation"]["groups"] == ["Sales"]
+    assert a.post("/v1/invitations", {"groups": ["Sales"]})["groups"] == ["Sales"]
     listed = a.items("/v1/groups", domain="a.test", limit=1)
     assert [(group["domain"], group["members"]) for group in listed] == [("a.test", 2), ("a.test", 0)]
     assert a.get("/v1/groups", domain="a.test", after="\x1fb.test\x1fA")["items"] == []

@@ -134,6 +134,8 @@ def test_a_link_is_void_after_a_newer_one_a_new_password_or_its_time(nodes):
     assert fetch(three, token, password=NEW).status == 404
     assert "disabled" in one.run("user", "reset-link", account.jid, fails=True)
     one.run("user", "enable", account.jid)
+    assert fetch(three, token, password=NEW).status == 404
+    token = reset_link(one, account)
     client = Client(three).open()
     assert present(client, token) == "result"
     one.run("user", "passwd", account.jid, "--password-stdin", stdin=account.password)

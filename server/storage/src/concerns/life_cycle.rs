@@ -115,3 +115,60 @@ impl Command {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::time::Timestamp;
+
+    use super::*;
+    use crate::conformance::messages::{JULIET, ROMEO, message};
+    use crate::conformance::{account, jid};
+    use crate::tagged::assert_golden;
+    use crate::test_backends::run;
+    use crate::{
+        AccessGrant, AccountId, Answer, CreateAccount, Denial, GetAccess, GetAccountIds, OwnerOutcome, Query,
+        SetDisabled, Storage,
+    };
+
+    async fn check_old_credential(storage: &Storage) -> Result<(), Denial> {
+        storage.ask(GetAccess { user: jid(JULIET) }).await.unwrap().unwrap().check(&AccessGrant::default())
+    }
+
+    #[tokio::test]
+    async fn commands_of_earlier_releases_keep_their_effect() {
+        let storage = Storage::memory();
+        for user in [JULIET, ROMEO] {
+            run(&storage.backend, CreateAccount { user: jid(user), account: account(1) }).await.unwrap();
+        }
+        assert_eq!(check_old_credential(&storage).await, Ok(()));
+        let since = Some(Timestamp::from_millis(5));
+        run(&storage.backend, SetDisabled { user: jid(JULIET), since }).await.unwrap();
+        assert_eq!(check_old_credential(&storage).await, Err(Denial::Disabled));
+        assert_eq!(run(&storage.backend, message(1, 0)).await.unwrap()[1], OwnerOutcome::Refused);
+
+        // After the upgrade.
+        assert_eq!(storage.store_message(message(2, 0)).await.unwrap()[1], OwnerOutcome::At(1));
+        storage.run(SetDisabled { user: jid(JULIET), since: None }).await.unwrap();
+        assert_eq!(check_old_credential(&storage).await, Err(Denial::Revoked));
+        assert_eq!(storage.ask(GetAccountIds { users: vec![jid(JULIET)] }).await, Ok(vec![AccountId(0)]));
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let change = Box::new(Command::from(SetDisabled { user: jid("j@d"), since: None }));
+        let commands = [
+            ("002b070028036a406400", Command::from(WithLifeCycle { change })),
+            (
+                "002c036a406408",
+                Command::from(ApplyLifeCycle { user: jid("j@d"), change: LifeCycle::DomainRemoved }),
+            ),
+        ];
+        assert_golden!(Command, commands);
+        let queries = [
+            ("002b036a4064", Query::from(GetAccess { user: jid("j@d") })),
+            ("002c01036a4064", Query::from(GetAccountIds { users: vec![jid("j@d")] })),
+        ];
+        assert_golden!(Query, queries);
+        assert_golden!(Answer, [("002c0107", Answer::GetAccountIds(vec![AccountId(7)]))]);
+    }
+}

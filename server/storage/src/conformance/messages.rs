@@ -237,17 +237,14 @@ pub(crate) async fn what_arrives_early_is_told_apart(storage: Storage) {
     assert_eq!(archived(&storage, JULIET).await, ids([1, 2]));
 }
 
-/// Messages of blocked senders, and messages to disabled accounts without a session, are stored neither in the inbox
-/// nor in the archive. The change that stores the message decides this.
+/// Messages of blocked senders, unlike those to a disabled account, are stored neither in the inbox nor in the archive. The change
+/// that stores the message decides this.
 pub(crate) async fn what_is_not_wanted_is_not_kept(storage: Storage) {
     with_users(&storage).await;
     let juliet = jid(JULIET);
     let since = |since| storage.run(SetDisabled { user: juliet.clone(), since });
     since(Some(at(1))).await.unwrap();
-    assert_eq!(
-        storage.store_message(message(1, 0)).await,
-        Ok(vec![OwnerOutcome::At(1), OwnerOutcome::Refused])
-    );
+    assert_eq!(storage.store_message(message(1, 0)).await, Ok(vec![OwnerOutcome::At(1); 2]));
     since(None).await.unwrap();
     let limits = PrivacyLimits { entries: 9, entry_bytes: 900, lists: 2, items: 2 };
     let block = PrivacyChange::Block(vec![jid(ROMEO).into()]);
@@ -258,8 +255,8 @@ pub(crate) async fn what_is_not_wanted_is_not_kept(storage: Storage) {
     let mut own = message(3, 0);
     own.owners.remove(0);
     own.owners[0].peer = Jid::new("juliet@example.com/balcony").unwrap();
-    assert_eq!(storage.store_message(own).await, Ok(vec![OwnerOutcome::At(1)]), "nobody blocks oneself");
-    assert_eq!(archived(&storage, JULIET).await, ids([3]));
+    assert_eq!(storage.store_message(own).await, Ok(vec![OwnerOutcome::At(2)]), "nobody blocks oneself");
+    assert_eq!(archived(&storage, JULIET).await, ids([1, 3]));
 }
 
 pub(crate) async fn a_long_inbox_is_taken_by_pages(storage: Storage) {

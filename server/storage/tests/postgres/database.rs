@@ -8,7 +8,7 @@ use std::time::Duration;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::store_log::RowReader;
 use althing_storage::postgres::{Identity, Postgres, PostgresOptions, Status};
-use althing_storage::{CreateAccount, GetAccount, Storage, StorageError};
+use althing_storage::{CreateAccount, GetAccount, Outcome as _, Storage, StorageError};
 use tokio_postgres::{Client, NoTls};
 
 use crate::conformance::{account, jid};
@@ -110,9 +110,9 @@ impl Node {
 
     /// Creates an account. This returns `true` only the first time, so it shows a change that is made twice.
     pub async fn create(&self, name: &str) -> Result<bool, StorageError> {
-        self.storage
-            .run(CreateAccount { user: jid(&format!("{name}@example.com")), account: account(1) })
-            .await
+        // Without the life cycle, whose format switch would be another commit for the tests to cut.
+        let create = CreateAccount { user: jid(&format!("{name}@example.com")), account: account(1) };
+        bool::of_reply(self.storage.backend.run(create.into()).await?)
     }
 
     pub async fn has(&self, name: &str) -> Result<bool, StorageError> {

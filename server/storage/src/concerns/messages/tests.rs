@@ -243,7 +243,8 @@ async fn what_nobody_has_any_more_is_gone_from_the_disk() {
         });
         kinds
     };
-    let expected = BTreeMap::from([('a', 1), ('c', 5), ('e', 5), ('f', 5), ('k', 5), ('n', 5), ('u', 1)]);
+    let expected =
+        BTreeMap::from([('\'', 1), ('a', 1), ('c', 5), ('e', 5), ('f', 5), ('k', 5), ('n', 5), ('u', 1)]);
     assert_eq!(kinds(dir.path()), expected, "romeo's five, which juliet has let go of");
     let storage = Storage::open_embedded(dir.path(), options).unwrap();
     assert_eq!(
@@ -251,5 +252,5 @@ async fn what_nobody_has_any_more_is_gone_from_the_disk() {
         5
     );
     storage.close().await.unwrap();
-    assert_eq!(kinds(dir.path()), BTreeMap::from([('a', 1), ('u', 1)]));
+    assert_eq!(kinds(dir.path()), BTreeMap::from([('\'', 1), ('a', 1), ('u', 1)]));
 }

@@ -1,0 +1,150 @@
+"""Account ids and credential generations, on three nodes."""
+
+import secrets
+import signal
+
+import pytest
+
+from harness import xmpp
+from harness.api import API, Api
+from harness.client import Client, session
+from harness.console import Visitor
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster
+from harness.wait import until
+from harness.xmpp import bind2, name, outcome
+
+ADMIN = Account(f"root@{DOMAIN}", "secret")
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("identity"), f'{API}\nxmpp.admins = ["{ADMIN.jid}"]') as started:
+        yield started.nodes
+
+
+@pytest.fixture(scope="module")
+def api(nodes):
+    return Api(nodes[0])
+
+
+def put(api, account, **fields):
+    api.put(f"/v1/users/{account.jid}", {"password": account.password} | fields)
+    return account
+
+
+def suspend(api, account):
+    for disabled in (True, False):
+        put(api, account, disabled=disabled)
+
+
+def replace(api, account):
+    until(lambda: api.delete(f"/v1/users/{account.jid}")["waiting_for"] is None, "the deletion")
+    put(api, account)
+
+
+def revoke(api, account):
+    api.delete(f"/v1/users/{account.jid}/devices")
+
+
+def change_password(api, account):
+    put(api, account, password="another")
+
+
+def create_room(node, owner):
+    room = f"room-{secrets.token_hex(4)}@conference.{DOMAIN}"
+    node.run("room", "create", room, "--owner", owner.jid)
+    return room
+
+
+def enter(node, account, room, *features):
+    """The client, and the subject that it gets."""
+    client = session(node, account, bind2(*features))
+    client.send(f"<presence to='{room}/{account.user}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    return client, client.wait_for("{jabber:client}subject")
+
+
+def say(client, room, content):
+    id = secrets.token_hex(4)
+    client.send(f"<message to='{room}' type='groupchat' id='{id}'>{content}</message>")
+    return client.wait_for(f".[@id='{id}']")
+
+
+def author(message):
+    return message.find("{*}occupant-id").get("id")
+
+
+def retraction(message):
+    return f"<retract xmlns='urn:xmpp:message-retract:1' id='{message.find('{*}stanza-id').get('id')}'/>"
+
+
+@pytest.mark.parametrize("change", [suspend, replace, revoke, change_password])
+def test_a_revocation_reaches_the_console_and_streams_that_have_not_bound_yet(nodes, api, change):
+    put(api, ADMIN)
+    browser = Visitor(nodes[1])
+    browser.post("/console/login", user=ADMIN.jid, password=ADMIN.password)
+    assert browser.get("/console/users").status == 200
+    streams = [Client(nodes[2]).open().authenticate(ADMIN, mechanism) for mechanism in ("PLAIN", "SCRAM-SHA-256")]
+    change(api, ADMIN)
+    until(lambda: browser.get("/console/users").status == 303, "the end of the console session")
+    for stream in streams:
+        assert name(stream.bind().stream_error()[0]) == "not-authorized"
+
+
+def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
+    ann, ben = put(api, Account.unique("ann")), put(api, Account.unique("ben"))
+    room = create_room(nodes[0], ann)
+    (speaker, _), (phone, _) = enter(nodes[0], ann, room), enter(nodes[1], ben, room, xmpp.ENABLE)
+    phone.drop()
+    stream = Client(nodes[2]).open().authenticate(ben)
+    change_password(api, ben)
+    say(speaker, room, "<body>secret</body>")
+    stream.send(xmpp.resume(phone.sasl_result.find(".//{*}enabled").get("id")))
+    stream.next("resumed")
+    assert name(stream.next("error")[0]) == "not-authorized"
+
+
+def test_messages_wait_for_a_disabled_account(nodes, api):
+    ann, ben = put(api, Account.unique("ann")), put(api, Account.unique("ben"), disabled=True)
+    sender = session(nodes[1], ann, bind2())
+    sender.chat(ben.jid, "meanwhile")
+    until(lambda: api.items(f"/v1/users/{ann.jid}/messages"), "the commit")
+    put(api, ben, disabled=False)
+    assert session(nodes[2], ben, bind2(), then=("<presence/>",)).body() == "meanwhile"
+
+
+def test_the_next_holder_of_a_name_is_another_author(nodes, api):
+    ann, ben = put(api, Account.unique("ann")), put(api, Account.unique("ben"))
+    room = create_room(nodes[0], ann)
+    api.put(f"/v1/rooms/{room}/members/{ben.jid}", {"affiliation": "admin"})
+    first, _ = enter(nodes[1], ben, room)
+    decision = say(first, room, "<body>decision</body>")
+    suspend(api, ben)
+    first, _ = enter(nodes[1], ben, room)
+    assert author(say(first, room, "<subject>topic</subject>")) == author(decision)
+
+    replace(api, ben)
+    second, subject = enter(nodes[2], ben, room)
+    assert outcome(say(second, room, retraction(decision))) == "forbidden"
+    correction = f"<replace xmlns='urn:xmpp:message-correct:0' id='{decision.get('id')}'/>"
+    forged = say(second, room, f"<body>forged</body>{correction}")
+    assert author(forged) != author(decision) == author(subject)
+    assert outcome(say(second, room, retraction(forged))) == "groupchat"
+    archive = str(api.items(f"/v1/rooms/{room}/messages"))
+    assert "decision" in archive and "forged" not in archive
+    api.post("/v1/messages", {"from": ben.jid, "to": room, "body": "posted"})
+    assert author(second.wait_for("{jabber:client}body")) == author(forged)
+
+
+def test_occupant_ids_survive_the_move_of_a_room(nodes, api):
+    ann = put(api, Account.unique("ann"))
+    # Each room is on the node that stops with a probability of a third.
+    rooms = [create_room(nodes[0], ann) for _ in range(8)]
+    clients = {room: enter(nodes[0], ann, room)[0] for room in rooms}
+    before = {room: say(client, room, "<body>before</body>") for room, client in clients.items()}
+    nodes[2].end(signal.SIGTERM)
+    try:
+        for room, client in clients.items():
+            assert author(say(client, room, retraction(before[room]))) == author(before[room])
+    finally:
+        nodes[2].start()

@@ -99,9 +99,10 @@ named_enum! {
 
 named_enum! {
     /// Whom replies to an item are for (XEP-0060, "Associating Events and Payloads with the Generating Entity").
-    #[derive(Serialize, Deserialize)]
+    #[derive(Default, Serialize, Deserialize)]
     ItemReply {
         /// Items name no publisher.
+        #[default]
         None = "none",
         /// The owners of the node, whom its metadata names. Items name nobody.
         Owner = "owner",
@@ -111,7 +112,7 @@ named_enum! {
 }
 
 /// The part of a configuration that the store keeps in a row of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeOptions {
     /// After how many seconds an item is deleted. `None`: never.
     pub item_expire_s: Option<u64>,
@@ -119,12 +120,6 @@ pub struct NodeOptions {
     pub reply: ItemReply,
     /// Whether the owners are notified when a subscription begins or ends.
     pub notifies_subscriptions: bool,
-}
-
-impl Default for NodeOptions {
-    fn default() -> Self {
-        NodeOptions { item_expire_s: None, reply: ItemReply::None, notifies_subscriptions: false }
-    }
 }
 
 impl NodeOptions {

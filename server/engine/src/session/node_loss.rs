@@ -23,14 +23,8 @@ const SLEEPERS_PER_STEP: usize = 128;
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of lost nodes of which the sessions of this node were notified.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct NodeLossWatch(watch::Sender<u64>);
-
-impl Default for NodeLossWatch {
-    fn default() -> Self {
-        NodeLossWatch(watch::Sender::new(0))
-    }
-}
 
 impl NodeContext {
     /// The losses of which the sessions of this node were notified.

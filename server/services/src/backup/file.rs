@@ -27,7 +27,7 @@ pub const PIECE_BYTES: u64 = 1 << 20;
 const FRAME_BYTES: usize = 4 << 20;
 
 /// The header of a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// When the backup was begun (XEP-0082).
     pub made: String,
@@ -261,14 +261,7 @@ impl<R: Read> Reader<R> {
         }
         let mut hash = Context::new(&SHA256);
         hash.update(MAGIC);
-        let head = Head {
-            made: String::new(),
-            release: String::new(),
-            node: String::new(),
-            domains: Vec::new(),
-            format: 0,
-            index: None,
-        };
+        let head = Head::default();
         let totals = Totals { bytes: MAGIC.len() as u64, ..Totals::default() };
         let mut reader =
             Reader { input, hash, head, totals, has_files: false, section: Section::Rows, previous: None };

@@ -83,10 +83,7 @@ pub async fn page(
     let mut found = found.await?;
     let more = found.len() > most;
     found.truncate(most);
-    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
-    for (_, route) in &found {
-        owned.entry(route.node).or_default().push(route.index);
-    }
+    let owned = by_node(found.iter().map(|(_, route)| *route));
     let asked = owned.into_iter().map(async |(owner, sessions)| {
         let (find, describe) =
             (FindBoshSessions { sessions: sessions.clone() }, DescribeSessions { sessions });
@@ -163,13 +160,17 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
     sessions.iter().filter_map(describe).collect()
 }
 
-/// Returns those of the sessions that are waiting to be resumed. Sessions of a node that does not respond are left out.
-pub async fn find_detached(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
-    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
+fn by_node(routes: impl IntoIterator<Item = Route>) -> HashMap<NodeId, Vec<BindIndex>> {
+    let mut owned: HashMap<_, Vec<_>> = HashMap::new();
     for route in routes {
         owned.entry(route.node).or_default().push(route.index);
     }
-    let asked = owned.into_iter().map(|(owner, sessions)| async move {
+    owned
+}
+
+/// Returns those of the sessions that are waiting to be resumed. Sessions of a node that does not respond are left out.
+pub async fn find_detached(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
+    let asked = by_node(routes).into_iter().map(|(owner, sessions)| async move {
         if owner == node.node_id {
             return describe_here(node, &sessions);
         }
@@ -198,10 +199,7 @@ pub async fn presences(
     node: &NodeContext,
     routes: impl IntoIterator<Item = Route>,
 ) -> HashMap<BindIndex, (String, String)> {
-    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
-    for route in routes.into_iter().filter(|route| route.priority.is_some()) {
-        owned.entry(route.node).or_default().push(route.index);
-    }
+    let owned = by_node(routes.into_iter().filter(|route| route.priority.is_some()));
     let asked = owned.into_iter().map(|(owner, sessions)| async move {
         let task = DescribePresences { sessions: sessions.clone() };
         match node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await {

@@ -4,7 +4,7 @@
 //! The work is a sequence of bounded steps, and the caller keeps the [`Position`]. Each step can be repeated, on any node, and
 //! none needs the account. So an erasure that has failed is simply started again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
     EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom, LifeCycle,
-    ListOutboxes, ListRooms, PublishedItem, PubsubChange, Query, ReadOutbox, ReadReports, ReceivedMessage,
-    RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox, Traces,
+    ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange, Query, ReadOutbox, ReadReports,
+    ReceivedMessage, RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox, Traces,
 };
 
 /// A call begins no further step after this time.
@@ -112,11 +112,14 @@ pub async fn erase(
         return Err(RoomError::OlderNode);
     }
     let config = Arc::clone(&node.config());
-    let services = config.xmpp.domains.iter().filter_map(|host| config.rooms_service(host));
+    // A removed domain keeps its rooms.
+    let stored = node.storage.ask(ListStoredDomains).await?;
+    let mut services: BTreeSet<String> = stored.into_iter().map(|domain| domain.rooms).collect();
+    services.extend(config.xmpp.domains.iter().filter_map(|host| config.rooms_service(host)));
     let mut erasure = Erasure {
         node,
         user,
-        room_services: services.filter_map(|service| BareJid::new(&service).ok()).collect(),
+        room_services: services.iter().filter_map(|service| BareJid::new(service).ok()).collect(),
         occupant_ids: HashMap::new(),
         deadline: Instant::now() + WORK_TIME,
         removed: Removed::default(),

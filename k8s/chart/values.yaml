@@ -2,6 +2,8 @@
 domain: ""
 # Further domains.
 extraDomains: []
+# Those of `domain` and `extraDomains` that are cut off from all other domains and servers.
+isolatedDomains: []
 
 # For kind or minikube: the three pods may share a node and request little, and the Service needs no load balancer.
 singleNode: false

@@ -104,6 +104,17 @@ upload:
 {{- range $key, $value := $keys }}{{ $_ := set $merged $key $value }}{{ end -}}
 {{- $_ := set $sections $section $merged -}}
 {{- end -}}
+{{- range $domain := .Values.isolatedDomains -}}
+{{- if not (has $domain $sections.xmpp.domains) -}}
+{{- fail (printf "isolatedDomains has %s, which is neither domain nor in extraDomains" $domain) -}}
+{{- end -}}
+{{- $host := dict "domain" $domain -}}
+{{- $others := list -}}
+{{- range $sections.xmpp.hosts -}}
+{{- if eq .domain $domain }}{{ $host = deepCopy . }}{{ else }}{{ $others = append $others . }}{{ end -}}
+{{- end -}}
+{{- $_ := set $sections.xmpp "hosts" (append $others (set $host "isolated" true)) -}}
+{{- end -}}
 {{- range $section, $keys := $sections }}
 [{{ $section }}]
 {{- range $key, $value := $keys }}

@@ -19,6 +19,7 @@ TO_VOLUME = {"backup": {"enabled": True}, "restore": {"from": "old.backup"}}
 DATABASE = "postgresql://althing@db-1.example.org:5433,[2001:db8::1]:5434,db-3/althing"
 EVERYTHING = {
     "extraDomains": ["example.net"],
+    "isolatedDomains": ["example.net"],
     "extraSecrets": ["gateway"],
     "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/althing/secrets/gateway/ca.pem"}],
     "imagePullSecrets": [{"name": "registry"}],
@@ -499,3 +500,10 @@ def test_a_key_that_is_already_quoted_gets_no_more_quotes():
     source = {"sync": {"rooms": {'"a@conference.example.org"': "cn=A"}}}
     [rendered] = configuration(render({"config": {"sources": {"ldap": [source]}}}))["sources"]["ldap"]
     assert rendered["sync"]["rooms"] == {"a@conference.example.org": "cn=A"}
+
+
+def test_isolated_domains_keep_their_other_settings():
+    host = {"domain": "example.net", "retention_days": 7}
+    values = {"extraDomains": ["example.net"], "isolatedDomains": ["example.org", "example.net"]}
+    hosts = configuration(render(values | {"config": {"xmpp": {"hosts": [host]}}}))["xmpp"]["hosts"]
+    assert hosts == [{"domain": "example.org", "isolated": True}, host | {"isolated": True}]

@@ -267,6 +267,7 @@ pub const STOPS: &[(&str, &str)] = &[
         "router.server",
         "The recipient is on a remote server. The stanza goes to the node that holds the outgoing stream.",
     ),
+    ("router.isolation", "The stanza is refused, because it would cross the boundary of an isolated domain."),
     (
         "router.remote",
         "The recipient's domain is unreachable: federation is off, or its component is not connected.",

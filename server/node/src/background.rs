@@ -13,7 +13,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
 use althing_engine::session::{announcements, sleepers};
 use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, upload};
-use althing_services::{backup, directory, domains, events, history, retention, webhooks};
+use althing_services::{backup, directory, domains, events, history, isolation, retention, webhooks};
 
 use crate::ticks;
 
@@ -67,6 +67,7 @@ impl TaskGroup {
         self.restarting("last_backup", backup::last::follow);
         self.restarting("directories", directory::run);
         self.restarting("history", history::run);
+        self.with_domains("isolation", isolation::run);
         self.with_domains("events", events::run);
         self.with_domains("webhooks", webhooks::supervise);
         self.with_domains("outboxes", senders::supervise);

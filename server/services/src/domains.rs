@@ -21,7 +21,7 @@ use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::EndReason;
 use althing_modules::REGISTRY;
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_storage::{ListStoredDomains, Query, StorageError, StoredDomain};
+use althing_storage::{ListIsolatedDomains, ListStoredDomains, Query, Storage, StorageError, StoredDomain};
 
 /// Time between two reads of the domains.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,6 +83,17 @@ pub fn is_supported(node: &NodeContext) -> bool {
     node.storage.engine.has_version(first_version())
 }
 
+/// The stored domains, and the names of the isolated ones.
+///
+/// # Errors
+/// The store does not respond.
+pub async fn read(storage: &Storage) -> Result<(Vec<StoredDomain>, Vec<String>), StorageError> {
+    // In this order, a domain that is being added is never seen without its isolation.
+    let stored = storage.ask(ListStoredDomains).await?;
+    let may_be_isolated = !stored.is_empty() && storage.has_isolation();
+    Ok((stored, if may_be_isolated { storage.ask(ListIsolatedDomains).await? } else { Vec::new() }))
+}
+
 /// Reads the domains and serves them.
 ///
 /// # Errors
@@ -90,10 +101,10 @@ pub fn is_supported(node: &NodeContext) -> bool {
 pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     let domains = node.state::<Domains>();
     let _reading = domains.reading.lock().await;
-    let stored = node.storage.ask(ListStoredDomains).await?;
+    let (stored, isolated) = read(&node.storage).await?;
     // A client whose stream is older than the removal may have logged in since the last read.
     let may_have_sessions = stored.iter().any(|domain| domain.is_removed);
-    let has_changed = apply(node, stored);
+    let has_changed = apply(node, stored, isolated);
     domains.are_known.send_replace(true);
     if has_changed || may_have_sessions {
         end_sessions(node).await;
@@ -102,9 +113,9 @@ pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
 }
 
 /// Returns whether the domains have changed.
-fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>) -> bool {
+fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>, isolated: Vec<String>) -> bool {
     let mut current = lock(node);
-    if *current == stored {
+    if *current == stored && node.config().stored_isolation() == isolated {
         return false;
     }
     let (config, refused) = node.config().with_added(&stored);
@@ -112,7 +123,7 @@ fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>) -> bool {
         warn!(domain, %error, "an added domain does not go with the configuration: see `althing domain list`");
     }
     *current = stored;
-    if let Err(error) = serve(node, &Arc::new(config)) {
+    if let Err(error) = serve(node, &Arc::new(config.with_stored_isolation(isolated))) {
         warn!(error = %format!("{error:#}"), "the added domains cannot be served");
     }
     true
@@ -167,7 +178,7 @@ pub fn add_to_reloaded(
         Some(RefusedDomain { domain, error }) => {
             bail!("it does not go with the added domain {domain}: {error}")
         }
-        None => Ok(config),
+        None => Ok(config.with_stored_isolation(node.config().stored_isolation().to_vec())),
     }
 }
 

@@ -11,6 +11,7 @@ pub mod events;
 pub mod health;
 pub mod history;
 pub mod identity;
+pub mod isolation;
 pub mod missing_keys;
 pub mod retention;
 pub mod values;

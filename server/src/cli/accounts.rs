@@ -8,7 +8,7 @@ use althing_cluster::node_id::NodeId;
 use althing_node::offline::OfflineAdmin;
 use althing_services::database::{Database, ensure_unused};
 use althing_services::identity::{Identity, ensure_alone};
-use althing_storage::{EmbeddedOptions, ListStoredDomains, Storage, StorageError};
+use althing_storage::{EmbeddedOptions, Storage, StorageError};
 
 use super::node_user::as_node_user;
 
@@ -63,7 +63,8 @@ impl Accounts {
             connected
                 .with_context(|| format!("the node does not run, and {} cannot be used", database.name()))?;
         }
-        let (config, _) = config.with_added(&storage.ask(ListStoredDomains).await?);
+        let (stored, isolated) = althing_services::domains::read(&storage).await?;
+        let config = config.with_added(&stored).0.with_stored_isolation(isolated);
         Ok(Accounts {
             admin: OfflineAdmin::new(&config, storage.clone())?,
             config,

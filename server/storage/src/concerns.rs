@@ -275,7 +275,8 @@ concerns! {
     console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
     directories since 5 { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
         { 530 GetEntryLink, 531 ListEntryLinks, 532 GetDirectoryState, 533 ListDirectoryGroups }
-    domains since 5 { 570 SwapDomain } { 570 ListStoredDomains }
+    domains since 5 { 570 SwapDomain, 571 ChangeDomain since 6 }
+        { 570 ListStoredDomains, 571 ListIsolatedDomains since 6, 572 GetEventCutoffs since 6 }
     traces since 5 { 620 EraseFromRoomTombstone }
         { 620 FindArchivedFrom, 621 FindWaitingFrom, 622 FindItemsOf, 623 FindRoomTombstonesOf, 624 ListUploadsOf }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}

@@ -278,6 +278,12 @@ impl Storage {
         self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
     }
 
+    /// Whether all nodes know isolated domains and event cutoffs.
+    #[must_use]
+    pub fn has_isolation(&self) -> bool {
+        self.engine.has_version(Query::from(crate::ListIsolatedDomains).since())
+    }
+
     /// Whether all nodes run a release that links accounts to the entries of directories.
     #[must_use]
     pub fn has_directories(&self) -> bool {

@@ -68,10 +68,13 @@ pub struct Host {
     pub admins: Vec<String>,
     /// As `archive.retention_days`, for its users and rooms.
     pub retention_days: Option<u32>,
+    /// Whether it is cut off from all other domains. See [`Config::is_isolated`].
+    pub isolated: Option<bool>,
 }
 
 impl Described for Vec<Host> {
-    const KIND: Kind = Kind::Tables("`domain`, `rooms`, `pubsub`, `upload`, `admins` and `retention_days`");
+    const KIND: Kind =
+        Kind::Tables("`domain`, `rooms`, `pubsub`, `upload`, `admins`, `retention_days` and `isolated`");
 }
 
 impl From<&StoredDomain> for Host {
@@ -83,6 +86,7 @@ impl From<&StoredDomain> for Host {
             upload: Some(stored.upload.clone()),
             admins: stored.admins.clone(),
             retention_days: stored.retention_days,
+            isolated: None,
         }
     }
 }
@@ -160,6 +164,8 @@ pub struct AddedDomains {
     services: HashMap<String, (DomainService, String)>,
     /// The number of entries at the end of `xmpp.domains` that are not in the file.
     appended: usize,
+    /// The domains that the store marks as isolated, sorted.
+    pub(super) isolated: Vec<String>,
 }
 
 impl Config {
@@ -207,7 +213,7 @@ impl Config {
         self.owner_of(service, address).filter(|_| !self.serves(address) && !self.is_component(address))
     }
 
-    fn is_component(&self, address: &str) -> bool {
+    pub(super) fn is_component(&self, address: &str) -> bool {
         self.components.external.iter().any(|external| external.domain == address)
     }
 
@@ -255,6 +261,7 @@ impl Config {
     #[must_use]
     pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
         let (mut config, mut refused) = (self.without_added(), Vec::new());
+        config.added.isolated.clone_from(&self.added.isolated);
         let is_served =
             |stored: &&StoredDomain| !stored.is_removed || self.configured_domains().contains(&stored.name);
         for mut host in stored.iter().filter(is_served).map(Host::from) {

@@ -20,6 +20,7 @@ mod filters;
 mod hidden;
 mod hosts;
 mod invitations;
+mod isolation;
 mod limits;
 mod listen;
 mod log_filter;

@@ -27,6 +27,7 @@ section! {
         /// Settings for one of `domains`, each in a table `[[xmpp.hosts]]` with the key `domain`. `rooms`, `pubsub` and `upload` are
         /// the addresses of its services, in place of `conference.DOMAIN`, `pubsub.DOMAIN` and `upload.DOMAIN`. `admins` are its
         /// accounts that administer this domain only. `retention_days` replaces `archive.retention_days` for its users and rooms.
+        /// `isolated = true` cuts it off from all other domains and servers, and ends existing subscriptions with them.
         /// Keep the list the same on all nodes.
         hosts: Vec<super::Host> = Vec::new();
     }

@@ -148,6 +148,13 @@ impl NodeContext {
         self.config().serves(domain)
     }
 
+    /// Whether an isolated domain separates the two addresses.
+    #[must_use]
+    pub fn separates(&self, one: &Jid, other: &Jid) -> bool {
+        let (one, other) = (one.domain().as_str(), other.domain().as_str());
+        one != other && self.config().separates(one, other)
+    }
+
     /// Whether stanzas to `jid` go to another server.
     #[must_use]
     pub fn is_remote(&self, jid: &Jid) -> bool {

@@ -6,6 +6,7 @@
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
+//! | `isolation.rs` | stops stanzas at the boundary of an isolated domain |
 //! | `messages/` | stores a message, and notifies the sessions |
 //! | `new_accounts.rs` | holds a message back until its recipient has an account |
 //! | `block_lists.rs` | the senders that real-time block lists name |
@@ -24,6 +25,7 @@ pub mod bounce;
 pub mod components;
 pub mod deliver;
 pub mod filters;
+pub(crate) mod isolation;
 pub mod messages;
 pub mod new_accounts;
 pub mod nodes;

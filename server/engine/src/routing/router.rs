@@ -28,7 +28,7 @@ use super::nodes::transit::InFlightStanza;
 pub use super::origin::{Brake, Origin, ServerOrigin};
 use super::servers::{failures, sending};
 use super::slow::Pace;
-use super::{Next, bounce, deliver, rooms};
+use super::{Next, bounce, deliver, isolation, rooms};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::CopyDirection;
@@ -39,6 +39,15 @@ use crate::session::stream_management::acknowledgements::AckGuard;
 
 /// Routes a stanza as soon as it is admitted.
 pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
+    if stanza.to().is_some_and(|to| isolation::stops(node, &stanza, to)) {
+        // The error crosses the same boundary, so it skips the check.
+        let error = isolation::bounce(node, &stanza, origin);
+        return error.map_or(Next::NOTHING, |error| admit_and_route(node, error, Origin::Elsewhere));
+    }
+    admit_and_route(node, stanza, origin)
+}
+
+fn admit_and_route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
     let admitted = match admission::admit(node, stanza, origin) {
         Ok(admitted) => return RoutingAttempt::first(node, origin).route(admitted),
         Err(Delay::Retry(wait)) => return wait,

@@ -173,7 +173,7 @@ pub async fn list(
         let is_listed = match head.kind {
             // The archive of the user has the private messages of all occupants under the address of their room.
             ConversationKind::Chat => host.is_none(),
-            ConversationKind::Room => host.is_some_and(&has_rooms_of),
+            ConversationKind::Room => host.is_some_and(&has_rooms_of) && !node.separates(user, &head.with),
         };
         if let Some(time) = head.latest.filter(|_| is_listed) {
             candidates.push(Candidate { bound: Position { time, with: head.with.to_string() }, head });

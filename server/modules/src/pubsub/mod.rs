@@ -30,6 +30,7 @@ pub(super) mod avatars;
 mod bookmark_forms;
 pub(super) mod bookmarks;
 mod discovery;
+pub mod domains;
 pub mod expiry;
 pub mod import;
 pub(super) mod interests;

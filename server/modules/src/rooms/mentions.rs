@@ -81,13 +81,16 @@ async fn is_wanted(node: &NodeContext, Mention { member, author, message }: &Men
     setting != Ok(Some(Setting::Never)) && accepted == Ok(true)
 }
 
-/// Whether a member of this server blocks neither the author of a message nor the room.
+/// Whether a member of this server blocks neither the author of a message nor the room, and is not isolated from the room.
 pub(super) async fn is_accepted(
     node: &NodeContext,
     member: &BareJid,
     author: &Jid,
     message: &Stanza,
 ) -> Result<bool, StorageError> {
+    if node.separates(member, message.from().unwrap_or(author)) {
+        return Ok(false);
+    }
     let policy = |peer: &Jid| node.storage.ask(CheckPeer { owner: member.clone(), peer: peer.clone() });
     let (author, room) = try_join(policy(author), policy(message.from().unwrap_or(author))).await?;
     Ok(!author.denied.or(room.denied).meets(Kinds::inbound(message.kind())))

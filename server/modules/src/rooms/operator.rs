@@ -227,6 +227,19 @@ impl Change {
             _ => Vec::new(),
         }
     }
+
+    /// The users who get at least the rights of a member.
+    fn new_members(&self) -> Vec<&BareJid> {
+        match self {
+            Change::Create { owner, .. } => vec![owner],
+            Change::Affiliate { user, affiliation, .. } if *affiliation >= Affiliation::Member => vec![user],
+            Change::Update(update) => {
+                let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
+                members.map(|(user, _)| user).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
 }
 
 fn check_affiliation(user: &BareJid, affiliation: Affiliation) -> Result<(), RoomError> {
@@ -360,6 +373,22 @@ pub struct Listed<T> {
     pub entries: Vec<T>,
     /// The next part continues after this key; `None` for the last part.
     pub next: Option<Bytes>,
+}
+
+/// Destroys a room, even if its domain is no longer served. A room that has just ended is no error.
+///
+/// # Errors
+/// The room refuses, or does not respond.
+pub async fn destroy_with_domain(node: &Arc<NodeContext>, room: &BareJid) -> Result<(), RoomError> {
+    let change = wire::encode(&Change::Destroy { alternative: None, reason: None })?;
+    let Err(text) = requests::ask(node, room, Request::Operator(change.into())).await else { return Ok(()) };
+    match read_refusal(&text) {
+        Some(RoomError::Refused {
+            condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone, ..
+        }) => Ok(()),
+        Some(refusal) => Err(refusal),
+        None => Err(RoomError::Unanswered(text)),
+    }
 }
 
 fn summary(node: &NodeContext, room: &BareJid, head: &RoomHead, settings: &Settings) -> RoomSummary {
@@ -549,6 +578,10 @@ pub async fn change(
 ) -> Result<(), RoomError> {
     check_address(node, room)?;
     change.check()?;
+    if let Some(user) = change.new_members().into_iter().find(|user| node.separates(room, user)) {
+        let text = format!("domain isolation separates {user} from {room}");
+        return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text });
+    }
     let has_older_node = node.links.spoken() < UPDATE_VERSION;
     if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
         return Err(RoomError::OlderNode);

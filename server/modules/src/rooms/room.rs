@@ -343,9 +343,10 @@ impl Room {
             // The upgrade of the cluster is complete, so the occupants become followers.
             self.review_all();
         }
-        let has_new_entries = !Arc::ptr_eq(&facts.blocked, &self.facts.blocked);
+        let may_have_outcasts = !Arc::ptr_eq(&facts.blocked, &self.facts.blocked)
+            || !Arc::ptr_eq(&facts.config, &self.facts.config) && facts.config.has_isolation();
         self.facts = facts;
-        if has_new_entries {
+        if may_have_outcasts {
             self.review_outcasts();
         }
         self.tombstone.take_if(|tombstone| tombstone.until <= self.facts.now);

@@ -153,6 +153,9 @@ async fn find_invitee(
     incoming: &Incoming<'_>,
     to: &Jid,
 ) -> Result<Result<Jid, StanzaCondition>, StorageError> {
+    if incoming.stanza.to().is_some_and(|room| node.separates(room, to)) {
+        return Ok(Err(StanzaCondition::ItemNotFound));
+    }
     if !node.serves(to.domain().as_str()) {
         // Other servers and components know their users themselves.
         let is_reachable = match node.is_remote(to) {

@@ -27,6 +27,9 @@ pub enum ContactError {
     /// Only the contact can ask for or approve the subscription.
     #[error("{0} is not a user of this server, and has neither granted nor asked for this subscription")]
     NeedsConsent(BareJid),
+    /// One of the two is in an isolated domain.
+    #[error("domain isolation separates the user from {0}")]
+    Separated(BareJid),
     /// The rules of rosters do not allow the change.
     #[error(transparent)]
     Refused(#[from] RosterError),
@@ -57,6 +60,9 @@ pub async fn put(
     if is_too_long(fields.name.as_ref(), fields.groups.as_deref().unwrap_or_default()) {
         return Err(ContactError::TooLong);
     }
+    if node.separates(owner, contact) {
+        return Err(ContactError::Separated(contact.clone()));
+    }
     let mut stanzas = Vec::new();
     if let Some(wanted) = fields.subscription.take_if(|_| sides == Sides::Foreign) {
         let item = node.storage.ask(GetRosterItem { owner: owner.clone(), contact: contact.clone() }).await?;
@@ -78,6 +84,16 @@ pub async fn put(
         Box::pin(routing::drive(node, effects)).await;
     }
     Ok(is_changed)
+}
+
+/// Ends the subscriptions and pending requests in both directions, as the owner's client would. The roster item stays.
+pub async fn cancel(node: &Arc<NodeContext>, owner: &BareJid, item: &RosterItem) -> Result<(), ContactError> {
+    for kind in item.cancellations() {
+        let stanza = subscription_stanza(kind, owner, &item.jid);
+        let effects = Box::pin(subscription::send(node, owner, &item.jid, kind, stanza)).await??;
+        Box::pin(routing::drive(node, effects)).await;
+    }
+    Ok(())
 }
 
 /// Removes a contact, and notifies the sessions on all nodes.

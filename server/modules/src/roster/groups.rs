@@ -61,6 +61,9 @@ pub enum GroupError {
     /// The group belongs to this domain, and the user does not.
     #[error("the group belongs to {0}, so only users of that domain can be members")]
     OtherDomain(String),
+    /// The user or another member is in an isolated domain.
+    #[error("domain isolation separates {0} from other members; use a group of the user's domain (--domain)")]
+    Separated(BareJid),
     /// The store has failed. The change can be repeated.
     #[error(transparent)]
     Storage(StorageError),
@@ -172,6 +175,7 @@ pub async fn change_member(
     check_key(group)?;
     if is_member {
         check_member(group, user)?;
+        check_isolation(node, group, user).await?;
     }
     let mut update = Update::new(node, group, None).run(vec![(user.clone(), is_member)], true).await?;
     let is_changed = match update.outcomes.pop().unwrap_or(GroupMemberOutcome::Unchanged) {
@@ -237,6 +241,18 @@ pub async fn delete_group_until(
     let changes = members.map(|member| (member.user, false)).collect();
     Update::new(node, group, deadline).run(changes, false).await?;
     Ok(node.storage.run(DeleteGroup { name: group.to_owned() }).await?)
+}
+
+/// Refuses a new member of a server-wide group who is isolated from another member.
+async fn check_isolation(node: &NodeContext, group: &str, user: &BareJid) -> Result<(), GroupError> {
+    if !node.config().has_isolation() || GroupName::from_key(group).domain.is_some() {
+        return Ok(());
+    }
+    let members = read_members(node, group).await?.unwrap_or_default();
+    match members.iter().any(|member| node.separates(user, &member.user)) {
+        true => Err(GroupError::Separated(user.clone())),
+        false => Ok(()),
+    }
 }
 
 async fn read_members(node: &NodeContext, group: &str) -> Result<Option<Vec<GroupMember>>, GroupError> {

@@ -3,13 +3,19 @@
 use althing_cluster::disk::SpaceLevel;
 use serde::{Deserialize, Serialize};
 
+use super::events::{EVENT_LOG_KEY, EventLog};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Holds, Keyspace};
 
 /// A backtick and the name: the [`StoredDomain`].
 const DOMAINS: Keyspace = Keyspace::of_nobody(b'`', Holds::Data);
-pub(crate) const ROWS: &[Keyspace] = &[DOMAINS];
+/// 0x1d `i` name: the name of an isolated domain. 0x1d `e` address: its [event cutoff](GetEventCutoffs).
+const BOUNDARIES: Keyspace = Keyspace::of_nobody(0x1d, Holds::Data);
+pub(crate) const ROWS: &[Keyspace] = &[DOMAINS, BOUNDARIES];
+
+const ISOLATED: &[u8] = &[BOUNDARIES.kind(), b'i'];
+const CUTOFFS: &[u8] = &[BOUNDARIES.kind(), b'e'];
 
 /// Maximum number of stored domains.
 pub const MAX_DOMAINS: usize = 500;
@@ -96,6 +102,86 @@ impl Apply for SwapDomain {
     }
 }
 
+/// A [`SwapDomain`] that also sets the domain's isolation, and records the [event cutoffs](GetEventCutoffs) of a deleted domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeDomain {
+    /// The change of the other settings.
+    pub swap: SwapDomain,
+    /// Whether the domain is isolated afterwards. `None` keeps the setting.
+    pub is_isolated: Option<bool>,
+}
+
+impl Apply for ChangeDomain {
+    type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn check(&self) -> Result<(), StorageError> {
+        Apply::check(&self.swap)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let SwapDomain { name, old, new } = self.swap.clone();
+        if !Apply::apply(self.swap, rows)? {
+            return Ok(false);
+        }
+        let key = [ISOLATED, name.as_bytes()].concat();
+        if new.is_none() || self.is_isolated == Some(false) {
+            rows.take(key)?;
+        } else if self.is_isolated == Some(true) {
+            rows.put(key, &name)?;
+        }
+        if let (Some(deleted), None) = (old, new) {
+            record_cutoffs(rows, &deleted)?;
+        }
+        Ok(true)
+    }
+}
+
+/// Also deletes the cutoffs whose events have expired, so that they do not accumulate.
+fn record_cutoffs(rows: &mut Tx<'_, '_>, deleted: &StoredDomain) -> Result<(), Fault> {
+    let log = rows.read::<EventLog>(EVENT_LOG_KEY)?.unwrap_or_default();
+    for (key, value) in rows.rows(CUTOFFS)? {
+        if log.main.oldest.is_none() || decode::<u64>(&key, &value)? <= log.main.expired {
+            rows.remove(key);
+        }
+    }
+    if log.main.oldest.is_some() {
+        for address in [&deleted.name, &deleted.rooms] {
+            rows.put([CUTOFFS, address.as_bytes()].concat(), &log.last)?;
+        }
+    }
+    Ok(())
+}
+
+/// For each domain or room service, the number of the last event before its deletion, or 0. Events up to that one belong to a
+/// previous owner of the address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetEventCutoffs {
+    /// The addresses.
+    pub addresses: Vec<String>,
+}
+
+impl Lookup for GetEventCutoffs {
+    type Answer = Vec<u64>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<u64>, Fault> {
+        let keys = self.addresses.iter().map(|address| [CUTOFFS, address.as_bytes()].concat());
+        keys.map(|key| rows.read::<u64>(&key).map(Option::unwrap_or_default)).collect()
+    }
+}
+
+/// The names of the stored domains that are isolated, sorted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListIsolatedDomains;
+
+impl Lookup for ListIsolatedDomains {
+    type Answer = Vec<String>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<String>, Fault> {
+        rows.scan(ISOLATED, None, usize::MAX, |key, value| decode(&key, &value))
+    }
+}
+
 /// All stored domains, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListStoredDomains;
@@ -115,7 +201,7 @@ mod tests {
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, Storage};
 
-    on_every_backend!(of_two_changes_at_the_same_time_one_is_made);
+    on_every_backend!(of_two_changes_at_the_same_time_one_is_made, isolation_ends_with_the_domain);
 
     fn domain(name: &str, rooms: &str) -> StoredDomain {
         StoredDomain {
@@ -151,6 +237,18 @@ mod tests {
         assert_eq!(storage.ask(ListStoredDomains).await.unwrap(), [domain("a", "t")]);
     }
 
+    async fn isolation_ends_with_the_domain(storage: Storage) {
+        for (swap, is_isolated, count) in [
+            (swap("a", None, Some("r")), Some(true), 1),
+            (swap("a", None, Some("s")), Some(false), 1),
+            (swap("a", Some("r"), Some("s")), None, 1),
+            (swap("a", Some("s"), None), None, 0),
+        ] {
+            storage.run(ChangeDomain { swap, is_isolated }).await.unwrap();
+            assert_eq!(storage.ask(ListIsolatedDomains).await.unwrap().len(), count);
+        }
+    }
+
     #[tokio::test]
     async fn the_number_of_domains_is_limited() {
         let storage = Storage::memory();
@@ -166,6 +264,8 @@ mod tests {
         let commands: [(&str, Command); 1] =
             [("023a016100010161017202706102756100010700", swap("a", None, Some("r")).into())];
         assert_golden!(Command, commands);
+        let change = ChangeDomain { swap: swap("a", None, None), is_isolated: Some(true) };
+        assert_golden!(Command, [("023b016100000101", Command::from(change))]);
         let answer = Answer::ListStoredDomains(vec![domain("a", "r")]);
         assert_golden!(Answer, [("023a010161017202706102756100010700", answer)]);
     }

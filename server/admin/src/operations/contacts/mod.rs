@@ -73,7 +73,7 @@ impl From<ContactError> for Error {
     fn from(error: ContactError) -> Self {
         match error {
             ContactError::Storage(error) => error.into(),
-            ContactError::NeedsConsent(_) => Error::conflict(error),
+            ContactError::NeedsConsent(_) | ContactError::Separated(_) => Error::conflict(error),
             ContactError::Refused(RosterError::UnknownItem) => Error::not_found(error),
             ContactError::Refused(RosterError::RosterFull) => Error::new(
                 ErrorKind::Full,

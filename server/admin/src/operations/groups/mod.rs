@@ -33,6 +33,7 @@ impl From<GroupError> for Error {
         let kind = match error {
             GroupError::InvalidName | GroupError::OtherDomain(_) => ErrorKind::Invalid,
             GroupError::NoGroup(_) | GroupError::NoAccount(_) => ErrorKind::NotFound,
+            GroupError::Separated(_) => ErrorKind::Invalid,
             GroupError::Full(_) | GroupError::TooMany => ErrorKind::Full,
             GroupError::Storage(error) => return error.into(),
         };

@@ -145,6 +145,7 @@ pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     found.retain(|(domain, _)| {
         config.domain_of(domain) == Some(host) || is_listed_by(domain, host, &config.xmpp.domains)
     });
+    found.retain(|(domain, _)| !config.separates(host, domain));
     found.retain(|(domain, _)| node.components().is_attached(node.routes.as_ref(), domain));
     found.sort();
     found

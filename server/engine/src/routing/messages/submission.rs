@@ -166,6 +166,13 @@ async fn submit_after(
     submission.stanza = submission.stanza.without_forgeries(|domain| node.serves(domain));
     let stanza = &submission.stanza;
     let (Some(from), Some(to)) = (stanza.from(), stanza.to()) else { return Err(SendError::NoReceiver) };
+    if node.separates(from, to) {
+        let condition = althing_proto::stanza::StanzaCondition::NotAllowed;
+        return Err(SendError::Refused(StanzaError::new(
+            condition,
+            "domain isolation separates the sender from the recipient",
+        )));
+    }
     if stanza.to_standalone().len() > MAX_MESSAGE_BYTES {
         return Err(SendError::TooLarge);
     }

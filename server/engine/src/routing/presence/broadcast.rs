@@ -22,7 +22,7 @@ use super::probes;
 use crate::core::context::NodeContext;
 use crate::core::effect::Hidden;
 use crate::routing::router::Origin;
-use crate::routing::{receivers, route, spawn_effects};
+use crate::routing::{isolation, receivers, route, spawn_effects};
 use crate::session::handle::{Refused, SessionHandle};
 
 /// The maximum number of recipients of one task, and of bytes in their addresses. Together with the stanza, a task stays well
@@ -48,7 +48,11 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
         Kind::Message(_) => Some(0),
         _ => Some(i8::MIN),
     };
+    let has_isolation = node.config().has_isolation();
     for (at, account) in to.iter().enumerate() {
+        if has_isolation && isolation::stops(node, broadcast.stanza(), account) {
+            continue;
+        }
         if !node.serves(account.domain().as_str()) {
             // Another server chooses the resources itself, so only a rule for the whole account applies.
             if hidden.is_some_and(|hidden| hidden.is_from(at, account)) {

@@ -53,7 +53,7 @@ pub fn ask(
 ) -> Vec<BindIndex> {
     debug!(stop = "delivery.probes", receivers = targets.len());
     let mut found = Placement { here, ..Placement::default() };
-    for account in targets {
+    for account in targets.iter().filter(|account| !node.separates(from, account)) {
         if !node.serves(account.domain().as_str()) {
             // §4.3.1: a probe to another server comes from the bare JID.
             let probe = presence(PresenceType::Probe, &from.to_bare(), account);

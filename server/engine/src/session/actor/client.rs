@@ -437,6 +437,12 @@ impl Session {
             self.node.metrics.stanza_error(error.condition);
             return stanza.error(error).map(Effect::Deliver).into_iter().collect();
         }
+        if routing::isolation::stops_client(&self.node, &stanza) {
+            return routing::isolation::refusal(&self.node, &stanza)
+                .map(Effect::Deliver)
+                .into_iter()
+                .collect();
+        }
         let stanza = match filters::enforce(&self.node, stanza, screening) {
             Ok(stanza) => stanza,
             Err(None) => return Effects::new(),

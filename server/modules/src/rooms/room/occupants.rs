@@ -327,7 +327,7 @@ impl Room {
         self.reviews.extend(self.occupants.keys().cloned().map(Review::Occupant));
     }
 
-    /// Removes the occupants that a block list has just named.
+    /// Removes the occupants that a block list or domain isolation has just excluded.
     pub(super) fn review_outcasts(&mut self) {
         let outcasts =
             self.occupants.values().filter(|it| self.affiliation(&it.user) == Affiliation::Outcast);

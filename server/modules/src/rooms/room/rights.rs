@@ -163,7 +163,11 @@ fn items_in(query: &Element) -> Handled<Vec<&Element>> {
 impl Room {
     /// The affiliation of a user. The ban of a domain applies to those who have none of their own (§9.2), and so does an
     /// entry of a block list. A registration that nobody has approved does not protect against the list.
+    /// Domain isolation overrides every affiliation.
     pub(super) fn affiliation(&self, user: &BareJid) -> Affiliation {
+        if self.facts.config.separates(self.jid.domain().as_str(), user.domain().as_str()) {
+            return Affiliation::Outcast;
+        }
         if self.facts.blocked.contains(user, &self.facts.config)
             && self.members.get(user).is_none_or(Member::is_unapproved)
         {

@@ -7,7 +7,7 @@ use serde_json::json;
 use althing_admin::operations::domains::{Domain, DomainState, ListDomains, PutDomain, RemoveDomain};
 
 use super::NodeOptions;
-use super::backup::note;
+use super::backup::{Progress, note};
 use super::console::{Format, print_json_lines, print_line};
 use super::table::table;
 
@@ -19,7 +19,7 @@ pub(super) enum DomainCommand {
     List(ListArgs),
     /// Change the settings of an added domain; omitted settings are unchanged
     Change(ChangeArgs),
-    /// Stop serving an added domain; no data is deleted
+    /// Stop serving an added domain; no data is deleted without --purge
     Remove(RemoveArgs),
 }
 
@@ -42,6 +42,9 @@ pub(super) struct SettingsArgs {
     /// Archive retention for its users and rooms in days, 0 for unlimited; initially archive.retention_days
     #[arg(long, value_name = "DAYS")]
     retention_days: Option<u32>,
+    /// Cut it off from all other domains and servers; this ends existing subscriptions with them
+    #[arg(long)]
+    isolated: bool,
     #[command(flatten)]
     node_options: NodeOptions,
     #[command(flatten)]
@@ -58,6 +61,9 @@ pub(super) struct ChangeArgs {
     /// Revert to archive.retention_days
     #[arg(long, conflicts_with = "retention_days")]
     reset_retention: bool,
+    /// Let it communicate with other domains again
+    #[arg(long, conflicts_with = "isolated")]
+    no_isolated: bool,
 }
 
 #[derive(Debug, Args)]
@@ -75,6 +81,9 @@ pub(super) struct RemoveArgs {
     /// Remove it even if it has accounts, rooms, pubsub nodes or API keys; they stay in the store and in backups
     #[arg(long)]
     keep_data: bool,
+    /// Permanently delete its accounts, rooms, pubsub nodes, API keys, invitations, groups and abuse reports
+    #[arg(long, conflicts_with = "keep_data")]
+    purge: bool,
     #[command(flatten)]
     node_options: NodeOptions,
     #[command(flatten)]
@@ -84,7 +93,8 @@ pub(super) struct RemoveArgs {
 pub(super) async fn domain(command: DomainCommand) -> anyhow::Result<()> {
     match command {
         DomainCommand::Add(settings) => {
-            put(ChangeArgs { settings, no_admins: false, reset_retention: false }, true).await
+            put(ChangeArgs { settings, no_admins: false, reset_retention: false, no_isolated: false }, true)
+                .await
         }
         DomainCommand::Change(args) => put(args, false).await,
         DomainCommand::List(args) => list(args).await,
@@ -93,8 +103,8 @@ pub(super) async fn domain(command: DomainCommand) -> anyhow::Result<()> {
 }
 
 async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
-    let ChangeArgs { settings, no_admins, reset_retention } = args;
-    let input = json!({
+    let ChangeArgs { settings, no_admins, reset_retention, no_isolated } = args;
+    let mut input = json!({
         "domain": settings.domain,
         "rooms": settings.rooms,
         "pubsub": settings.pubsub,
@@ -104,6 +114,10 @@ async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
         "reset_retention": reset_retention,
         "only": if is_new { "create" } else { "change" },
     });
+    // A node of an earlier release rejects fields that it does not know.
+    if settings.isolated || no_isolated {
+        input["isolated"] = settings.isolated.into();
+    }
     let change = settings.node_options.connect().await?.run::<PutDomain>(input).await?;
     let name = &change.domain.domain;
     ensure!(change.created || !is_new, "{name} is added already; `althing domain change` changes it");
@@ -124,9 +138,20 @@ async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
     settings.format.print(&change, || format!("{name}: {result}"))
 }
 
-async fn remove(RemoveArgs { domain, keep_data, node_options, format }: RemoveArgs) -> anyhow::Result<()> {
-    let input = json!({ "domain": domain, "keep_data": keep_data });
-    let removal = node_options.connect().await?.run::<RemoveDomain>(input).await?;
+async fn remove(
+    RemoveArgs { domain, keep_data, purge, node_options, format }: RemoveArgs,
+) -> anyhow::Result<()> {
+    let mut input = json!({ "domain": domain, "keep_data": keep_data });
+    if purge {
+        input["purge"] = true.into();
+    }
+    let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
+    let removal = loop {
+        let removal = node.run::<RemoveDomain>(input.clone()).await?;
+        let Some(work) = &removal.waiting_for else { break removal };
+        progress.report(|| format!("waiting for {work}"));
+    };
+    drop(progress);
     note_unanswered(removal.unanswered);
     format.print(&removal, || match removal.kept.is_empty() {
         true => format!("{domain}: removed"),
@@ -167,7 +192,8 @@ fn row(domain: &Domain) -> Vec<String> {
         Some(0) => "unlimited".to_owned(),
         Some(days) => format!("{days}d"),
     };
-    let mut row = vec![domain.domain.clone(), state.to_owned()];
+    let state = if domain.isolated { format!("{state},isolated") } else { state.to_owned() };
+    let mut row = vec![domain.domain.clone(), state];
     let services = [&domain.rooms, &domain.pubsub, &domain.upload];
     row.extend(services.map(|address| address.as_deref().unwrap_or("-").to_owned()));
     row.extend([retention, if domain.admins.is_empty() { "-".to_owned() } else { domain.admins.join(",") }]);

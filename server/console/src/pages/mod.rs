@@ -4,6 +4,7 @@ mod audit;
 mod check;
 mod cluster;
 mod configuration;
+mod domains;
 mod groups;
 mod invitations;
 mod keys;
@@ -27,6 +28,7 @@ pub(crate) const SECTIONS: &[Section] = &[
     rooms::SECTION,
     invitations::SECTION,
     groups::SECTION,
+    domains::SECTION,
     moderation::SECTION,
     keys::SECTION,
     webhooks::SECTION,

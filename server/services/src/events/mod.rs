@@ -1,5 +1,6 @@
 //! The event log for applications: reads it on any node, and maintains it on one. `docs/developers/events.md` describes what holds.
 
+mod cutoffs;
 mod render;
 mod undelivered;
 mod upkeep;
@@ -18,7 +19,7 @@ use althing_storage::{
 };
 
 pub use render::Event;
-pub use upkeep::run;
+pub use upkeep::{flush, run};
 
 /// How often a node asks for the end of the log while readers wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -125,6 +126,7 @@ async fn read_now(
         return Ok(Batch { events: Vec::new(), next, lag: 0 });
     }
     let (kinds, config) = (filter.visible_kinds(), Arc::clone(&node.config()));
+    let cutoffs = cutoffs::Cutoffs::read(node, filter).await?;
     let (mut found, mut last) = (Vec::new(), 0);
     for _ in 0..MAX_PAGES {
         let wanted = if filter.domains.is_empty() { limit - found.len() } else { MAX_PAGE };
@@ -133,7 +135,11 @@ async fn read_now(
         if !log.continues(next, kinds) {
             return Err(ReadError::Gap { first: log.start(kinds) });
         }
-        found.extend(events.into_iter().filter_map(|event| filter.restrict(&config, event)));
+        found.extend(
+            events
+                .into_iter()
+                .filter_map(|event| cutoffs.narrow(filter, event.id.number)?.restrict(&config, event)),
+        );
         (next, last) = (EventCursor { epoch: log.epoch, number: through }, log.last);
         if found.len() >= limit || through == last {
             break;

@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
-use althing_storage::{ExpireEvents, FindNewEvents, NewEvents, NumberEvents};
+use althing_storage::{ExpireEvents, FindNewEvents, NewEvents, NumberEvents, StorageError};
 
 use super::undelivered;
 
@@ -53,14 +54,7 @@ async fn round(
     let NewEvents { keys, mut has_more, kinds, log } = node.storage.ask(FindNewEvents).await?;
     has_watched.set(!log.watched.is_empty());
     node.metrics.events.bytes.set(i64::try_from(log.main.bytes + log.audit.bytes).unwrap_or(i64::MAX));
-    if !keys.is_empty() {
-        let now = node.now();
-        let random = node.random().map_or(now.as_millis(), u64::from_be_bytes);
-        // A recovery changes the upper half of the cluster's ID.
-        let origin = (node.links.cluster().0 >> u64::BITS) as u64;
-        let count = node.storage.run(NumberEvents { keys, now, random, origin }).await?;
-        node.metrics.events.numbered.inc_by(count.into());
-    }
+    number(node, keys).await?;
     let expiry = expiry(node);
     if expiry.is_due(&log) && Instant::now() >= *next_expiry {
         match node.storage.run(expiry).await? {
@@ -70,6 +64,32 @@ async fn round(
     }
     let pause = if kinds.is_empty() { IDLE_INTERVAL } else { ROUND_INTERVAL };
     Ok(Next::After(if has_more { Duration::ZERO } else { pause }))
+}
+
+async fn number(node: &NodeContext, keys: Vec<Bytes>) -> Result<(), StorageError> {
+    if !keys.is_empty() {
+        let now = node.now();
+        let random = node.random().map_or(now.as_millis(), u64::from_be_bytes);
+        // A recovery changes the upper half of the cluster's ID.
+        let origin = (node.links.cluster().0 >> u64::BITS) as u64;
+        let count = node.storage.run(NumberEvents { keys, now, random, origin }).await?;
+        node.metrics.events.numbered.inc_by(count.into());
+    }
+    Ok(())
+}
+
+/// Numbers all events that were committed before the call.
+///
+/// # Errors
+/// The store does not respond.
+pub async fn flush(node: &NodeContext) -> Result<(), StorageError> {
+    loop {
+        let NewEvents { keys, has_more, .. } = node.storage.ask(FindNewEvents).await?;
+        number(node, keys).await?;
+        if !has_more {
+            return Ok(());
+        }
+    }
 }
 
 fn expiry(node: &NodeContext) -> ExpireEvents {

@@ -1,5 +1,6 @@
 //! The domains of the server. Those that are not in the configuration can be added, changed and removed.
 
+mod contents;
 mod list;
 mod put;
 mod remove;
@@ -12,7 +13,7 @@ use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;
 use althing_services::domains;
-use althing_storage::{ListPubsubNodes, ListStoredDomains, StoredDomain, SwapDomain};
+use althing_storage::{ChangeDomain, ListPubsubNodes, StoredDomain, SwapDomain};
 
 use super::{Call, Entry, Error, parse_address};
 
@@ -40,6 +41,9 @@ pub struct Domain {
     pub admins: Vec<String>,
     /// Days after which archived messages of its users and rooms are deleted, 0 for never. Null if the server's value applies.
     pub retention_days: Option<u32>,
+    /// Whether it is cut off from all other domains and servers.
+    #[serde(default)]
+    pub isolated: bool,
     /// Whether the node has a certificate for it, or orders one by ACME.
     pub has_certificate: bool,
     /// Why its stored settings do not apply, if they do not.
@@ -69,12 +73,12 @@ struct Known {
 
 impl Known {
     async fn read(node: &NodeContext) -> Result<Self, Error> {
-        let stored = match domains::is_supported(node) {
-            true => node.storage.ask(ListStoredDomains).await?,
-            false => Vec::new(),
+        let (stored, isolated) = match domains::is_supported(node) {
+            true => domains::read(&node.storage).await?,
+            false => (Vec::new(), Vec::new()),
         };
         let (config, refused) = node.config().with_added(&stored);
-        Ok(Known { stored, config, refused })
+        Ok(Known { stored, config: config.with_stored_isolation(isolated), refused })
     }
 
     fn row(&self, name: &str) -> Option<&StoredDomain> {
@@ -97,6 +101,7 @@ impl Known {
             upload: has_upload.then(|| config.upload_address(name)),
             admins: config.host(name).map(|host| host.admins.clone()).unwrap_or_default(),
             retention_days: config.host(name).and_then(|host| host.retention_days),
+            isolated: config.is_isolated(name),
             has_certificate: node.tls().is_some_and(|tls| tls.uncovered(&names).is_empty()),
             problem: refused.map(|refused| refused.error.to_string()),
         };
@@ -129,11 +134,18 @@ fn configured(name: &str) -> Error {
 }
 
 /// Stores the change, and makes the nodes read it. Returns the number of those that have not answered.
-async fn swap(call: &Call<'_>, change: SwapDomain) -> Result<usize, Error> {
+async fn swap(call: &Call<'_>, change: SwapDomain, is_isolated: Option<bool>) -> Result<usize, Error> {
     if !domains::is_supported(call.node) {
         return Err(Error::unavailable("domains can be added when all nodes run this release"));
     }
-    if change.old != change.new && !call.node.storage.run(change).await? {
+    let storage = &call.node.storage;
+    let is_made = match is_isolated {
+        None if change.old == change.new => true,
+        _ if storage.has_isolation() => storage.run(ChangeDomain { swap: change, is_isolated }).await?,
+        None => storage.run(change).await?,
+        Some(_) => return Err(Error::unavailable("domains can be isolated when all nodes run this release")),
+    };
+    if !is_made {
         return Err(Error::conflict("another request has changed the domains meanwhile: repeat this one"));
     }
     Ok(domains::reload_everywhere(call.node).await)
@@ -141,16 +153,21 @@ async fn swap(call: &Call<'_>, change: SwapDomain) -> Result<usize, Error> {
 
 /// Whether there is a room at the address `service`.
 async fn has_rooms(node: &NodeContext, service: &str) -> Result<bool, Error> {
+    Ok(!first_rooms(node, service).await?.is_empty())
+}
+
+/// Some rooms at the address `service`, if it has any.
+async fn first_rooms(node: &NodeContext, service: &str) -> Result<Vec<BareJid>, Error> {
     const ROOMS_PER_PAGE: usize = 20;
     let mut next = Some(parse_address(service)?.into_bare());
     while let Some(after) = next {
         let page = operator::list_service(node, None, &after, ROOMS_PER_PAGE).await?;
         if !page.rooms.is_empty() {
-            return Ok(true);
+            return page.rooms.iter().map(|it| Ok(parse_address(&it.room)?.into_bare())).collect();
         }
         next = page.next;
     }
-    Ok(false)
+    Ok(Vec::new())
 }
 
 /// Whether there is a pubsub node at the address `service`.

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_ad
 ///
 /// All nodes serve it without a restart, and order its certificates if ACME is on. Omitted fields keep their values. A removed
 /// domain is served again, with its data and settings. Domains in the configuration file must be changed in that file.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutDomain {
     /// Its name.
@@ -31,6 +31,9 @@ pub struct PutDomain {
     /// Whether to revert to the server's retention period.
     #[serde(default)]
     pub reset_retention: bool,
+    /// Whether it is cut off from all other domains and servers; initially false. Turning this on permanently ends existing
+    /// subscriptions with them.
+    pub isolated: Option<bool>,
     /// With `create`, a domain that is served stays unchanged, and `created` is false. With `change`, any other is an error.
     pub only: Option<DomainAction>,
 }
@@ -82,7 +85,10 @@ impl Operation for PutDomain {
             (Some(DomainAction::Create), Some(old)) if !is_new => old.clone(),
             _ => self.applied_to(old.clone().unwrap_or_else(|| with_defaults(&name)))?,
         };
-        let changed = old.as_ref() != Some(&new);
+        let may_change = is_new || self.only != Some(DomainAction::Create);
+        let is_isolated =
+            self.isolated.filter(|wanted| may_change && *wanted != known.config.is_isolated(&name));
+        let changed = old.as_ref() != Some(&new) || is_isolated.is_some();
         if changed {
             check(&known, &new)?;
         }
@@ -104,7 +110,8 @@ impl Operation for PutDomain {
         if is_foreign(&before.pubsub, &new.pubsub) && has_nodes(node, &new.pubsub).await? {
             return Err(Error::conflict(format!("{} has nodes of another domain", new.pubsub)));
         }
-        let unanswered = swap(call, SwapDomain { name: name.clone(), old, new: Some(new) }).await?;
+        let unanswered =
+            swap(call, SwapDomain { name: name.clone(), old, new: Some(new) }, is_isolated).await?;
         if is_new {
             tracing::info!(domain = name, "domain added by {}", call.caller.role);
         } else if changed {

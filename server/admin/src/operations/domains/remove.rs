@@ -1,18 +1,29 @@
 //! Removes a domain.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
-use althing_storage::{ListAccounts, ListApiKeys, ListInvitations, StoredDomain, SwapDomain};
+use althing_services::events;
+use althing_storage::{LifeCycle, ListAccounts, StorageError, StoredDomain, SwapDomain};
 
-use super::{Known, configured, has_nodes, has_rooms, parse_name, swap};
+use super::{Known, configured, contents, parse_name, swap};
 use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+
+/// A call that purges begins no further batch after this time.
+const PURGE_TIME: Duration = Duration::from_secs(5);
+/// The number of accounts whose credentials are revoked concurrently.
+const CONCURRENT_REVOCATIONS: usize = 128;
 
 /// Remove an added domain
 ///
-/// Its sessions end on all nodes. No data is deleted: a domain that has accounts, rooms, pubsub nodes, keys or open invitations is
-/// removed only with `keep_data`.
+/// Its sessions end on all nodes. A domain that has accounts, rooms, pubsub nodes, keys, open invitations, groups or abuse reports
+/// is removed only with `keep_data` or `purge`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveDomain {
@@ -22,15 +33,22 @@ pub struct RemoveDomain {
     /// Adding it again restores everything.
     #[serde(default)]
     pub keep_data: bool,
+    /// Whether to delete its data permanently. Repeat the request until `waiting_for` is absent.
+    #[serde(default)]
+    pub purge: bool,
 }
 
 /// The result of removing a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DomainRemoval {
-    /// The kinds of data that are kept: `accounts`, `rooms`, `pubsub nodes`, `API keys` and `invitations`. Empty if the domain is gone.
+    /// The kinds of data that are kept: `accounts`, `rooms`, `pubsub nodes`, `API keys`, `invitations`, `groups` and `abuse reports`.
+    /// Empty if the domain is gone.
     pub kept: Vec<String>,
     /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
+    /// The remaining work of a purge. Absent if the domain is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_for: Option<String>,
 }
 
 impl Operation for RemoveDomain {
@@ -38,54 +56,69 @@ impl Operation for RemoveDomain {
 
     const SPEC: Spec = Spec::delete("remove_domain", "/v1/domains/{domain}", Scope::All)
         .errors(&[ErrorKind::Conflict])
+        .long_running()
         .example(r#"{"domain": "example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<DomainRemoval, Error> {
         let name = parse_name(&self.domain)?;
         call.name_target(&name);
+        if self.purge && self.keep_data {
+            return Err(Error::invalid("give keep_data or purge, not both"));
+        }
         let known = Known::read(call.node).await?;
         if known.is_configured(&name) {
             return Err(configured(&name));
         }
         let old = known.row(&name).cloned();
         let old = old.ok_or_else(|| Error::not_found(format!("{name} is not a domain of this server")))?;
-        let kept = kinds_of_data(call.node, &old).await?;
+        if self.purge {
+            Box::pin(contents::purge(call, &old, Instant::now() + PURGE_TIME)).await?;
+        }
+        let kept = contents::list(call.node, &old).await?;
         if !kept.is_empty() && !self.keep_data {
             let kinds = kept.join(", ");
+            if self.purge {
+                return Ok(DomainRemoval {
+                    kept,
+                    unanswered: 0,
+                    waiting_for: Some(format!("the deletion of {kinds}")),
+                });
+            }
             return Err(Error::conflict(format!(
-                "{name} has {kinds}: delete them while it is served, or keep them with keep_data (--keep-data)"
+                "{name} has {kinds}: delete them with purge (--purge), or keep them with keep_data (--keep-data)"
             )));
         }
+        if kept.is_empty() {
+            // The removal records the end of the event log, which has to include all events of the domain.
+            events::flush(call.node).await?;
+        }
         let new = (!kept.is_empty()).then(|| StoredDomain { is_removed: true, ..old.clone() });
-        let unanswered = swap(call, SwapDomain { name: name.clone(), old: Some(old), new }).await?;
+        let unanswered = swap(call, SwapDomain { name: name.clone(), old: Some(old), new }, None).await?;
+        // A task, so that it completes even if the caller stops waiting.
+        let revocation = tokio::spawn(revoke_access(Arc::clone(call.node), name.clone()));
+        revocation.await.map_err(|error| Error::new(ErrorKind::Unknown, error))??;
         tracing::info!(domain = name, "domain removed by {}", call.caller.role);
-        Ok(DomainRemoval { kept, unanswered })
+        Ok(DomainRemoval { kept, unanswered, waiting_for: None })
+    }
+
+    fn is_pending(output: &DomainRemoval) -> bool {
+        output.waiting_for.is_some()
     }
 }
 
-/// The kinds of data that a domain has. Keys and invitations count, because they would have power over the next owner of the name.
-async fn kinds_of_data(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<String>, Error> {
-    let accounts = node.storage.ask(ListAccounts::of(&domain.name, None, 1)).await?;
-    let keys = node.storage.ask(ListApiKeys).await?;
-    let kinds = [
-        ("accounts", !accounts.rows.is_empty()),
-        ("rooms", has_rooms(node, &domain.rooms).await?),
-        ("pubsub nodes", has_nodes(node, &domain.pubsub).await?),
-        ("API keys", keys.iter().any(|key| key.domains.contains(&domain.name))),
-        ("invitations", has_open_invitation(node, &domain.name).await?),
-    ];
-    Ok(kinds.into_iter().filter(|(_, is_there)| *is_there).map(|(kind, _)| kind.to_owned()).collect())
-}
-
-async fn has_open_invitation(node: &NodeContext, domain: &str) -> Result<bool, Error> {
+/// Revokes the console logins, login tokens and reset links of the accounts, which must not return with the domain.
+async fn revoke_access(node: Arc<NodeContext>, domain: String) -> Result<(), StorageError> {
     let mut after = None;
     loop {
-        let page = node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
-        let is_open =
-            page.rows.iter().any(|it| it.domain.as_str() == domain && it.check_open(node.now()).is_ok());
-        if is_open || !page.more {
-            return Ok(is_open);
+        let mut users =
+            node.storage.ask(ListAccounts::of(&domain, after.as_ref(), CONCURRENT_REVOCATIONS)).await?.rows;
+        let mut revocations = Vec::new();
+        for user in &users {
+            revocations.push(life_cycle::apply(&node, user, LifeCycle::DomainRemoved));
         }
-        after = page.rows.last().map(|last| last.hash);
+        if try_join_all(revocations).await?.is_empty() {
+            return Ok(());
+        }
+        after = users.pop();
     }
 }

@@ -1,0 +1,202 @@
+//! The data of a domain that its next owner must not inherit: how to find it, and how to delete it.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use tokio::time::timeout;
+
+use althing_engine::core::context::NodeContext;
+use althing_modules::rooms::operator;
+use althing_modules::{groups, pubsub, remove_account};
+use althing_proto::jid::BareJid;
+use althing_storage::{
+    ApiKey, DeleteInvitation, InvitationHash, ListAccounts, ListApiKeys, ListInvitations, ListPubsubNodes,
+    PubsubNode, ReadReports, RemoveReport, StoredDomain,
+};
+
+use super::first_rooms;
+use crate::operations::keys::RevokeKey;
+use crate::operations::{Call, Error, parse_address};
+
+/// The number of accounts or pubsub nodes in one batch.
+const BATCH: usize = 16;
+/// How long a batch waits for the deletion of large accounts, which continues without it.
+const DELETION_WAIT: Duration = Duration::from_secs(10);
+
+/// A type of data.
+#[derive(Debug, Clone, Copy)]
+enum Part {
+    Accounts,
+    Rooms,
+    Nodes,
+    Keys,
+    Invitations,
+    Groups,
+    Reports,
+}
+
+impl Part {
+    const ALL: [Part; 7] = [
+        Part::Accounts,
+        Part::Rooms,
+        Part::Nodes,
+        Part::Keys,
+        Part::Invitations,
+        Part::Groups,
+        Part::Reports,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Part::Accounts => "accounts",
+            Part::Rooms => "rooms",
+            Part::Nodes => "pubsub nodes",
+            Part::Keys => "API keys",
+            Part::Invitations => "invitations",
+            Part::Groups => "groups",
+            Part::Reports => "abuse reports",
+        }
+    }
+
+    /// Keys and invitations go first, because they create accounts. Groups and rooms would announce each deleted member.
+    fn purge_order(self) -> u8 {
+        match self {
+            Part::Keys | Part::Invitations => 0,
+            Part::Groups | Part::Rooms | Part::Nodes => 1,
+            Part::Accounts | Part::Reports => 2,
+        }
+    }
+
+    /// The first items of this type. Empty only if the domain has none.
+    async fn find(self, node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
+        Ok(match self {
+            Part::Accounts => {
+                let page = node.storage.ask(ListAccounts::of(&domain.name, None, BATCH)).await?;
+                page.rows.into_iter().map(Item::Account).collect()
+            }
+            Part::Rooms => first_rooms(node, &domain.rooms).await?.into_iter().map(Item::Room).collect(),
+            Part::Nodes => {
+                let owner = parse_address(&domain.pubsub)?.into_bare();
+                let query = ListPubsubNodes { owner: owner.clone(), after: None, limit: BATCH as u64 };
+                let nodes = node.storage.ask(query).await?.rows.into_iter();
+                nodes.map(|(name, state)| Item::Node(owner.clone(), name, Box::new(state))).collect()
+            }
+            Part::Keys => keys(node, domain).await?.into_iter().map(|key| Item::Key(key.name)).collect(),
+            Part::Invitations => open_invitations(node, domain).await?,
+            Part::Groups => {
+                let groups = groups::groups_of_domain(node, &domain.name).await?;
+                groups.into_iter().take(1).map(|group| Item::Group(group.name)).collect()
+            }
+            Part::Reports => reports(node, domain).await?,
+        })
+    }
+}
+
+enum Item {
+    Account(BareJid),
+    Room(BareJid),
+    Node(BareJid, String, Box<PubsubNode>),
+    Key(String),
+    Invitation(InvitationHash),
+    Group(String),
+    Report(u64),
+}
+
+impl Item {
+    /// A large account or group may still exist afterwards.
+    async fn delete(self, call: &Call<'_>, deadline: Instant) -> Result<(), Error> {
+        let node = call.node;
+        match self {
+            Item::Account(user) => {
+                timeout(DELETION_WAIT, remove_account(node, &user)).await.unwrap_or(Ok(false))?;
+            }
+            Item::Room(room) => operator::destroy_with_domain(node, &room).await?,
+            Item::Node(service, name, state) => {
+                pubsub::domains::delete_node(node, &service, &name, &state).await?
+            }
+            Item::Key(name) => {
+                call.operations.run(call.caller, RevokeKey { name, keep_sessions: false }).await?;
+            }
+            Item::Invitation(hash) => {
+                node.storage.run(DeleteInvitation { hash }).await?;
+            }
+            Item::Group(group) => {
+                groups::delete_group_until(node, &group, Some(deadline)).await?;
+            }
+            Item::Report(number) => {
+                node.storage.run(RemoveReport { number, domains: None }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The names of the types of data that the domain has.
+pub(super) async fn list(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    for part in Part::ALL {
+        if !part.find(node, domain).await?.is_empty() {
+            names.push(part.name().to_owned());
+        }
+    }
+    Ok(names)
+}
+
+/// Deletes the domain's data in batches: at least one, and more until `deadline`.
+pub(super) async fn purge(call: &Call<'_>, domain: &StoredDomain, deadline: Instant) -> Result<(), Error> {
+    let is_shared = |key: &ApiKey| key.domains.iter().any(|other| *other != domain.name);
+    if let Some(key) = keys(call.node, domain).await?.into_iter().find(is_shared) {
+        return Err(Error::conflict(format!(
+            "the API key {} is also for other domains: replace it with one without {}, and revoke it",
+            key.name, domain.name
+        )));
+    }
+    let mut parts = Part::ALL;
+    parts.sort_by_key(|part| part.purge_order());
+    for part in parts {
+        loop {
+            let mut deletions = Vec::new();
+            for item in part.find(call.node, domain).await? {
+                deletions.push(item.delete(call, deadline));
+            }
+            if try_join_all(deletions).await?.is_empty() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn keys(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<ApiKey>, Error> {
+    let mut keys = node.storage.ask(ListApiKeys).await?;
+    keys.retain(|key| key.domains.contains(&domain.name));
+    Ok(keys)
+}
+
+async fn open_invitations(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
+    let mut after = None;
+    loop {
+        let mut page =
+            node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
+        after = page.rows.last().map(|last| last.hash);
+        page.rows.retain(|it| it.domain.as_str() == domain.name && it.check_open(node.now()).is_ok());
+        if !page.rows.is_empty() || !page.more {
+            return Ok(page.rows.iter().map(|it| Item::Invitation(it.hash)).collect());
+        }
+    }
+}
+
+async fn reports(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
+    let mut after = 0;
+    loop {
+        let mut page = node.storage.ask(ReadReports { after }).await?;
+        after = page.rows.last().map_or(after, |(number, _)| *number);
+        page.rows.retain(|(_, report)| report.domain == domain.name || report.domain == domain.rooms);
+        if !page.rows.is_empty() || !page.more {
+            return Ok(page.rows.iter().map(|(number, _)| Item::Report(*number)).collect());
+        }
+    }
+}

@@ -136,6 +136,25 @@ def test_the_next_holder_of_a_name_is_another_author(nodes, api):
     assert author(second.wait_for("{jabber:client}body")) == author(forged)
 
 
+def test_the_next_holder_of_a_name_cannot_change_pubsub_items(nodes, api):
+    def ask(client, request):
+        return outcome(
+            client.ask("set", f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{request}</pubsub>", ann.jid)
+        )
+
+    ann, ben = put(api, Account.unique("ann")), put(api, Account.unique("ben"))
+    fields = "".join(f"<field var='pubsub#{it}_model'><value>open</value></field>" for it in ("access", "publish"))
+    create = f"<create node='board'/><configure><x xmlns='jabber:x:data' type='submit'>{fields}</x></configure>"
+    assert ask(session(nodes[0], ann, bind2()), create) == "result"
+    publish = "<publish node='board'><item id='a'><note xmlns='urn:example'/></item></publish>"
+    retract = "<retract node='board'><item id='a'/></retract>"
+    first = session(nodes[1], ben, bind2())
+    assert [ask(first, request) for request in (publish, retract, publish, publish)] == ["result"] * 4
+    replace(api, ben)
+    second = session(nodes[2], ben, bind2())
+    assert [ask(second, request) for request in (publish, retract)] == ["forbidden"] * 2
+
+
 def test_occupant_ids_survive_the_move_of_a_room(nodes, api):
     ann = put(api, Account.unique("ann"))
     # Each room is on the node that stops with a probability of a third.

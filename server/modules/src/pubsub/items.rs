@@ -11,8 +11,8 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{
-    ITEMS_PER_STEP, ItemChoice, LoadDocument, PubsubChange, PubsubItem, PubsubNode, ReadItems, RetractItems,
-    StorageError,
+    GetAccountIds, ITEMS_PER_STEP, ItemChoice, LoadDocument, PubsubChange, PubsubItem, PubsubNode, ReadItems,
+    RetractItems, StorageError,
 };
 
 use super::access::error;
@@ -248,6 +248,22 @@ pub(super) async fn stored_items(
     Ok(ask_items(request.stored(name), ItemChoice::Ids(ids)).await?)
 }
 
+/// Refuses a change of `items` if an earlier holder of the address `user` has published one of them.
+pub(super) async fn check_not_inherited(
+    request: &Request,
+    user: &BareJid,
+    items: &[PubsubItem],
+) -> Result<(), Refused> {
+    let oldest = items.iter().filter(|item| item.publisher.to_bare() == *user).map(|item| item.stamp).min();
+    let Some(oldest) = oldest else { return Ok(()) };
+    let ids = request.node.storage.ask(GetAccountIds { users: vec![user.clone()] }).await?;
+    if ids.iter().any(|id| id.is_newer_than(oldest)) {
+        Err(StanzaCondition::Forbidden.into())
+    } else {
+        Ok(())
+    }
+}
+
 /// §7.2: deletes items. Owners and publishers can delete all, others only their own (§4.1).
 pub(super) async fn retract(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
@@ -262,6 +278,15 @@ pub(super) async fn retract(request: &Request, wanted: &Element) -> Result<Answe
     }
     let publisher = (!requester.may_change_all(&state)).then(|| requester.account.clone());
     let is_limited = publisher.is_some();
+    let mut unchecked = if is_limited { ids.clone() } else { Vec::new() };
+    while !unchecked.is_empty() {
+        // One response may not hold all items.
+        let items = stored_items(request, name, unchecked.clone()).await?;
+        check_not_inherited(request, &requester.account, &items).await?;
+        let last = items.last().and_then(|last| unchecked.iter().position(|id| *id == last.id));
+        unchecked.drain(..last.map_or(unchecked.len(), |last| last + 1));
+        unchecked.retain(|id| items.iter().all(|item| item.id != *id));
+    }
     let notifies = matches!(wanted.attr("notify"), Some("1" | "true")) || state.config.notifies_retract;
     match retract_items(request, (name, &state), &ids, Retraction { publisher, notifies }).await? {
         Some(effects) => Ok(effects.into()),

@@ -12,7 +12,7 @@ use althing_proto::xml::{Element, name, writer};
 use althing_storage::{PublishItem, PubsubChange, PubsubItem, PubsubNode, StorageError};
 
 use super::access::{Requester, error};
-use super::items::{event_of, stored_items};
+use super::items::{check_not_inherited, event_of, stored_items};
 use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, store};
 
 /// §7.1: publishes an item. A node that does not exist is created, with the options as its configuration.
@@ -144,6 +144,9 @@ async fn check_replaced(
     match stored_items(request, name, vec![item.id.clone()]).await?.first() {
         Some(old) if is_limited && old.publisher.to_bare() != requester.account => {
             Err(StanzaCondition::Forbidden.into())
+        }
+        Some(old) if is_limited => {
+            check_not_inherited(request, &requester.account, std::slice::from_ref(old)).await
         }
         None if is_full => Err(error(StanzaCondition::Conflict, "node-full").into()),
         _ => Ok(()),

@@ -18,6 +18,14 @@ pub(super) const IDENTITIES: Keyspace = Keyspace::of_users(b'\'', Holds::Data);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AccountId(pub u64);
 
+impl AccountId {
+    /// Whether the account is newer than a row of this time, for rows that cannot record an id. An id is the time of creation.
+    #[must_use]
+    pub fn is_newer_than(self, time: Timestamp) -> bool {
+        self.0 > time.as_millis()
+    }
+}
+
 /// The holder of an address, and the generation of its credentials. Credentials of earlier releases have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {

@@ -28,7 +28,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{MAX_PAGE, StorageError};
 
-use super::roster::storage_failed;
+use super::roster::or_refusal;
 use super::{Feature, Module, Spec};
 
 /// The feature that is announced.
@@ -147,23 +147,19 @@ fn perform(packet: &Packet, asked: BatchRequest, session: &SessionState, node: &
             fetches,
             Box::pin(async move {
                 let told = describe_pending(&reader).await;
-                done(&packet, told.map(|told| vec![Effect::Route(packet.stanza.result(Some(told)))]))
+                or_refusal(&packet, told.map(|told| vec![Effect::Route(packet.stanza.result(Some(told)))]))
             }),
         ),
         BatchRequest::Start(size) => Outcome::First(
             fetches,
-            Box::pin(async move { done(&packet, send(&reader, &packet, size).await) }),
+            Box::pin(async move { or_refusal(&packet, send(&reader, &packet, size).await) }),
         ),
         BatchRequest::Ack(ids) => Outcome::background(async move {
             // Messages that are not pending are ignored, so a client can acknowledge a message twice.
             let settled = reader.mark_received(ids).await;
-            done(&packet, settled.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
+            or_refusal(&packet, settled.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
         }),
     }
-}
-
-fn done(packet: &Packet, effects: Result<Effects, StorageError>) -> Effects {
-    effects.unwrap_or_else(|error| storage_failed(packet, &error))
 }
 
 /// Step 2: describes the pending messages. If there are very many, only the first ids are listed.

@@ -317,6 +317,11 @@ pub(super) fn roster_error(error: RosterError) -> StanzaError {
     StanzaError::new(condition, error.to_string())
 }
 
+/// Returns `effects`, or the error response if the store has failed.
+pub(super) fn or_refusal(packet: &Packet, effects: Result<Effects, StorageError>) -> Effects {
+    effects.unwrap_or_else(|error| storage_failed(packet, &error))
+}
+
 /// Returns the answer if the store fails. The reason is only logged, and not sent to the client.
 pub(super) fn storage_failed(packet: &Packet, error: &StorageError) -> Effects {
     tracing::warn!(%error, "storage could not answer");

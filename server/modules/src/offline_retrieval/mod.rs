@@ -20,7 +20,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{InboxEntry, StorageError};
 
-use super::roster::storage_failed;
+use super::roster::or_refusal;
 use super::{Discovered, Feature, Module, Spec, is_info};
 use asked::{Headers, RetrievalRequest};
 
@@ -117,25 +117,21 @@ fn perform(
     match asked {
         RetrievalRequest::View(positions) => Outcome::First(
             vec![stop_automatic_delivery()],
-            Box::pin(async move { done(&packet, view(&reader, &packet, &positions).await) }),
+            Box::pin(async move { or_refusal(&packet, view(&reader, &packet, &positions).await) }),
         ),
         RetrievalRequest::Fetch => Outcome::First(
             vec![stop_automatic_delivery()],
-            Box::pin(async move { done(&packet, fetch(&reader, &packet).await) }),
+            Box::pin(async move { or_refusal(&packet, fetch(&reader, &packet).await) }),
         ),
         RetrievalRequest::Remove(positions) => {
-            Outcome::later(async move { done(&packet, remove(&reader, &packet, &positions).await) })
+            Outcome::later(async move { or_refusal(&packet, remove(&reader, &packet, &positions).await) })
         }
         // Later requests of the client wait until the messages are removed.
         RetrievalRequest::Purge => Outcome::later(async move {
             let purged = reader.purge().await;
-            done(&packet, purged.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
+            or_refusal(&packet, purged.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
         }),
     }
-}
-
-fn done(packet: &Packet, effects: Result<Effects, StorageError>) -> Effects {
-    effects.unwrap_or_else(|error| storage_failed(packet, &error))
 }
 
 /// Answers a service discovery request for the disco node.

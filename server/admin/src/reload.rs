@@ -23,6 +23,8 @@ use althing_storage::StoredDomain;
 
 use super::admins::warn_missing_admins;
 use super::control::protocol::ReloadReport;
+use super::operations::audit::{Outcome, Record};
+use super::operations::{Caller, ErrorKind};
 use super::telemetry::LogFilter;
 
 /// Where the configuration of a node comes from.
@@ -70,6 +72,14 @@ impl Reloader {
             }
         }
         result
+    }
+
+    /// Reloads for a signal, which has no caller to respond to. The result is in the log and the audit log.
+    pub fn reload_on_signal(&self) {
+        let mut caller = Caller::operator();
+        caller.name = "SIGHUP".into();
+        let outcome = self.reload().map_or(Outcome::Failed(ErrorKind::Conflict), |_| Outcome::Done);
+        Record::begin(&self.context, &caller, "reload").submit(outcome);
     }
 
     /// The log filter. Each reload replaces it.

@@ -52,6 +52,7 @@ COMMANDS = [
     (f"user delete {ANN}", f"delete_user ok {ANN}"),
     ("import ann.xml", "import ok"),
     (f"session kick {ADMIN.jid}", f"end_sessions ok {ADMIN.jid}"),
+    (f"announce --domain localhost {SECRET}", "announce ok localhost"),
     ("backup all.backup", "backup ok", "finish_backup ok"),
     ("restore all.backup", "restore conflict"),
     ("log-level",),
@@ -116,6 +117,16 @@ def test_each_changing_ad_hoc_command_is_recorded_once(node):
             form = f"<x xmlns='jabber:x:data' type='submit'>{fields}</x>"
             assert root.ask("set", f"{begin} sessionid='{sid}'>{form}</command>", "localhost").get("type") == "result"
     assert records(node, "close_report", "administrator") == [record for _, record, *_ in AD_HOC]
+
+
+def test_a_reload_by_signal_is_recorded_with_its_outcome(node):
+    node.process.send_signal(signal.SIGHUP)
+    assert records(node, "reload") == ["reload ok"]
+    node.configure("limits.no_such_key = 1")
+    node.process.send_signal(signal.SIGHUP)
+    node.until_logged("configuration not reloaded")
+    node.configure()
+    until(lambda: records(node, "reload") == ["reload ok", "reload conflict"], "the failure is recorded")
 
 
 def test_a_key_without_rights_is_recorded_but_cannot_flood_the_log(node):

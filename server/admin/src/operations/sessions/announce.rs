@@ -25,6 +25,9 @@ pub struct Announce {
 impl Operation for Announce {
     type Output = ReachedSessions;
 
+    /// Unlike other messages, it has no event of its own.
+    const IS_AUDITED: bool = true;
+
     const SPEC: Spec = Spec::post("announce", "/v1/announcements", Scope::MessagesSend)
         .example(r#"{"domain": "example.org", "text": "The chat pauses at 18:00."}"#);
 

@@ -1,7 +1,7 @@
 //! Supervises the long-running tasks of a node: each has a name, and a policy for the case that it panics.
 //!
 //! The supervisor only wraps futures, and the caller spawns them. It therefore works on every runtime, and does not change the
-//! order of tasks in the simulation. A task that returns has finished its work, or has reported why with [`Supervisor::fail`].
+//! order of tasks in the simulation.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::LazyLock;
@@ -31,8 +31,17 @@ pub struct Panic {
 pub struct Supervisor(watch::Sender<Option<String>>);
 
 impl Supervisor {
-    /// Wraps a task without which the node cannot serve correctly. If it panics, the node fails.
+    /// Wraps a task without which the node cannot serve correctly. If it panics or returns, the node fails.
     pub fn critical<F: Future>(&self, name: &'static str, task: F) -> impl Future<Output = ()> + use<F> {
+        let supervisor = self.clone();
+        self.finite(name, task).map(move |()| {
+            supervisor
+                .fail(format!("critical task `{name}` has ended. Restart the node, and report this bug"));
+        })
+    }
+
+    /// Wraps a critical task that may return: its work is finite, or it ends with its queue or Raft group. If it panics, the node fails.
+    pub fn finite<F: Future>(&self, name: &'static str, task: F) -> impl Future<Output = ()> + use<F> {
         let (supervisor, task) = (self.clone(), Box::pin(task));
         async move {
             if let Err(panic) = catch_panic(name, task).await {
@@ -104,13 +113,20 @@ mod tests {
     #[tokio::test]
     async fn the_first_panic_of_a_critical_task_fails_the_node() {
         let supervisor = Supervisor::default();
-        supervisor.critical("finite", async {}).await;
+        supervisor.finite("finite", async {}).await;
         assert_eq!(*supervisor.failure().borrow(), None);
         for name in ["lease", "listener"] {
             supervisor.critical(name, async { assert!(name.is_empty(), "bad {name}") }).await;
         }
         let reason = supervisor.failure().borrow().clone().unwrap();
         assert!(reason.starts_with("critical task `lease` panicked: bad lease."), "{reason}");
+    }
+
+    #[tokio::test]
+    async fn a_critical_task_that_returns_fails_the_node() {
+        let supervisor = Supervisor::default();
+        supervisor.critical("listener", async {}).await;
+        assert!(supervisor.failure().borrow().clone().unwrap().contains("`listener` has ended"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -157,7 +157,7 @@ pub(crate) async fn assemble(
         open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
     let (table, events) = (route_machine.routes(), route_machine.events());
     let conversion = store_log.converter().convert_after_upgrade(table.clone());
-    tokio::spawn(links.supervisor().critical("raft_log_format", conversion));
+    tokio::spawn(links.supervisor().finite("raft_log_format", conversion));
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
@@ -243,8 +243,8 @@ fn background(
 ) -> watch::Receiver<String> {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
     let (node, supervisor) = (config.node, links.supervisor().clone());
-    tokio::spawn(supervisor.critical("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
-    tokio::spawn(supervisor.critical("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
+    tokio::spawn(supervisor.finite("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
+    tokio::spawn(supervisor.finite("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
         Arc::new(RaftGroup::new(route_group.raft.clone(), GroupName::Routes)),
         Arc::new(RaftGroup::new(store_group.raft.clone(), GroupName::Store)),
@@ -289,7 +289,7 @@ fn background(
         status,
     };
     let (mut applied, peers) = (table.watch(), links.clone());
-    tokio::spawn(supervisor.critical("applied_index", async move {
+    tokio::spawn(supervisor.finite("applied_index", async move {
         loop {
             peers.set_applied(*applied.borrow_and_update());
             if applied.changed().await.is_err() {
@@ -307,7 +307,7 @@ fn background(
         disk,
         external,
     };
-    tokio::spawn(supervisor.clone().critical("membership", async move {
+    tokio::spawn(supervisor.clone().finite("membership", async move {
         let bootstrapped = match founder.bootstrap(&bootstrap).await {
             Ok(bootstrapped) => bootstrapped,
             Err(BootstrapError::Removed) => return controller.advance_to(MembershipState::Returning),
@@ -325,9 +325,10 @@ fn background(
         }
         tokio::spawn(supervisor.critical("lease_grants", grants.run()));
         let mut leaving = leaving.subscribe();
-        tokio::spawn(supervisor.critical("lease", async move {
+        let holding = supervisor.critical("lease_holder", holder.run(incarnation));
+        tokio::spawn(supervisor.finite("lease", async move {
             tokio::select! {
-                () = holder.run(incarnation) => {}
+                () = holding => {}
                 _ = leaving.wait_for(|leaving| *leaving) => {}
             }
         }));

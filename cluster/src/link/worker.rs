@@ -61,7 +61,7 @@ impl Runner {
     pub(crate) fn start(&self) -> mpsc::Sender<Job> {
         let (jobs, mut queue) = mpsc::channel::<Job>(QUEUE);
         let runner = self.clone();
-        tokio::spawn(self.supervisor.critical("link_worker", async move {
+        tokio::spawn(self.supervisor.finite("link_worker", async move {
             while let Some(job) = queue.recv().await {
                 runner.begin(job).await;
             }

@@ -34,7 +34,7 @@ impl Barrier {
         let (waiters, mut queue) = mpsc::channel::<oneshot::Sender<()>>(QUEUE);
         let barrier = Barrier { waiters, named: Arc::default(), applied: applied.clone() };
         let (named, supervisor) = (Arc::clone(&barrier.named), leader.links.supervisor().clone());
-        tokio::spawn(supervisor.critical("raft_reads", async move {
+        tokio::spawn(supervisor.finite("raft_reads", async move {
             let mut together = Vec::new();
             while queue.recv_many(&mut together, QUEUE).await > 0 {
                 together.retain(|waiter| !waiter.is_closed());

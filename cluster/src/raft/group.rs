@@ -226,10 +226,10 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             snapshot_file: S::FILE.map(|file| dir.join(file)),
             space: gate.for_more(SpaceLevel::Enough),
         };
-        tokio::spawn(links.supervisor().critical("raft_compaction", compactor.run()));
+        tokio::spawn(links.supervisor().finite("raft_compaction", compactor.run()));
         let leader_changes = Arc::new(AtomicU64::new(0));
         let following = follow(raft.clone(), links.clone(), leader_changes.clone(), elections.clone());
-        tokio::spawn(links.supervisor().critical("raft_members", following));
+        tokio::spawn(links.supervisor().finite("raft_members", following));
         let search = LeaderSearch::default();
         let leader =
             Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone(), search: search.clone() };

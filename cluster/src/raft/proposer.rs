@@ -142,7 +142,7 @@ impl<C: Group> Proposer<C> {
         let (jobs, queue) = mpsc::channel(QUEUE);
         let (own, supervisor) = (Proposer { jobs }, leader.links.supervisor().clone());
         let worker = Worker { leader, answers, number: 0, applied, on_batch };
-        tokio::spawn(supervisor.critical("raft_writes", worker.run(queue, own.jobs.downgrade())));
+        tokio::spawn(supervisor.finite("raft_writes", worker.run(queue, own.jobs.downgrade())));
         own
     }
 

@@ -53,10 +53,11 @@ pub(crate) struct Holder {
 
 impl Holder {
     /// Brings the node up and keeps its lease, first under `first`, and after each loss under a new incarnation. Runs
-    /// until it is dropped, or the node is removed.
+    /// until it is dropped.
     pub(crate) async fn run(self, first: Incarnation) {
         if let Some(used) = self.last_incarnation().await.filter(|used| *used >= first) {
-            return self.refuse_old_copy(used).await;
+            self.refuse_old_copy(used).await;
+            return std::future::pending().await;
         }
         let mut incarnation = first;
         loop {
@@ -71,7 +72,8 @@ impl Holder {
                 );
             }
             if self.table.node(self.links.node()) == Some(NodeState::Down(LAST_INCARNATION)) {
-                return;
+                // The node is removed, which is not a failure of this task.
+                return std::future::pending().await;
             }
             incarnation = self.next().await;
         }

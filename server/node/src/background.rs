@@ -30,7 +30,7 @@ impl TaskGroup {
         TaskGroup { node: Arc::clone(node), running: Vec::new() }
     }
 
-    /// Starts a task whose panic stops the node.
+    /// Starts a task whose panic or return stops the node.
     pub(crate) fn critical<F: Future<Output = ()> + 'static>(
         &mut self,
         name: &'static str,
@@ -38,6 +38,11 @@ impl TaskGroup {
     ) {
         let task = start(Arc::clone(&self.node)).boxed_local();
         self.running.push(actix_rt::spawn(self.node.links.supervisor().critical(name, task)));
+    }
+
+    /// Starts a task that may return, and whose panic stops the node.
+    pub(crate) fn finite(&mut self, name: &'static str, task: impl Future<Output = ()> + 'static) {
+        self.running.push(actix_rt::spawn(self.node.links.supervisor().finite(name, task.boxed_local())));
     }
 
     /// Starts a task that restarts after a panic.

@@ -170,7 +170,7 @@ impl Node {
                 move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
             });
             part.cluster.set_replica_data(Arc::new(cluster::Files(Arc::downgrade(&context))));
-            tasks.critical("route_events", |node| cluster::follow(node, Arc::clone(&part.cluster)));
+            tasks.finite("route_events", cluster::follow(Arc::clone(&context), Arc::clone(&part.cluster)));
             let [lease, changes, waiting, balance] = [(); 4].map(|()| Arc::clone(&part.cluster));
             let [pauses, moves, expiry] = [(); 3].map(|()| part.metrics.clone());
             tasks.restarting("lease_log", move |node| {
@@ -201,7 +201,7 @@ impl Node {
         // A former single server has no store until `althing cluster init`, which needs the admin socket.
         let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
         if awaits_init || !is_learned_soon(&mut learning, database.as_deref()).await {
-            tasks.critical("stream_secret", |_| learning);
+            tasks.finite("stream_secret", learning);
         } else {
             // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
             let reads = async {
@@ -298,13 +298,12 @@ impl Node {
     /// Reads the configuration again if its source is known. The result is in the log and the metrics.
     pub fn reload(&self) {
         if let Some(reloader) = &self.reloader {
-            // The error is already logged.
-            let _ = reloader.reload();
+            reloader.reload_on_signal();
         }
     }
 
     /// Returns the reason if this process can never serve again: its store has failed or belongs to another server now, it cannot
-    /// take part in its cluster any more, or a critical task has panicked.
+    /// take part in its cluster any more, or a critical task has failed.
     pub async fn failed(&self) -> String {
         let mut failure = self.context.links.supervisor().failure();
         let reported = async { failure.wait_for(Option::is_some).await.ok()?.clone() };

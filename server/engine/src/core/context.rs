@@ -127,9 +127,9 @@ impl NodeContext {
         std::iter::once(self.node_id).chain(self.links.peers().into_iter().filter(is_up)).collect()
     }
 
-    /// Spawns a task on [`runtime`](Self::runtime) whose panic stops the node.
+    /// Spawns a finite task on [`runtime`](Self::runtime) whose panic stops the node.
     pub fn spawn_critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(self.links.supervisor().critical(name, task));
+        self.runtime.spawn(self.links.supervisor().finite(name, task));
     }
 
     /// Wraps a task that restarts after a panic. Each call of `start` gets this context.

@@ -24,7 +24,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
     let Some(mut events) = cluster.events() else { return };
     let (sender, ended) = mpsc::channel::<Ended>(LOSSES);
     let announcing = node_loss::announce(Arc::clone(&node), ended);
-    actix_rt::spawn(node.links.supervisor().critical("node_losses", announcing));
+    actix_rt::spawn(node.links.supervisor().finite("node_losses", announcing));
     let lease = cluster.lease().clone();
     let (mut serves, mut state_log) = (Box::pin(lease.held()), NodeStateLog::default());
     let mut fences = Fences::default();

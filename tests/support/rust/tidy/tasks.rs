@@ -10,7 +10,7 @@ use super::{Finding, Tree};
 /// Files that only contain test code.
 const TESTS: &[&str] = &["tests.rs", "/tests/", "fake.rs", "testing.rs", "/conformance"];
 /// The functions of the supervisor.
-const SUPERVISED: &[&str] = &["critical(", "restarting(", "catch_panic("];
+const SUPERVISED: &[&str] = &["critical(", "finite(", "restarting(", "catch_panic("];
 
 /// An async function that loops and returns nothing.
 struct Looping<'a> {

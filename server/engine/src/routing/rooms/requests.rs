@@ -204,6 +204,9 @@ struct Queues {
 struct Queue {
     waiting: VecDeque<Queued>,
     bytes: usize,
+    /// The bytes and requests of the batch in progress. They are kept here, so that a restarted task releases them.
+    batch_bytes: usize,
+    batch_requests: i64,
 }
 
 struct Queued {
@@ -373,11 +376,12 @@ fn enqueue(
 }
 
 impl Queues {
-    /// Takes the next batch for `room`, after one of `done_bytes`. Removes the queue if it is empty.
-    fn take_batch(&mut self, room: &BareJid, done_bytes: usize) -> Option<Vec<Queued>> {
+    /// Takes the next batch for `room`, and releases the previous one. Removes the queue if it is empty.
+    fn take_batch(&mut self, node: &NodeContext, room: &BareJid) -> Option<Vec<Queued>> {
         let queue = self.rooms.get_mut(room)?;
-        queue.bytes -= done_bytes;
-        self.bytes -= done_bytes;
+        queue.bytes -= queue.batch_bytes;
+        self.bytes -= queue.batch_bytes;
+        node.metrics.rooms.waiting.sub(queue.batch_requests);
         let Some(losses) = queue.waiting.front().map(|first| first.losses) else {
             self.rooms.remove(room);
             return None;
@@ -389,19 +393,18 @@ impl Queues {
             has_capacity && queued.losses == losses
         };
         let count = queue.waiting.iter().take_while(fits).count();
+        queue.batch_bytes = queue.waiting.iter().take(count).map(|queued| queued.bytes).sum();
+        queue.batch_requests = i64::try_from(count).unwrap_or(i64::MAX);
         Some(queue.waiting.drain(..count).collect())
     }
 }
 
 /// Sends the requests for `room` until none is left.
 async fn empty_queue(node: Arc<NodeContext>, room: BareJid) {
-    let mut done_bytes = 0;
     loop {
-        let Some(batch) = node.state::<RoomQueues>().0.lock().take_batch(&room, done_bytes) else { return };
-        done_bytes = batch.iter().map(|queued| queued.bytes).sum();
+        let Some(batch) = node.state::<RoomQueues>().0.lock().take_batch(&node, &room) else { return };
         let result = send_batch(&node, &room, &batch).await;
         for queued in batch {
-            node.metrics.rooms.waiting.dec();
             finish(&node, &room, queued, &result).await;
         }
     }
@@ -492,5 +495,25 @@ async fn finish(
     if let Some(caller) = queued.waiters.caller.take() {
         // The caller may have stopped waiting.
         let _ = caller.send(refusal.map_or(Ok(()), Err));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_restarted_task_releases_the_batch_of_its_predecessor() {
+        let mut node = crate::testing::context();
+        node.add_state(RoomQueues::default());
+        let node = Arc::new(node);
+        let room: BareJid = "team@conference.localhost".parse().unwrap();
+        let queues = &node.state::<RoomQueues>().0;
+        // An existing queue gets no task.
+        queues.lock().rooms.insert(room.clone(), Queue::default());
+        enqueue(&node, room.clone(), Request::Refresh, Waiters::default()).unwrap();
+        assert!(queues.lock().take_batch(&node, &room).is_some());
+        empty_queue(Arc::clone(&node), room).await;
+        assert_eq!((queues.lock().bytes, node.metrics.rooms.waiting.get()), (0, 0));
     }
 }

@@ -414,11 +414,25 @@ impl Queue {
     }
 }
 
+/// Releases the bytes and senders of a round when it ends, even by a panic.
+struct RoundGuard<'a> {
+    all: &'a PairQueues,
+    pair: &'a Pair,
+    round: Round,
+}
+
+impl Drop for RoundGuard<'_> {
+    fn drop(&mut self) {
+        self.all.queues.lock().finish(self.pair, &self.round);
+        self.all.progress.notify_waiters();
+    }
+}
+
 /// Works on the queue of `pair` until it is empty.
 async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
     let all = node.state::<PairQueues>();
     loop {
-        let (mut round, number, changed) = {
+        let (round, number, changed) = {
             let queues = &mut *all.queues.lock();
             let Some(queue) = queues.pairs.get_mut(&pair).filter(|queue| !queue.waiting.is_empty()) else {
                 queues.pairs.remove(&pair);
@@ -431,6 +445,8 @@ async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
             changed.notified().await;
             continue;
         }
+        let mut guard = RoundGuard { all, pair: &pair, round };
+        let round = &mut guard.round;
         for (deferred, ticket) in std::mem::take(&mut round.commits) {
             let Deferred { message, ack_guard } = *deferred;
             message.with_outbox(ticket).store(&node, &[], ack_guard, Origin::Elsewhere);
@@ -440,8 +456,6 @@ async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
             let request_timeout = Duration::from_secs(node.config().federation.request_timeout_s);
             send_batch(&node, batch, request_timeout).await;
         }
-        all.queues.lock().finish(&pair, &round);
-        all.progress.notify_waiters();
     }
 }
 

@@ -14,7 +14,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{DATE, HOST, HeaderMap, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -207,9 +207,16 @@ impl Connector {
                 }),
             })?
         } else {
-            let socket = TcpStream::connect((host, port)).await;
-            let socket = socket.and_then(|socket| socket.set_nodelay(true).map(|()| socket));
-            Box::new(socket.map_err(|error| HttpError::Connect { to: to.clone(), error })?)
+            // It also tries IPv4 while an IPv6 address does not respond (RFC 8305).
+            let mut tcp = HttpConnector::new();
+            tcp.enforce_http(false);
+            tcp.set_nodelay(true);
+            let socket = tcp.call(url.clone()).await.map_err(|error| {
+                let reason = std::error::Error::source(&error).unwrap_or(&error);
+                let kind = reason.downcast_ref::<io::Error>().map_or(io::ErrorKind::Other, io::Error::kind);
+                HttpError::Connect { to: to.clone(), error: io::Error::new(kind, reason.to_string()) }
+            })?;
+            Box::new(socket.into_inner())
         };
         if !is_https(&url) {
             return Ok(socket);
@@ -287,6 +294,8 @@ impl HttpClient {
         let connector = Connector { tls: TlsConnector::from(Arc::clone(&tls)), is_direct: false };
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        // RFC 9112 §5.2.
+        builder.http1_allow_obsolete_multiline_headers_in_responses(true);
         let pool = Arc::new(builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector.clone()));
         let unpooled = Arc::new(builder.pool_max_idle_per_host(0).build(connector));
         Ok(HttpClient { tls, authorities, pool, unpooled })
@@ -364,11 +373,12 @@ impl HttpClient {
         let (head, body) = request.into_parts();
         let content = body.collect().await.map_err(|error| HttpError::Http(error.into()))?.to_bytes();
         match self.pool.request(Request::from_parts(head.clone(), full(content.clone()))).await {
-            Err(error) if !error.is_connect() => {
-                Ok(self.unpooled.request(Request::from_parts(head, full(content))).await?)
-            }
-            result => Ok(result?),
+            Err(error) if !error.is_connect() => {}
+            // Some servers close an idle connection with this status (RFC 9110 §15.5.9).
+            Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {}
+            result => return Ok(result?),
         }
+        Ok(self.unpooled.request(Request::from_parts(head, full(content))).await?)
     }
 }
 

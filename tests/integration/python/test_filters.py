@@ -383,9 +383,19 @@ def test_nonsense_and_silence_give_the_configured_result(node, hook, outage):
     assert send(ben, chat(ann.bare, "deny")) == ["policy-violation"]
 
 
+def test_several_senders_cannot_make_a_healthy_url_count_as_down(node, hook):
+    use(node, asking(hook.url, "pass"))
+    ann, ben, answer = online(node), online(node), hook.answer
+    hook.answer = lambda question: (502, b"") if question["text"] == "crash" else answer(question)
+    for client in (ann, ben, ann):
+        assert send(client, chat(client.bare, "crash")) == []
+    assert send(ben, chat(ann.bare, "deny")) == ["policy-violation"]
+
+
 def test_a_url_that_hangs_is_not_asked_for_each_message(node, hook):
     use(node, asking(hook.url, "pass", timeout_ms=300))
-    ann, ben = online(node), online(node)
+    ann, ben, answer = online(node), online(node), hook.answer
+    hook.answer = lambda question: answer(question | {"text": "hold"} if question["id"] == "probe" else question)
     for client in (ann, ben):
         assert send(client, *[chat(client.bare, "hold")] * 2) == []
     for _ in range(20):

@@ -82,6 +82,8 @@ def ask(node, url, text="hello"):
         "e17UR$@#b&E&",  # proxytunnel/proxytunnel#25
         ";,/?:@&=+$",  # microsoft/typed-rest-client#50
         "https://\\%40",  # carsonyl/pypac#49
+        "a^^b!",  # klzgrad/naiveproxy#118, drallieiv/KinanCity#93
+        "a#b",  # postmanlabs/postman-app-support#6227
     ],
 )
 def test_only_the_proxy_gets_its_credentials(node, service, proxy, monkeypatch, password):
@@ -105,6 +107,8 @@ def test_only_the_proxy_gets_its_credentials(node, service, proxy, monkeypatch, 
         ("", False),
         (".test,127.0.0.1", False),
         ("*", True),
+        ("a.test,*", True),  # seanmonstar/reqwest#2579
+        ("1:2:3::/64,::1,[::1]:80,{host}", True),  # psf/requests#6313, nodejs/undici#5616
         (".a,127.0.0.0/8", True),  # curl/curl#9773
         ("localhost {host}:8080", True),  # redhat-developer/red-hat-developers-documentation-rhdh#709
     ],
@@ -139,11 +143,13 @@ def test_an_unusable_proxy_is_reported_without_its_password(node, service, proxy
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n" + response(),
         b"HTTP/1.0 200 OK\r\n\r\n" + VERDICT,
         b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\nA: b\r\n\r\n" % (len(VERDICT), VERDICT),
+        response().replace(b"\r\n", b"\r\nA: b\r\n c\r\n", 1),
     ],
-    ids=["interim", "no length", "chunked"],
+    ids=["interim", "no length", "chunked", "folded header"],
 )
-def test_a_request_is_resent_after_a_broken_connection(node, service, sent):
-    service.respond = lambda _: sent if len(service.requests) > 1 else b""
+@pytest.mark.parametrize("closing", [b"", response(408)], ids=["silent", "408"])  # ClickHouse/ClickHouse#61873
+def test_a_request_is_resent_after_a_broken_connection(node, service, sent, closing):
+    service.respond = lambda _: sent if len(service.requests) > 1 else closing
     assert "(checked)" in ask(node, service.url)
     first, second = service.requests
     assert (first.body, first.headers.items()) == (second.body, second.headers.items())
@@ -156,7 +162,27 @@ def test_a_failure_that_the_sender_provokes_is_no_outage(node, service, status):
     assert "verdict: refuse" in ask(node, service.url, "provoking")
 
 
-@pytest.mark.parametrize(("status", "requests"), [(301, 1), (401, 1), (403, 2), (503, 1), (None, 4)])
+def test_a_user_name_that_a_firewall_rejects_is_no_outage(node, service):
+    service.respond = lambda request: response(403 if b"ann@" in request.body else 200, b'{"action": "pass"}')
+    assert "verdict: refuse" in ask(node, service.url)
+
+
+@pytest.mark.parametrize("status", [403, 413])
+def test_a_rejection_before_the_body_is_read_is_no_outage(node, service, status):
+    """psf/requests#2422, dakrone/clj-http#277, lysine-dev/okhttp#1001, true-async/server#287"""
+
+    class Impatient(Handler):
+        def do_POST(self):
+            if int(self.headers["Content-Length"]) > 1_000:
+                self.wfile.write(response(status))
+            else:
+                super().do_POST()
+
+    service.RequestHandlerClass = Impatient
+    assert "verdict: refuse" in ask(node, service.url, "x" * 60_000)
+
+
+@pytest.mark.parametrize(("status", "requests"), [(301, 1), (401, 1), (403, 3), (408, 2), (503, 1), (None, 6)])
 def test_a_service_that_fails_for_every_text_has_an_outage(node, service, status, requests):
     service.respond = lambda _: response(status) if status else b""
     output = ask(node, service.url)

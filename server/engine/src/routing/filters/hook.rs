@@ -1,7 +1,7 @@
 //! The URL that a rule asks: the request and its answer, the turns of the senders, and what counts as an outage.
 //!
 //! The time limit begins when a question has its turn, so a flood only slows its sender. A sender cannot make the URL count as down
-//! by messages that it is slow to answer, or fails to: that takes failures for several senders, and no answer between them.
+//! by messages that it is slow to answer, or fails to: that takes failures for several senders, no answer between them, and a failed probe.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -46,6 +46,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// JSON can take six bytes for one of a text.
 const JSON_EXPANSION: usize = 6;
 const MAX_REASON_BYTES: usize = 1_024;
+/// Sender and recipient of a probe that contains nothing from a user.
+const PROBE_ADDRESSES: [&str; 2] = ["sender@probe.invalid", "recipient@probe.invalid"];
 const TOO_LONG: &str = "the message is too long";
 
 /// Why the keys of a rule cannot be used.
@@ -121,6 +123,8 @@ pub(super) struct Hook {
     shares: Mutex<HashMap<u64, Weak<Semaphore>>>,
     hasher: RandomState,
     health: Mutex<Health>,
+    /// Held during the probe that decides whether the URL is down.
+    probing: tokio::sync::Mutex<()>,
     last_warning: Mutex<Option<Instant>>,
 }
 
@@ -140,6 +144,7 @@ impl Hook {
             shares: Mutex::default(),
             hasher: RandomState::new(),
             health: Mutex::default(),
+            probing: tokio::sync::Mutex::default(),
             last_warning: Mutex::default(),
         })
     }
@@ -174,7 +179,14 @@ impl Hook {
         let answer = self.exchange(rule, message, receiver).await;
         // A remote server can make up any number of senders.
         let origin = group.filter(|_| matches!(entrance, Entrance::Peer)).unwrap_or(sender);
-        self.health.lock().record(origin, answer.as_ref().err(), Instant::now());
+        let seems_down = self.health.lock().record(origin, answer.as_ref().err());
+        if seems_down && let Ok(_probing) = self.probing.try_lock() {
+            let probed = Box::pin(self.probe(rule, receiver.kinds, PROBE_ADDRESSES)).await;
+            let mut health = self.health.lock();
+            if health.record(origin, probed.as_ref().err()) {
+                health.next_attempt = Some(Instant::now() + RETRY_DELAY);
+            }
+        }
         if let Err(error) = &answer {
             self.warn(rule, error);
         }
@@ -263,18 +275,29 @@ impl Hook {
             HttpError::Http(_) => {}
             _ => return error.into(),
         }
-        let [from, to] =
-            [question.from, question.to].map(|jid| jid.split_once('/').map_or(jid, |(bare, _)| bare));
-        let (text, stanza) =
-            ("test".to_owned(), "<message xmlns='jabber:client'><body>test</body></message>");
-        let probe =
-            Question { from, to, id: Some("probe"), body: Some(text.clone()), text, stanza, ..question };
-        match self.post(&probe).await {
-            Ok(_) | Err(HookError::Http(HttpError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
-                HookError::Declined(error)
+        let own = [question.from, question.to].map(|jid| jid.split_once('/').map_or(jid, |(bare, _)| bare));
+        // The service may reject unknown users, and a firewall may reject a user's name.
+        for addresses in [own, PROBE_ADDRESSES] {
+            let probed = self.probe(question.rule, question.kinds, addresses).await;
+            if matches!(
+                probed,
+                Ok(_) | Err(HookError::Http(HttpError::Status(StatusCode::TOO_MANY_REQUESTS)))
+            ) {
+                return HookError::Declined(error);
             }
-            Err(_) => error.into(),
         }
+        error.into()
+    }
+
+    async fn probe(
+        &self,
+        rule: &str,
+        kinds: &[FilterKind],
+        [from, to]: [&str; 2],
+    ) -> Result<Bytes, HookError> {
+        let (body, text) = (Some("test".to_owned()), "test".to_owned());
+        let stanza = "<message xmlns='jabber:client'><body>test</body></message>";
+        self.post(&Question { rule, from, to, kinds, id: Some("probe"), body, text, stanza }).await
     }
 
     fn warn(&self, rule: &str, error: &HookError) {
@@ -311,7 +334,8 @@ impl Health {
         true
     }
 
-    fn record(&mut self, sender: u64, error: Option<&HookError>, now: Instant) {
+    /// Returns whether the URL seems to be down.
+    fn record(&mut self, sender: u64, error: Option<&HookError>) -> bool {
         let is_unreachable = match error {
             Some(HookError::Http(HttpError::Connect { .. } | HttpError::Tls { .. })) => true,
             Some(HookError::Http(HttpError::Timeout(_) | HttpError::Http(_))) => false,
@@ -321,13 +345,11 @@ impl Health {
             }
             _ => {
                 *self = Health::default();
-                return;
+                return false;
             }
         };
         self.failures = self.failures.saturating_add(1);
         self.is_general |= is_unreachable || *self.first_sender.get_or_insert(sender) != sender;
-        if self.is_general && self.failures >= MAX_FAILURES {
-            self.next_attempt = Some(now + RETRY_DELAY);
-        }
+        self.is_general && self.failures >= MAX_FAILURES
     }
 }

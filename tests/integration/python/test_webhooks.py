@@ -11,9 +11,11 @@ import pytest
 
 from harness.api import API, Api, create_key
 from harness.certificates import Authority
+from harness.client import session
 from harness.node import ROOT, Cluster, Node, free_address
 from harness.wait import TIMEOUT_S, until
 from harness.webhooks import Receiver, verify
+from harness.xmpp import bind2
 
 CONFIG = API + "events.undelivered_after_s = 1\n"
 
@@ -130,9 +132,9 @@ def test_an_endpoint_that_hangs_delays_neither_chat_nor_other_webhooks(chat):
 
 
 def test_an_event_that_is_always_refused_can_be_skipped_alone_and_replayed(chat):
-    chat.send("one", "two", "poison", "three")
+    poison = chat.send("one", "two", "poison", "three")[2].encode()
     with chat.receiver as receiver:
-        receiver.answer = lambda request: 500 if b"poison" in request.body else 204
+        receiver.answer = lambda request: 500 if poison in request.body else 204
         is_alone = lambda request: [event["data"]["body"] for event in request.events] == ["poison"]
         until(lambda: any(map(is_alone, receiver.requests)), "the refused event is sent alone")
         previous = chat.command("skip", "--count", "1").split()[-1]
@@ -145,16 +147,51 @@ def test_an_event_that_is_always_refused_can_be_skipped_alone_and_replayed(chat)
     assert len(set(accepted)) == len(accepted)
 
 
-@pytest.mark.parametrize("status", [413, 403])
+@pytest.mark.parametrize("status", [413, 500])
 def test_an_event_whose_content_is_rejected_arrives_without_it(chat, status):
     """As in kentcdodds/kody#1582, an event is too large because it has the text twice."""
     with chat.receiver as receiver:
         receiver.answer = lambda request: status if len(request.body) > 100 * 1024 else 204
         ids = chat.send("one", "x" * 55_000, "two")
         events = [event["data"] for event in receiver.wait_for(3)]
-    assert [(event["id"], event.get("body")) for event in events] == list(zip(ids, ["one", None, "two"]))
-    assert sorted(events[1]["omitted"]) == ["body", "json", "xml"] and "omitted" not in events[2]
+    assert [(event["id"], event.get("body")) for event in events] == list(zip(ids, ["one", "[omitted]", "two"]))
+    assert sorted(events[1]["omitted"]) == ["body", "xml"] and "omitted" not in events[2]
     chat.node.until_logged("only without its content")
+
+
+def test_no_text_or_name_that_a_firewall_rejects_blocks_later_events(chat):
+    eve, evil = (session(chat.node, chat.node.add_user(name), bind2()) for name in ("eve", "evil"))
+    with chat.receiver as receiver, Receiver() as rooms:
+        receiver.answer = rooms.answer = lambda request: 403 if b"evil" in request.body else 204
+        rooms.subscribe(chat.node, "room.joined")
+        eve.send("<presence to='a@conference.localhost/evil'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        eve.chat(f"{chat.ben}/evil", "hello")
+        assert receiver.wait_for(1)[0]["data"]["to"] == chat.ben
+        evil.chat(chat.ben, "hello")
+        assert receiver.wait_for(2)[1]["type"] == "webhook.gap"
+        # With a backoff for each, these would take more than a minute.
+        chat.send(*["evil"] * 20, "after")
+        chat.expect(*["[omitted]"] * 21, "after")
+        assert rooms.wait_for(1)[0]["data"]["omitted"] == ["nick"]
+        chat.node.run("webhook", "remove", rooms.address)
+
+
+def test_nothing_is_lost_while_only_the_database_of_an_application_is_down(chat):
+    """The application accepts whatever it ignores: empty batches, unknown types, and messages without a body."""
+    with chat.receiver as receiver:
+        needs_database = lambda request: any(event["data"].get("body") for event in request.events)
+        receiver.answer = lambda request: 500 if needs_database(request) and len(receiver.requests) < 10 else 204
+        chat.send("one")
+        chat.expect("one")
+    assert len(receiver.events()) == 1
+
+
+def test_the_body_of_a_response_does_not_matter(chat):
+    """getlago/lago-api#329, baptisteArno/typebot.io#2144, craftcms/webhooks#89, tableau/webhooks-docs#12"""
+    with chat.receiver as receiver:
+        for status, body in [(200, b"ok"), (201, "📍".encode()), (202, b"\xff" * 100_000), (204, b"")]:
+            receiver.answer, receiver.body = lambda _, status=status: status, body
+            assert not chat.api.post(f"/v1/webhooks/{chat.name}/test", {}).get("error")
 
 
 @pytest.mark.parametrize(

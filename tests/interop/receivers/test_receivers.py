@@ -99,14 +99,14 @@ def site(tmp_path, route, monkeypatch):
 @pytest.mark.parametrize("route", ["express", "nginx", "proxy to express", "proxy to nginx"])
 def test_a_long_message_neither_blocks_a_webhook_nor_passes_a_filter(site):
     texts = ["before", "x" * 55_000, "\\" * 26_000, "y" * 30_000, "z" * 30_000, "after"]
-    assert site.deliver("/hook", texts) == ["before", None, None, *texts[3:]]
+    assert site.deliver("/hook", texts) == ["before", "[omitted]", "[omitted]", *texts[3:]]
     site.use_filter()
     assert [site.send(text) for text in ("hello", "casino", "casino" + "\n" * 18_000)] == [None, "conflict", "conflict"]
 
 
 @pytest.mark.parametrize("route", ["nginx"])
 def test_nginx_rejects_a_body_before_it_has_read_it(site):
-    assert site.deliver("/small", ["x" * 60_000] * 10 + ["after"]) == [None] * 10 + ["after"]
+    assert site.deliver("/small", ["x" * 60_000] * 10 + ["after"]) == ["[omitted]"] * 10 + ["after"]
 
 
 @pytest.mark.parametrize("route", ["express"])

@@ -51,6 +51,7 @@ class Receiver:
         # Returns the status of the answer, or None to close the connection without one.
         self.answer: Callable[[Request], int | None] = lambda request: 204
         self.headers = {"Location": "/elsewhere"}
+        self.body = b""
         self._server: http.server.ThreadingHTTPServer | None = None
 
     def subscribe(self, node: Node, events: str, name: str | None = None) -> str:
@@ -91,8 +92,9 @@ class Receiver:
                 self.send_response_only(status)
                 for name, value in receiver.headers.items():
                     self.send_header(name, value)
-                self.send_header("Content-Length", "0")
+                self.send_header("Content-Length", str(len(receiver.body)))
                 self.end_headers()
+                self.wfile.write(receiver.body)
 
             def log_message(self, format: str, *args: Any) -> None:
                 pass

@@ -61,9 +61,13 @@ impl PostError {
         match *self {
             // Some rate limiters add `Retry-After` to every response, so it does not show that a size limit is temporary.
             PostError::Status(StatusCode::PAYLOAD_TOO_LARGE, _) => Failure::TooLarge,
+            PostError::Status(StatusCode::TOO_MANY_REQUESTS, delay) => {
+                Failure::Limited(delay.unwrap_or_default())
+            }
             PostError::Status(_, Some(delay)) => Failure::Unavailable(delay),
+            PostError::Status(StatusCode::FORBIDDEN | StatusCode::NOT_ACCEPTABLE, _) => Failure::Forbidden,
             PostError::Status(status, _) if may_reject_content(status) => Failure::Rejected,
-            PostError::Status(status, _) if !matches!(status.as_u16(), 429 | 503) => Failure::Other,
+            PostError::Status(status, _) if status != StatusCode::SERVICE_UNAVAILABLE => Failure::Other,
             PostError::Http(HttpError::Timeout(_) | HttpError::Http(_)) => Failure::Other,
             _ => Failure::Unavailable(Duration::ZERO),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::Map;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
@@ -18,12 +18,12 @@ use althing_storage::{
 };
 
 use super::endpoint::{Endpoint, PostError, own_event};
-use super::pace::Pace;
+use super::pace::{Form, Pace};
 use crate::events::{self, Batch, Event, Filter, ReadError};
 
 /// A request ends before the event that would make it larger than this, which is half of what nginx accepts by default.
 const MAX_REQUEST_BYTES: usize = 512 * 1024;
-/// A larger field is omitted along with the content, such as the list of users in a large room.
+/// A larger list is omitted along with the content, such as the list of users in a large room.
 const MAX_FIELD_BYTES: usize = 32 * 1024;
 /// Minimum time from one request to the next, unless events wait. A request and a commit then serve many events.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,14 +88,32 @@ pub(super) async fn run(node: Arc<NodeContext>, webhook: Webhook, oldest: Oldest
     }
 }
 
-/// PURE: removes the fields that a user can fill, and lists them in `omitted`.
-fn omit_content(event: &mut Event) {
-    let (omitted, kept): (Map<_, _>, _) =
-        std::mem::take(&mut event.data).into_iter().partition(|(name, value)| {
-            ["body", "json", "xml"].contains(&name.as_str()) || value.to_string().len() > MAX_FIELD_BYTES
-        });
-    event.data = kept;
-    event.data.insert("omitted".to_owned(), omitted.keys().cloned().collect());
+/// PURE: replaces the values that a user can choose, and lists their fields in `omitted`. The event keeps its shape: an application
+/// may ignore events without a body, and would accept those even while its database is down.
+fn omit(event: &mut Event, form: Form) {
+    let mut omitted = Vec::new();
+    for (name, value) in &mut event.data {
+        *value = match (name.as_str(), &*value) {
+            (_, Value::Null) => continue,
+            ("body", _) => json!("[omitted]"),
+            ("json", _) => json!({}),
+            ("xml", _) => json!("<message xmlns='jabber:client'><body>[omitted]</body></message>"),
+            (_, Value::Array(_)) if value.to_string().len() > MAX_FIELD_BYTES => json!([]),
+            ("type", Value::String(kind))
+                if !["chat", "groupchat", "headline", "normal", "error"].contains(&kind.as_str()) =>
+            {
+                json!("normal")
+            }
+            _ if form == Form::NoContent => continue,
+            ("nick" | "reason", _) => json!("[omitted]"),
+            (_, Value::String(address)) if address.contains('/') => json!(address.split('/').next()),
+            _ => continue,
+        };
+        omitted.push(name.clone());
+    }
+    if !omitted.is_empty() {
+        event.data.insert("omitted".to_owned(), omitted.into());
+    }
 }
 
 impl Sender {
@@ -110,6 +128,7 @@ impl Sender {
             }
             let began = Instant::now();
             match endpoint.post(&self.node, &delivery.id, delivery.body.clone()).await {
+                Ok(()) if delivery.events == 0 => self.pace.succeed(0),
                 Ok(()) => {
                     self.record_success(&delivery).await?;
                     if !delivery.has_more {
@@ -136,8 +155,15 @@ impl Sender {
                     Err(ReadError::Gap { first }) => return self.gap_delivery(first).await,
                     Err(ReadError::Storage(error)) => return Err(error.into()),
                 };
-            if let Some(event) = batch.events.first_mut().filter(|_| self.pace.omits_content()) {
-                omit_content(event);
+            match (self.pace.form(), batch.events.first_mut()) {
+                (Form::Whole, _) | (_, None) => {}
+                (Form::Probe, Some(event)) => {
+                    let id = self.request_id("probe", &self.node.now().as_millis().to_string());
+                    let (body, oldest) = (Bytes::from_static(b"[]"), event.time.0);
+                    return Ok(Delivery { id, body, events: 0, oldest, next: cursor, has_more: true });
+                }
+                (Form::Gap, Some(_)) => return self.gap_delivery(batch.next).await,
+                (form, Some(event)) => omit(event, form),
             }
             if let Some(delivery) = self.delivery_of(&batch)? {
                 return Ok(delivery);
@@ -183,7 +209,10 @@ impl Sender {
         if known.is_none() {
             self.store(WebhookProgress { gap: Some(gap), ..progress }).await?;
             self.node.metrics.webhooks.gaps.inc();
-            warn!(webhook = self.webhook.name, "events are gone from the log before a webhook has got them");
+            warn!(
+                webhook = self.webhook.name,
+                "a webhook has missed events: they have left the log, or its endpoint forbids them"
+            );
         }
         let id = self.request_id("gap", &after.to_string());
         let mut event = own_event(&self.webhook, "webhook.gap", &id, gap.noticed);
@@ -199,7 +228,7 @@ impl Sender {
     }
 
     async fn record_success(&mut self, delivery: &Delivery) -> Result<(), Obstacle> {
-        if self.pace.omits_content() {
+        if matches!(self.pace.form(), Form::NoContent | Form::NoNames) {
             warn!(webhook = self.webhook.name, "a webhook has accepted an event only without its content");
         }
         self.pace.succeed(delivery.events);

@@ -150,6 +150,8 @@ pub(super) struct Loader<'a> {
     moved_domain: Option<String>,
     /// The digests of skipped accounts whose names may belong to other people here.
     namesakes: HashSet<u64>,
+    /// The time spent waiting for destroyed rooms.
+    waited: Duration,
     damage: Damage,
     batch: Batch,
     /// The addresses of `--only` that the source has.
@@ -202,6 +204,7 @@ impl<'a> Loader<'a> {
             service_node: None,
             file: None,
             moved_domain: None,
+            waited: Duration::ZERO,
             namesakes: HashSet::new(),
             damage: Damage::NotYet,
             batch: Batch::default(),
@@ -417,6 +420,9 @@ impl<'a> Loader<'a> {
                 true => SkipReason::RoomDomain(host.to_owned()),
                 false => SkipReason::Domain(host.to_owned()),
             }));
+        }
+        if is_room {
+            self.wait_for_destruction(jid)?;
         }
         Ok(match self.store.ask(GetImportState { owner: jid.clone(), is_room })? {
             ImportState::Other if is_room => Err(SkipReason::RoomExists),

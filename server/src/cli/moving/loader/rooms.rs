@@ -1,17 +1,46 @@
 //! Imports the settings and affiliations of rooms, and their changes since an earlier import.
 
+use std::time::Duration;
+
 use althing_base::runtime::clock;
-use althing_storage::{ImportAction, ImportPlace, ReadRoomRows, RoomChange, RoomPart};
+use althing_modules::rooms::export::ExportedSettings;
+use althing_proto::jid::BareJid;
+use althing_storage::{
+    GetImportState, ImportAction, ImportPlace, ImportState, ReadRoomRows, RoomChange, RoomPart,
+};
 
 use super::{DAMAGED, Draft, Loader, Note, OTHER_SOURCE, Owner};
 use crate::cli::moving::report::{Effect, Kind};
 
 /// Number of changed rows of a room in one entry.
 const ROOM_ROWS_PER_ENTRY: usize = 50;
+/// How long one import waits for destroyed rooms in total, and how often it checks them.
+const DESTRUCTION_TIMEOUT: Duration = Duration::from_secs(60);
+const DESTRUCTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
                             here. Bans stay";
 
 impl Loader<'_> {
+    /// Waits if the room was just destroyed, because its last rows occupy the address for several seconds.
+    pub(super) fn wait_for_destruction(&mut self, room: &BareJid) -> anyhow::Result<()> {
+        while self.store.has_node() && self.waited < DESTRUCTION_TIMEOUT && self.is_being_destroyed(room)? {
+            self.progress.report(|| format!("waiting until {room} is destroyed"));
+            std::thread::sleep(DESTRUCTION_POLL_INTERVAL);
+            self.waited += DESTRUCTION_POLL_INTERVAL;
+        }
+        Ok(())
+    }
+
+    fn is_being_destroyed(&mut self, room: &BareJid) -> anyhow::Result<bool> {
+        let state = self.store.ask(GetImportState { owner: room.clone(), is_room: true })?;
+        if matches!(state, ImportState::Free | ImportState::Deleted) {
+            return Ok(false);
+        }
+        let row = self.store.list(ReadRoomRows::new(room, RoomPart::Settings))?.pop();
+        Ok(row.map(|row| ExportedSettings::read(&row.value, false)).transpose()?.flatten().is_none())
+    }
+
     /// Queues all data of a room but its messages, unless that is done. Returns `false` if the room is skipped.
     pub(super) fn begin_room(&mut self, owner: &mut Owner) -> anyhow::Result<bool> {
         let Draft::Room(room) = &mut owner.draft else { return Ok(true) };

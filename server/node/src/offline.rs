@@ -14,7 +14,7 @@ use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::LocalRoutes;
 use althing_engine::assembly::NodeParts;
 use althing_engine::core::context::NodeContext;
-use althing_engine::routing::rooms::requests::LocalRooms;
+use althing_engine::routing::rooms::requests::{Batch, LocalRooms, Refusals, Request as RoomRequest};
 use althing_modules::REGISTRY;
 use althing_storage::Storage;
 
@@ -55,7 +55,7 @@ impl OfflineAdmin {
         })?;
         althing_admin::add_state(&mut context)?;
         // No room is started: each one reads its rows when the server runs it.
-        context.add_state(LocalRooms(|_, _| Box::pin(async { Some(Vec::new()) })));
+        context.add_state(LocalRooms(|_, batch| Box::pin(std::future::ready(Some(refuse_changes(&batch))))));
         let context = Arc::new(context);
         executor.set_node(&context);
         Ok(OfflineAdmin(NodeAdmin::new(Arc::clone(&context), status::single(&context), None), context))
@@ -70,4 +70,11 @@ impl OfflineAdmin {
         stop::wait_for_background_jobs(&self.1).await;
         answer
     }
+}
+
+/// Without a refusal, an operator's change of a room would count as made.
+fn refuse_changes(batch: &Batch) -> Refusals {
+    let changes =
+        batch.requests.iter().filter(|(_, request)| matches!(request.content(), RoomRequest::Operator(_)));
+    changes.map(|(number, _)| (*number, "changing a room requires a running server".to_owned())).collect()
 }

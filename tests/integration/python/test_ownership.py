@@ -75,6 +75,14 @@ def test_the_command_transfers_before_it_deletes(node):
     assert members(node, room) == {ben.jid: "owner"} and owns_node(node, ben, ann.user)
 
 
+def test_a_stopped_server_refuses_to_transfer_a_room(own_node):
+    (ann, room), ben = new_owner(own_node), own_node.add_user()
+    own_node.end()
+    error = own_node.run("user", "delete", ann.jid, "--transfer-to", ben.jid, fails=True)
+    assert "requires a running server" in error
+    assert f"{room}: kept" in own_node.execute("user", "delete", ann.jid).stderr
+
+
 def test_the_console_offers_a_transfer(node):
     (ann, room), ben, console = new_owner(node), node.add_user(), Console(node)
     page = console.post("/console/user", task="delete", user=ann.jid)

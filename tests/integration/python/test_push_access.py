@@ -90,7 +90,7 @@ def test_a_removed_domain_gets_no_pushes(node, team):
     node.run("domain", "add", "leaving.test")
     team.phone("phone", team.member("leaving.test")).close()
     team.assert_alerted("phone")
-    node.run("domain", "remove", "leaving.test")
+    node.run("domain", "remove", "leaving.test", "--keep-data")
     team.assert_alerted()
 
 

@@ -47,10 +47,14 @@ impl Operation for ListGroups {
         self.after.as_deref().map(check_key).transpose()?;
         let prefix = GroupName { domain: domain.as_deref(), name: "" }.key();
         let after = self.after.max(domain.is_some().then(|| prefix.clone()));
-        let page =
-            call.node.storage.ask(althing_storage::ListGroups { after, limit: self.limit.0 as u64 }).await?;
-        let last = page.rows.last().filter(|last| page.more && last.name.starts_with(&prefix));
-        let items = page.rows.iter().filter(|row| row.name.starts_with(&prefix)).map(|row| {
+        let limit = self.limit.0;
+        let mut rows =
+            call.node.storage.list(althing_storage::ListGroups { after, limit: limit as u64 + 1 }).await?;
+        rows.retain(|row| row.name.starts_with(&prefix));
+        let has_more = rows.len() > limit;
+        rows.truncate(limit);
+        let last = rows.last().filter(|_| has_more);
+        let items = rows.iter().map(|row| {
             let GroupName { domain, name } = GroupName::from_key(&row.name);
             ListedGroup { group: name.to_owned(), domain: domain.map(str::to_owned), members: row.members }
         });

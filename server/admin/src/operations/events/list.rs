@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_services::events::{self, Batch, Event, Filter, ReadError};
-use althing_storage::{EventKind, EventKinds};
+use althing_storage::{EventKind, EventKinds, GetApiKey};
 
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
@@ -71,10 +71,22 @@ impl Operation for ListEvents {
                 Err(ReadError::Gap { first }) if self.after.is_none() && first != after => after = first,
                 result => {
                     let Batch { events, next, lag } = result?;
+                    if self.wait > 0 && !events.is_empty() {
+                        check_key(call).await?;
+                    }
                     return Ok(EventBatch { items: events, next: next.to_string(), lag });
                 }
             }
         }
+    }
+}
+
+/// The key may have been revoked while the request was waiting for events.
+async fn check_key(call: &Call<'_>) -> Result<(), Error> {
+    let Some(id) = call.caller.key() else { return Ok(()) };
+    match call.node.storage.ask(GetApiKey { id }).await.map_err(Error::unavailable)? {
+        Some(key) if !key.is_retired() && key.expires.is_none_or(|end| end > call.node.now()) => Ok(()),
+        _ => Err(Error::new(ErrorKind::Unauthorized, "the key was revoked or has expired")),
     }
 }
 

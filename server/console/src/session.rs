@@ -53,6 +53,7 @@ impl Session {
             name: self.login.name.clone(),
             scopes: if self.login.is_read_only { READING_SCOPES.to_vec() } else { vec![Scope::All] },
             domains: Vec::new(),
+            console_key: self.login.key,
         }
     }
 

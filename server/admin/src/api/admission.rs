@@ -207,6 +207,7 @@ pub(super) async fn admit(
         scopes: scopes_of(&key),
         name: key.name,
         domains: key.domains,
+        console_key: None,
     };
     Ok(Admitted { caller, permits })
 }

@@ -109,6 +109,8 @@ pub struct Caller {
     pub scopes: Vec<Scope>,
     /// The domains for which it may do that; empty for all.
     pub domains: Vec<String>,
+    /// The id of the API key that opened the caller's console session.
+    pub console_key: Option<u64>,
 }
 
 impl Caller {
@@ -116,7 +118,13 @@ impl Caller {
     #[must_use]
     pub fn operator() -> Self {
         let name = OPERATOR_NAME.try_with(String::clone).unwrap_or_else(|_| "unknown".to_owned());
-        Caller { role: Role::Operator, name, scopes: vec![Scope::All], domains: Vec::new() }
+        Caller {
+            role: Role::Operator,
+            name,
+            scopes: vec![Scope::All],
+            domains: Vec::new(),
+            console_key: None,
+        }
     }
 
     /// One of `xmpp.admins`, who may do everything.
@@ -127,7 +135,7 @@ impl Caller {
 
     /// The id of the caller's API key, if it has used one.
     pub(crate) fn key(&self) -> Option<u64> {
-        if let Role::Key { id } = self.role { Some(id) } else { None }
+        if let Role::Key { id } = self.role { Some(id) } else { self.console_key }
     }
 
     /// The name that events have for the changes of the caller: that of its API key, if it is one.

@@ -19,7 +19,13 @@ pub(crate) fn operations() -> Arc<Operations> {
 
 pub(crate) fn key(scopes: &[Scope], domains: &[&str]) -> Caller {
     let domains = domains.iter().map(|domain| (*domain).to_owned()).collect();
-    Caller { role: Role::Key { id: 1 }, name: "test".to_owned(), scopes: scopes.to_vec(), domains }
+    Caller {
+        role: Role::Key { id: 1 },
+        name: "test".to_owned(),
+        scopes: scopes.to_vec(),
+        domains,
+        console_key: None,
+    }
 }
 
 /// Calls the example of an operation, which must be refused. Returns the reason.

@@ -113,6 +113,7 @@ impl Delegate {
     async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, StanzaError> {
         let caller = Caller {
             role: Role::Component { domain: self.domain.clone() },
+            console_key: None,
             name: self.domain.clone(),
             scopes: vec![Scope::UsersWrite, Scope::MessagesSend],
             domains: self.privileges.domains.clone(),

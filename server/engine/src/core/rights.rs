@@ -24,12 +24,15 @@ const READ_POSITIONS: &str = "urn:xmpp:mds:displayed:0";
 const CHAT_NODES: [&str; 4] =
     [READ_POSITIONS, "urn:xmpp:avatar:data", "urn:xmpp:avatar:metadata", "http://jabber.org/protocol/nick"];
 
-/// The ad-hoc commands that change credentials or delete accounts.
-const CREDENTIAL_COMMANDS: [&str; 4] = [
+/// The ad-hoc commands that create, change, revoke or restore credentials.
+const CREDENTIAL_COMMANDS: [&str; 7] = [
     "urn:althing:commands:devices-revoke",
     "urn:althing:commands:user-devices-revoke",
     "http://jabber.org/protocol/admin#change-user-password",
     "http://jabber.org/protocol/admin#delete-user",
+    "http://jabber.org/protocol/admin#add-user",
+    "http://jabber.org/protocol/admin#disable-user",
+    "http://jabber.org/protocol/admin#reenable-user",
 ];
 
 /// The levels of access, in ascending order. Nodes exchange their positions, which therefore never change.

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use althing_admin::admins::warn_missing_admins;
 use althing_base::runtime::clock;
-use althing_engine::auth::key_sessions;
+use althing_engine::auth::{key_sessions, recheck};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
 use althing_engine::session::{announcements, sleepers};
@@ -83,6 +83,7 @@ impl TaskGroup {
         self.restarting("pubsub_expiry", pubsub::expiry::run);
         self.restarting("lost_presence", announcements::run);
         self.restarting("key_sessions", key_sessions::run);
+        self.restarting("session_access", recheck::run);
         self.restarting("sleep_budget", sleepers::keep_budget);
         self.with_domains("ended_sessions", sleepers::wake_ended);
         self.restarting("uploads", upload::run);

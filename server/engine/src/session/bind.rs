@@ -19,6 +19,7 @@ use althing_proto::stream::{BindError, SessionFeatures};
 use super::actor::Session;
 use super::outbox::Outbox;
 use super::{ending, eviction};
+use crate::auth::recheck;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
@@ -74,6 +75,12 @@ pub async fn bind_with(
         node.metrics.turns.bind_refused(BindRefused::Unavailable);
         info!(%jid, "resource not bound: this node has lost contact with the cluster");
         return Err(BindError::Unavailable);
+    }
+    let ends_another = node.routes.locate(&jid).is_some() || eviction::excess_sessions(node, user, &jid) > 0;
+    // If the store fails, the session's own check decides.
+    if ends_another && recheck::is_revoked(node, user, connection).await == Ok(true) {
+        info!(%jid, "resource not bound: the login was revoked");
+        return Err(BindError::NotAllowed);
     }
     if eviction::excess_sessions(node, user, &jid) > 0
         && !Box::pin(eviction::make_space(node, user, &jid)).await

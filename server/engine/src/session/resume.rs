@@ -19,6 +19,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
 
+use crate::auth::recheck;
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
@@ -71,6 +72,11 @@ pub async fn resume(
     let _permit = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
     if is_futile(node, outbox) {
         return Err(ResumeError::Unavailable);
+    }
+    // If the store fails, the session's own check decides.
+    if recheck::is_revoked(node, user, connection).await == Ok(true) {
+        node.metrics.streams.resumed(Resumed::Failed);
+        return Err(UNKNOWN);
     }
     let claim = Claim { hash: hash(previd, &jid), handled };
     let fetched = find(node, &jid, claim).await;

@@ -1,0 +1,83 @@
+//! Checks credentials again after their authentication.
+//!
+//! A revocation asks the nodes to end its sessions. A node can miss this request, and the revoking node can fail before it sends it.
+//! So each node also compares its sessions with the store, at a low and constant rate.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+use tracing::info;
+
+use althing_proto::jid::BareJid;
+use althing_proto::stream::error::StreamCondition;
+use althing_storage::{Access, GetAccess, GetApiKey, GetTokenDevice, StorageError};
+
+use crate::core::context::NodeContext;
+use crate::core::jobs::{Job, Next, Scope};
+use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
+
+/// The delay between two passes over all sessions.
+const PASS_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of sessions in one request to the store, and the delay after it.
+const BATCH_SESSIONS: usize = 50;
+const BATCH_DELAY: Duration = Duration::from_millis(250);
+
+/// Whether the credential of `connection` was revoked since its authentication. A new session checks this too, but by then it has
+/// already replaced another one.
+pub(crate) fn is_revoked<'a>(
+    node: &'a NodeContext,
+    user: &'a BareJid,
+    connection: Option<ClientConnection>,
+) -> BoxFuture<'a, Result<bool, StorageError>> {
+    Box::pin(async move {
+        let Some(ClientConnection { grant: Some(grant), device, rights, .. }) = connection else {
+            return Ok(false);
+        };
+        let device = Vec::from_iter(device.map(|device| GetTokenDevice { user: user.clone(), device }));
+        let key = Vec::from_iter(rights.key.map(|id| GetApiKey { id }));
+        let (access, (device, key)) =
+            node.storage.ask((GetAccess { user: user.clone() }, (device, key))).await?;
+        Ok(access.is_none_or(|access| access.check(&grant).is_err())
+            || device.into_iter().flatten().any(|status| status.device.is_none())
+            || key.iter().any(Option::is_none))
+    })
+}
+
+/// A new generation ends only the sessions of login tokens, because others can survive a password change.
+fn may_continue(session: &SessionHandle, access: &Access) -> bool {
+    let grant = match session.connection.and_then(|connection| connection.grant) {
+        Some(grant) if session.rights.is_of_token() || grant.identity.id != access.identity.id => grant,
+        _ => access.grant(),
+    };
+    access.check(&grant).is_ok()
+}
+
+async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
+    let mut indexes = Vec::new();
+    for session in node.sessions.all() {
+        indexes.push(session.index);
+    }
+    for batch in indexes.chunks(BATCH_SESSIONS) {
+        let sessions = Vec::from_iter(batch.iter().filter_map(|index| node.sessions.get(*index)));
+        let queries =
+            Vec::from_iter(sessions.iter().map(|session| GetAccess { user: session.jid.to_bare() }));
+        let accounts = node.storage.ask(queries).await?;
+        for (session, access) in sessions.into_iter().zip(accounts) {
+            if !access.is_some_and(|access| may_continue(&session, &access)) {
+                info!(jid = %session.jid, "ending a session whose access was revoked");
+                let reason = EndReason::Error(StreamCondition::NotAuthorized.into());
+                tokio::spawn(async move { session.end(reason).await });
+            }
+        }
+        sleep(BATCH_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Periodically ends this node's sessions of disabled and deleted accounts, and of revoked login tokens. Never returns.
+pub async fn run(node: Arc<NodeContext>) {
+    let round = async || Ok(check_sessions(&node).await.map(|()| Next::Interval)?);
+    Job::cleanup("session_access", PASS_INTERVAL, Scope::EveryNode).run(&node, round).await;
+}

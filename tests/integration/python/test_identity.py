@@ -100,8 +100,8 @@ def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
     change_password(api, ben)
     say(speaker, room, "<body>secret</body>")
     stream.send(xmpp.resume(phone.sasl_result.find(".//{*}enabled").get("id")))
-    stream.next("resumed")
-    assert name(stream.next("error")[0]) == "not-authorized"
+    stream.next("failed")
+    assert name(stream.bind().stream_error()[0]) == "not-authorized"
 
 
 def test_messages_wait_for_a_disabled_account(nodes, api):

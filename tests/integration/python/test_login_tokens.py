@@ -1,13 +1,18 @@
 """The limits of API keys and their login tokens, on three nodes."""
 
+import concurrent.futures
+import re
 import secrets
 import signal
+import urllib.parse
 
 import pytest
 
 from harness import xmpp
 from harness.api import API, Api, create_key
+from harness.bosh import BoshClient, Request
 from harness.client import Client, session
+from harness.console import Visitor
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster
 from harness.wait import until
@@ -19,6 +24,7 @@ xmpp.domains = ["{DOMAIN}", "{OTHER}"]
 xmpp.admins = ["{ADMIN}"]
 contact.abuse = ["xmpp:{READER}"]
 invitations.enabled = true
+upload.url = "https://{{address}}:5281"
 """
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
 BLOCK_LIST = "<blocklist xmlns='urn:xmpp:blocking'/>"
@@ -108,6 +114,46 @@ def test_tokens_sessions_and_reset_links_end_with_their_key(nodes, api):
     assert opens(nodes[1], reset_link(api, account))
 
 
+def test_a_reset_link_from_the_console_ends_with_the_key_that_opened_it(nodes, api):
+    key, browser = Api(nodes[0], create_key(nodes[0], name="console")), Visitor(nodes[1])
+    browser.post("/console/login", link=key.post("/v1/console/links", {})["url"].partition("link=")[2])
+    browser.get("/console/users")
+    page = browser.post("/console/user", user=create(api).jid, task="reset")
+    link = re.search(r"(?:preauth=|/invite/)([\w-]+)", page.text)[1]
+    assert opens(nodes[2], link)
+    api.delete("/v1/keys/console")
+    assert not opens(nodes[2], link)
+
+
+def test_a_long_poll_gets_no_events_after_its_key_is_revoked(nodes, api):
+    nodes[0].run("events", "enable", "all")
+    key = Api(nodes[1], create_key(nodes[0], name="poll"))
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        poll = pool.submit(key.request, "GET", "/v1/events?kinds=account.created&after=now&wait=30")
+        until(lambda: any(it["name"] == "poll" and it["last_used"] for it in api.items("/v1/keys")), "the request")
+        api.delete("/v1/keys/poll")
+        create(api)
+        assert poll.result().status == 401
+
+
+def test_a_bosh_session_ends_with_its_key(nodes, api):
+    name, key = new_key(api)
+    held = BoshClient(nodes[1:]).open().authenticate(token(key, create(api))).bind().hold()
+    api.delete(f"/v1/keys/{name}")
+    assert held.answer().find(".//{*}not-authorized") is not None
+
+
+def test_a_revoked_stream_cannot_end_the_session_of_the_owner(nodes, api):
+    (name, key), account = new_key(api), create(api)
+    stream, owner = Client(nodes[1]).open().authenticate(token(key, account)), online(nodes[1], account)
+    api.delete(f"/v1/keys/{name}")
+    stream.send(xmpp.resume(stream_id(owner)))
+    stream.next("failed")
+    stream.send(xmpp.bind(owner.jid.partition("/")[2]))
+    assert outcome(stream.next("iq")) == "not-allowed"
+    owner.sync()
+
+
 def test_a_rotation_keeps_sessions_until_the_key_is_revoked_again(nodes, api):
     (name, key), account = new_key(api), create(api)
     old, link = token(key, account), reset_link(key, account)
@@ -144,11 +190,19 @@ def test_a_token_cannot_manage_credentials(nodes, api):
     ):
         for to in (None, DOMAIN, OTHER, account.jid):
             assert outcome(client.ask("set", payload, to)) == "forbidden", (payload, to)
+        # The last login shows that these have no effect.
+        client.ask("get", payload)
+        for to in (f"{DOMAIN}/x", f"{DOMAIN.upper()}.", f"upload.{DOMAIN}", f"pubsub.{DOMAIN}"):
+            assert client.ask("set", payload, to).get("type") == "error", (payload, to)
+    assert Visitor(nodes[1]).post("/console/login", user=ADMIN, password=token(api, account).password).status == 403
     for node in (
         "urn:althing:commands:devices-revoke",
         "urn:althing:commands:user-devices-revoke",
         "http://jabber.org/protocol/admin#change-user-password",
         "http://jabber.org/protocol/admin#delete-user",
+        "http://jabber.org/protocol/admin#add-user",
+        "http://jabber.org/protocol/admin#disable-user",
+        "http://jabber.org/protocol/admin#reenable-user",
     ):
         assert [outcome(it.ask("set", command(node), DOMAIN)) for it in (client, owner)] == ["forbidden", "result"]
     assert outcome(client.ask("get", BLOCK_LIST)) == "result"
@@ -182,6 +236,51 @@ def test_a_chat_token_only_chats(nodes, api):
     ):
         client.send(stanza)
         assert outcome(client.wait_for("{*}error")) == "forbidden", stanza
+
+
+def test_a_chat_token_uploads_files(nodes, api):
+    client = online(nodes[1], token(api, create(api), access="chat"))
+    slot = client.ask("get", "<request xmlns='urn:xmpp:http:upload:0' filename='a' size='4'/>", f"upload.{DOMAIN}")
+    put = slot.find(".//{*}put")
+    url, headers = urllib.parse.urlsplit(put.get("url")), {it.get("name"): it.text for it in put}
+    assert Request(nodes[1], "data", headers, "PUT", f"{url.path}?{url.query}").response().status == 201
+
+
+@pytest.mark.parametrize("way", ["capabilities", "resumption", "subscription"])
+def test_a_chat_token_is_not_notified_of_private_nodes(nodes, api, way):
+    account, names = create(api), ["urn:example:secrets", "urn:xmpp:mds:displayed:0"]
+    owner, chat = online(nodes[1], account), token(api, account, access="chat")
+
+    def publish_all():
+        for name in names:
+            assert outcome(owner.ask("set", publish(name))) == "result"
+
+    def notified():
+        return client.wait_for("{*}event").find(".//{*}items").get("node")
+
+    publish_all()
+    if way == "subscription":
+        for name in names:
+            request = f"<pubsub xmlns='{PUBSUB}'><subscribe node='{name}' jid='{account.jid}'/></pubsub>"
+            assert outcome(owner.ask("set", request)) == "result"
+        client = online(nodes[1], chat)
+        client.send("<presence/>")
+        client.ask("get", "<ping xmlns='urn:xmpp:ping'/>")
+    else:
+        client = online(nodes[1], account if way == "resumption" else chat)
+        client.send(
+            f"<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='a' ver='{way}'/></presence>"
+        )
+        asked, features = client.wait_for("{*}query"), "".join(f"<feature var='{name}+notify'/>" for name in names)
+        info = f"<query xmlns='http://jabber.org/protocol/disco#info'>{features}</query>"
+        client.send(xmpp.iq("result", info, asked.get("from"), asked.get("id")))
+        expected = names if way == "resumption" else names[1:]
+        assert sorted(notified() for _ in expected) == expected
+    if way == "resumption":
+        client = resume(nodes[2], chat, stream_id(client))
+        client.ask("get", "<ping xmlns='urn:xmpp:ping'/>")
+    publish_all()
+    assert notified() == names[1]
 
 
 def test_a_chat_token_joins_rooms_but_creates_none(nodes, api):

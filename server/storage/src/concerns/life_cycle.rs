@@ -87,6 +87,17 @@ impl Apply for WithLifeCycle {
 }
 
 impl Command {
+    /// The command inside [`WithLifeCycle`] and [`CausedChange`](crate::CausedChange). A backend that treats some types of
+    /// commands specially must match on this.
+    #[must_use]
+    pub fn innermost(&self) -> &Command {
+        match self {
+            Command::WithLifeCycle(wrapper) => wrapper.change.innermost(),
+            Command::CausedChange(wrapper) => wrapper.change.innermost(),
+            command => command,
+        }
+    }
+
     /// Whether [`WithLifeCycle`] can alter the effect of the command.
     pub(crate) fn has_life_cycle(&self) -> bool {
         let is_for_absent =

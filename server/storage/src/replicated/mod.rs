@@ -315,14 +315,8 @@ impl StorageBackend for Replicated {
 /// ones of its sender, the receiver would get it after them. Therefore it waits longer than other changes, until the
 /// log gives it up. Then it is certain that it was not stored, and the sender can be told.
 pub(crate) fn is_in_order(command: &Command) -> bool {
-    if let Command::WithLifeCycle(wrapped) = command {
-        return is_in_order(&wrapped.change);
-    }
-    if let Command::CausedChange(caused) = command {
-        return is_in_order(&caused.change);
-    }
     matches!(
-        command,
+        command.innermost(),
         Command::StoreMessage(_)
             | Command::StoreStreamMessage(_)
             | Command::StoreOfflineMessage(_)

@@ -55,7 +55,7 @@ struct DelayedStore {
 impl StorageBackend for DelayedStore {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         if matches!(
-            command,
+            command.innermost(),
             Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::StoreOfflineMessage(_)
         ) {
             if self.delays.refuses_messages.load(Ordering::SeqCst) {
@@ -70,7 +70,7 @@ impl StorageBackend for DelayedStore {
                 return Err(StorageError::Unknown);
             }
         }
-        let (before, after) = match command {
+        let (before, after) = match command.innermost() {
             Command::ChangeStreams(_) => (Some(&self.delays.records), Some(&self.delays.record_replies)),
             Command::StoreStreamMessage(_)
             | Command::StoreOfflineMessage(althing_storage::StoreOfflineMessage {

@@ -56,7 +56,7 @@ impl Failing {
 #[async_trait]
 impl StorageBackend for Failing {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        match &command {
+        match command.innermost() {
             Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::StoreOfflineMessage(_) => {
                 fails(&self.failures)?
             }

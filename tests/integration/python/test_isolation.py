@@ -243,6 +243,21 @@ def test_push_and_abuse_reports_cross_the_boundary(cluster, api, user, domain):
     read_until(root, "a complaint")
 
 
+def test_ownership_does_not_cross_the_boundary(api, user, domain):
+    owner, colleague, outside = user(domain), user(domain), user()
+    earlier, path = room_with(api, DOMAIN, owner), f"/v1/users/{owner.bare}/ownership"
+    pubsub(colleague, "<create node='news'/>", f"pubsub.{domain}")
+    isolate(api, domain)
+    assert api.request("POST", f"/v1/users/{colleague.bare}/ownership", {"to": outside.bare}).error == "conflict"
+    room = room_with(api, domain, owner)
+    for affiliation, result in (("owner", "not-allowed"), ("none", "result")):
+        item = f"<item jid='{outside.bare}' affiliation='{affiliation}'/>"
+        query = f"<query xmlns='http://jabber.org/protocol/muc#admin'>{item}</query>"
+        assert outcome(owner.ask("set", query, room)) == result
+    assert [item["address"] for item in api.post(path, {"to": colleague.bare})["items"]] == [room]
+    assert [item["address"] for item in api.get(path)["items"]] == [earlier]
+
+
 def test_the_console_isolates_a_domain(cluster, api):
     console = Console(cluster.nodes[0])
     for task, isolated in (("add", True), ("open", False), ("isolate", True)):

@@ -343,6 +343,12 @@ impl Room {
             (None, Some(nick)) => (self.occupant_named(nick)?.user.clone(), None),
             (None, None) => return Err(bad_request("a change of an affiliation needs an address")),
         };
+        let is_separated = self.facts.config.separates(self.jid.domain().as_str(), user.domain().as_str());
+        require(
+            !is_separated || affiliation < Affiliation::Member,
+            StanzaCondition::NotAllowed,
+            "users of that domain cannot enter this room",
+        )?;
         let (is_own, is_ban) = (user == sender.user, affiliation == Affiliation::Outcast);
         // §9.1.
         require(!(is_own && is_ban), StanzaCondition::Conflict, "you cannot ban yourself")?;

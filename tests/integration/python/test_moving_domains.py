@@ -160,6 +160,18 @@ def test_a_customer_moves_whole_and_alone(new, tmp_path):
         assert enter(log_in(new, BEN), ROOM, "Boss") == occupant
 
 
+def test_an_import_of_one_domain_leaves_the_others_alone(new, tmp_path):
+    path, user = tmp_path / "shop.xml", f"<user name='ann' password='{PASSWORD}'/>"
+    hosts = "".join(f"<host jid='{domain}'>{user}</host>" for domain in (SHOP, RIVAL))
+    group = f"<group xmlns='urn:althing:export:0' name='Sales' domain='{RIVAL}'><member jid='{ANN}'/></group>"
+    path.write_text(f"<server-data xmlns='urn:xmpp:pie:0'>{hosts}{group}</server-data>")
+    new.configure(f"xmpp.domains = {json.dumps([new.domain, SHOP, RIVAL])}")
+    with new:
+        new.execute("import", path, "--only", SHOP, code=4)
+        listed = new.run("user", "list") + new.run("group", "list")
+        assert ANN in listed and RIVAL not in listed
+
+
 @pytest.fixture
 def directory():
     directory = MockDirectory()

@@ -62,6 +62,9 @@ impl Loader<'_> {
                     self.report.omit_of(Some(&user), origin, 1, "the member of a group was deleted here");
                     continue;
                 }
+                _ if GroupName::from_key(name).domain.is_some_and(|it| it != user.domain().as_str()) => {
+                    Some("the group belongs to another domain than this member".to_owned())
+                }
                 _ if !self.store.has_node() => Some(NO_NODE.to_owned()),
                 _ if self.args.dry_run => None,
                 Some(_) => Some("this member of a group has no imported account".to_owned()),
@@ -124,6 +127,11 @@ impl Loader<'_> {
         directories: &[String],
     ) -> anyhow::Result<Option<String>> {
         for domain in directories {
+            // The source must not reach the groups of a domain that `--only` excludes.
+            let only = &self.args.only;
+            if !only.is_empty() && only.iter().all(|jid| jid.domain().as_str() != domain) {
+                continue;
+            }
             let filled = self.store.ask(ListDirectoryGroups { domain: domain.clone() })?;
             if let Some(key) = filled.into_iter().find(|key| GroupName::from_key(key).name == wanted.name) {
                 return Ok(Some(key));

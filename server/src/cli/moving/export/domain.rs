@@ -47,6 +47,12 @@ impl Export<'_, '_> {
         }
         self.groups()?;
         note(format_args!("not exported: {NEVER_EXPORTED}"));
+        if !host.is_isolated {
+            note(format_args!(
+                "after a move, run `althing domain remove {domain} --keep-data` before --purge, or remote contacts lose \
+                 their subscriptions"
+            ));
+        }
         Ok(())
     }
 

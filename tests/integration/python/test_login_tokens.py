@@ -129,7 +129,7 @@ def test_a_long_poll_gets_no_events_after_its_key_is_revoked(nodes, api):
     nodes[0].run("events", "enable", "all")
     key = Api(nodes[1], create_key(nodes[0], name="poll"))
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        poll = pool.submit(key.request, "GET", "/v1/events?kinds=account.created&after=now&wait=30")
+        poll = pool.submit(key.request, "GET", "/v1/events?kinds=account.created&after=now&wait=25")
         until(lambda: any(it["name"] == "poll" and it["last_used"] for it in api.items("/v1/keys")), "the request")
         api.delete("/v1/keys/poll")
         create(api)
@@ -248,7 +248,7 @@ def test_a_chat_token_uploads_files(nodes, api):
 
 @pytest.mark.parametrize("way", ["capabilities", "resumption", "subscription"])
 def test_a_chat_token_is_not_notified_of_private_nodes(nodes, api, way):
-    account, names = create(api), ["urn:example:secrets", "urn:xmpp:mds:displayed:0"]
+    account, names = create(api), ["urn:example:secrets", "http://jabber.org/protocol/nick"]
     owner, chat = online(nodes[1], account), token(api, account, access="chat")
 
     def publish_all():
@@ -275,7 +275,7 @@ def test_a_chat_token_is_not_notified_of_private_nodes(nodes, api, way):
         info = f"<query xmlns='http://jabber.org/protocol/disco#info'>{features}</query>"
         client.send(xmpp.iq("result", info, asked.get("from"), asked.get("id")))
         expected = names if way == "resumption" else names[1:]
-        assert sorted(notified() for _ in expected) == expected
+        assert {notified() for _ in expected} == set(expected)
     if way == "resumption":
         client = resume(nodes[2], chat, stream_id(client))
         client.ask("get", "<ping xmlns='urn:xmpp:ping'/>")

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use althing_base::config::Config;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::pubsub::notified_node;
+use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 
 /// The namespace of the element that keeps a presence from creating a room. The room may be on another node than the session.
@@ -73,6 +74,15 @@ impl Rights {
     #[must_use]
     pub fn may_read_node(self, name: &str) -> bool {
         self.access > Access::Chat || CHAT_NODES.contains(&name)
+    }
+
+    /// Whether `stanza` is a PEP notification that the session may not read. A subscription of the bare JID reaches all sessions.
+    #[must_use]
+    pub fn hides(self, stanza: &Stanza) -> bool {
+        self.access == Access::Chat
+            && stanza.kind() == Kind::Message(MessageType::Headline)
+            && stanza.from().is_some_and(|from| from.node().is_some())
+            && notified_node(stanza).is_some_and(|name| !self.may_read_node(name))
     }
 
     /// The error for a stanza that the session's client may not send.

@@ -466,6 +466,10 @@ impl Session {
         let span = stanza_span(&stanza, Some(self.state.jid()));
         let _in_span = span.enter();
         debug!(stop = "session.actor", pass = "inbound", from = stanza.from().map(tracing::field::display));
+        if self.state.rights().hides(&stanza) {
+            self.node.metrics.dropped(Dropped::Filter);
+            return Effects::new();
+        }
         let packet = Packet::new(stanza, Pass::Inbound);
         pipeline::run(&self.node.modules, &packet, &self.view())
     }

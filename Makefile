@@ -61,13 +61,17 @@ test-federation: $(ALTHING) ## test federation while nodes crash (several minute
 	@tests/steps federation='$(CARGO) test --workspace --no-fail-fast --test federation -- ::slow_ --test-threads 1'
 
 test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests of servers and a short fault test on PostgreSQL
-	@ALTHING_TEST_STORE=postgres tests/steps \
+	@ALTHING_TEST_STORE=postgres ALTHING_TEST_LIFE_CYCLE=all tests/steps \
 		wire='$(CARGO) test --workspace --test wire' \
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
 		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
-ALL_TESTS := test test-cluster test-federation test-postgres simulation nemesis nemesis-federation clients http-test ops
+.PHONY: test-life-cycle
+test-life-cycle: $(ALTHING) $(VENV)/.installed ## check all rows of the tables in docs/operators/access.md on three nodes; STORE=postgres
+	ALTHING_TEST_STORE=$(STORE) ALTHING_TEST_LIFE_CYCLE=all $(VENV)/bin/python -m pytest -q tests/integration/python/test_life_cycle.py
+
+ALL_TESTS := test test-cluster test-federation test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)

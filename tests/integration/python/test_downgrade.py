@@ -1,32 +1,13 @@
 """The last release refuses a store that this release has served, and the backups made of it."""
 
-import os
-import signal
-
 import pytest
 
 from harness import postgres
 from harness.node import Node
+from harness.released import RELEASED, SWITCHED, ReleasedNode
 from harness.wait import until
 
-RELEASED = os.environ.get("ALTHING_RELEASED")
-SWITCHED = "the storage format is upgraded"
 pytestmark = pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
-
-
-class ReleasedNode(Node):
-    """Runs the earlier release until it is upgraded."""
-
-    is_upgraded = False
-
-    def command(self, *words):
-        current, *arguments = super().command(*words)
-        return [current if self.is_upgraded else RELEASED, *arguments]
-
-    def change_release(self, is_upgraded):
-        self.end(signal.SIGTERM)
-        self.is_upgraded = is_upgraded
-        self.spawn()
 
 
 @pytest.mark.parametrize(("store", "refusal"), [("embedded", "has format 4"), ("postgres", "have format 2")])

@@ -8,9 +8,10 @@ use tokio::task::JoinHandle;
 
 use althing_admin::admins::warn_missing_admins;
 use althing_base::runtime::clock;
-use althing_engine::auth::{key_sessions, recheck};
+use althing_engine::auth::key_sessions;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
+use althing_engine::session::recheck;
 use althing_engine::session::{announcements, sleepers};
 use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, upload};
 use althing_services::{backup, directory, domains, events, history, isolation, retention, webhooks};

@@ -5,7 +5,6 @@ pub mod devices;
 pub mod key_sessions;
 pub mod life_cycle;
 pub mod login_tokens;
-pub mod recheck;
 pub mod slowdown;
 pub mod sources;
 pub mod tokens;

@@ -18,8 +18,7 @@ use althing_proto::stream::{BindError, SessionFeatures};
 
 use super::actor::Session;
 use super::outbox::Outbox;
-use super::{ending, eviction};
-use crate::auth::recheck;
+use super::{ending, eviction, recheck};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};

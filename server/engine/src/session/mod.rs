@@ -35,6 +35,7 @@ pub mod node_loss;
 pub mod outbox;
 pub mod overview;
 pub mod pressure;
+pub mod recheck;
 pub mod reorder_buffer;
 pub mod resume;
 pub mod sleepers;

@@ -19,7 +19,6 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
 
-use crate::auth::recheck;
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
@@ -31,7 +30,7 @@ use crate::session::stream_management::handover::{
     Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of,
 };
 use crate::session::stream_management::stream_records;
-use crate::session::{ending, handoff};
+use crate::session::{ending, handoff, recheck};
 
 /// How long to wait until this node's route table shows that the session has moved.
 const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -104,6 +104,16 @@ def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
     assert name(stream.bind().stream_error()[0]) == "not-authorized"
 
 
+def test_a_session_with_the_old_password_cannot_take_the_account_back(nodes, api):
+    ann = put(api, Account.unique("ann"))
+    owner, thief = session(nodes[0], ann, bind2()), session(nodes[1], ann, bind2())
+    for password in ("second", "third"):
+        assert owner.ask("set", xmpp.registration(Account(ann.jid, password))).get("type") == "result"
+    for payload in (xmpp.registration(ann), "<query xmlns='jabber:iq:register'><remove/></query>"):
+        assert outcome(thief.ask("set", payload)) == "not-authorized"
+    session(nodes[2], Account(ann.jid, "third"), bind2()).sync()
+
+
 def test_messages_wait_for_a_disabled_account(nodes, api):
     ann, ben = put(api, Account.unique("ann")), put(api, Account.unique("ben"), disabled=True)
     sender = session(nodes[1], ann, bind2())

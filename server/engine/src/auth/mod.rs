@@ -21,6 +21,10 @@ use althing_storage::{
 
 use crate::core::context::NodeContext;
 use crate::core::rights::Rights;
+use crate::session::handle::SessionHandle;
+
+/// The number of its own password changes that a session remembers.
+const MAX_OWN_PASSWORDS: usize = 16;
 
 /// Why an account could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -83,11 +87,30 @@ pub async fn set_password(
         return Err(CreateError::HasSource);
     }
     let credentials = derive(node, password).await?;
+    if let Some(session) = by.and_then(|jid| node.sessions.get(node.routes.locate(jid)?.index)) {
+        let mut stamps = session.own_passwords.lock();
+        *stamps =
+            credentials.stamp().into_iter().chain(stamps.iter().copied()).take(MAX_OWN_PASSWORDS).collect();
+    }
     let is_set = node.storage.run(SetCredentials { user: user.clone(), credentials }).await?;
     if is_set {
         life_cycle::announce(node, user, LifeCycle::PasswordChanged, by).await?;
     }
     Ok(is_set)
+}
+
+/// Whether someone else has changed the password since `session` logged in. Such a session must not take the account back.
+///
+/// # Errors
+/// The error of the store.
+pub async fn has_old_password(node: &NodeContext, session: &SessionHandle) -> Result<bool, StorageError> {
+    let Some(at_login) = session.connection.and_then(|connection| connection.grant?.stamp) else {
+        return Ok(false);
+    };
+    let account = node.storage.ask(GetAccount { user: session.jid.to_bare() }).await?;
+    let own = session.own_passwords.lock();
+    let mut known = own.iter().copied().chain([at_login]);
+    Ok(account.is_some_and(|account| !known.any(|stamp| account.credentials.has_stamp(stamp))))
 }
 
 /// Ends all sessions of `user` after a link has reset the password. Returns the number of sessions that have ended. Failures are

@@ -24,7 +24,7 @@ use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::ns;
-use althing_proto::sasl::DeviceId;
+use althing_proto::sasl::{DeviceId, PasswordStamp};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::Framing;
@@ -171,6 +171,8 @@ pub struct SessionHandle {
     pub device: Option<DeviceId>,
     /// The rights of the session.
     pub rights: Rights,
+    /// The last passwords that this session has set, newest first. Several changes can be in progress.
+    pub(crate) own_passwords: Mutex<Vec<PasswordStamp>>,
     actor: Box<dyn SessionActor>,
     /// The same actor. Other crates implement [`SessionActor`], also through `Handler`s, so it cannot gain messages.
     counter: Option<Recipient<CountReceived>>,
@@ -217,6 +219,7 @@ impl SessionHandle {
             connection,
             device,
             rights: Rights::default(),
+            own_passwords: Mutex::default(),
             actor: Box::new(actor),
             counter: None,
             pressure,

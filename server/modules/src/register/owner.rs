@@ -7,11 +7,12 @@ use tokio::sync::oneshot;
 
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
-use althing_engine::auth::{CreateError, set_password};
+use althing_engine::auth::{CreateError, has_old_password, set_password};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
-use althing_engine::core::pipeline::{Outcome, Packet, refusal};
+use althing_engine::core::pipeline::{Effects, Outcome, Packet, refusal};
 use althing_engine::routing;
+use althing_engine::session::handle::SessionHandle;
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::{BareJid, NodePart};
 use althing_proto::sasl::Secret;
@@ -145,7 +146,11 @@ fn change(
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }
     let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());
+    let session = sending_session(&node, &packet);
     Outcome::background(async move {
+        if let Some(refused) = refuse_old_password(&node, session, &packet).await {
+            return refused;
+        }
         let by = packet.stanza.from().and_then(|from| from.try_as_full().ok());
         match set_password(&node, &account, password, by).await {
             Ok(true) => {
@@ -162,6 +167,24 @@ fn change(
     })
 }
 
+fn sending_session(node: &NodeContext, packet: &Packet) -> Option<Arc<SessionHandle>> {
+    node.sessions.get(node.routes.locate(packet.stanza.from()?.try_as_full().ok()?)?.index)
+}
+
+/// Rejects the request of a session that has outlived its password, or has ended.
+async fn refuse_old_password(
+    node: &NodeContext,
+    session: Option<Arc<SessionHandle>>,
+    packet: &Packet,
+) -> Option<Effects> {
+    let Some(session) = session else { return Some(refusal(packet, StanzaCondition::NotAuthorized)) };
+    let text = "the password has changed since you logged in: log in again";
+    match has_old_password(node, &session).await {
+        Ok(is_old) => is_old.then(|| refusal(packet, StanzaError::new(StanzaCondition::NotAuthorized, text))),
+        Err(error) => Some(storage_failed(packet, &error)),
+    }
+}
+
 /// Whether `username` is the local part of `account`, or its whole address.
 fn names(username: &str, account: &BareJid) -> bool {
     let local = NodePart::new(username).is_ok_and(|local| account.node() == Some(&*local));
@@ -172,7 +195,11 @@ fn names(username: &str, account: &BareJid) -> bool {
 fn cancel(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcome {
     let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());
     let (sender, removed) = oneshot::channel();
+    let session = sending_session(&node, &packet);
     Outcome::later(async move {
+        if let Some(refused) = refuse_old_password(&node, session, &packet).await {
+            return refused;
+        }
         let user = account.clone();
         tokio::spawn(async move {
             let removed = remove(&node, &account).await;

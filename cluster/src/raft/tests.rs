@@ -444,14 +444,15 @@ async fn what_nobody_waits_for_is_not_done_later() {
 async fn what_has_stood_still_is_not_done_later() {
     let (node, _dir) = lonely().await;
     let proposer = &node.store_group.proposer;
-    let short = Duration::from_millis(50);
-    let mut taken = Box::pin(proposer.propose(large(1), short));
+    // The second command must expire first, or the worker takes it when it gives up the first one.
+    let (long, short) = (Duration::from_secs(2), Duration::from_millis(50));
+    let mut taken = Box::pin(proposer.propose(large(1), long));
     let mut waits = Box::pin(proposer.propose(large(2), short));
     for stands in [&mut taken, &mut waits] {
         assert!(stands.now_or_never().is_none());
     }
     // The futures do not notice that this time passes.
-    tokio::time::sleep(short * 2).await;
+    tokio::time::sleep(long + short).await;
     assert!(node.rows_of_its_group().await == [Bytes::from("last")]);
     assert_eq!(waits.await, Err(ProposeError::NotTaken("store")));
     // This is the usual result, but the worker may have been paused too.

@@ -61,6 +61,8 @@ async fn every_metric_of_the_reference_is_shown_and_none_besides() {
     let rows = before.lines().chain(after.lines()).filter(|line| line.starts_with('|'));
     let names = rows.filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let documented: BTreeSet<&str> = names.collect();
+    // This metric appears when the first job has finished.
+    node.until_metric("althing_job_last_success_timestamp_seconds", |time| time > 0.0).await.unwrap();
     let (_, body) = node.http("/metrics").await.unwrap();
     let types = body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     let shown: BTreeSet<&str> = types.collect();

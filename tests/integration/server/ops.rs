@@ -86,6 +86,8 @@ async fn alerts_and_dashboard_ask_for_metrics_that_a_node_has() {
     let used = used(&root()).unwrap();
     assert!(used.len() > 40, "{used:?}");
     let node = TestNode::start("").await.unwrap();
+    // This metric appears when the first job has finished.
+    node.until_metric("althing_job_last_success_timestamp_seconds", |time| time > 0.0).await.unwrap();
     let (_, answer) = node.http("/metrics").await.unwrap();
     let unknown: Vec<String> = missing(&used, &[answer])
         .into_iter()

@@ -157,6 +157,17 @@ impl Frame {
     }
 }
 
+/// The number of frames that [`Frame::write`] has appended to `bytes`.
+#[must_use]
+pub fn count_frames(mut bytes: &[u8]) -> u64 {
+    let mut count = 0;
+    while let Some(length) = bytes.first_chunk::<4>() {
+        bytes = bytes.get(HEADER + u32::from_be_bytes(*length) as usize..).unwrap_or_default();
+        count += 1;
+    }
+    count
+}
+
 /// Splits received data into frames.
 #[derive(Debug)]
 pub struct FrameReader {
@@ -180,6 +191,12 @@ impl FrameReader {
     /// then the buffer holds at most one frame and one read.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
+    }
+
+    /// Whether all received data has been returned as frames.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
     }
 
     /// The next complete frame; `None` if more data is needed.
@@ -289,6 +306,7 @@ mod tests {
         #[test]
         fn split_anywhere_the_frames_are_the_same(frames in frames(), cut in any::<prop::sample::Index>()) {
             let bytes = bytes_of(&frames);
+            prop_assert_eq!(count_frames(&bytes), frames.len() as u64);
             let (head, tail) = bytes.split_at(cut.index(bytes.len() + 1));
             prop_assert_eq!(&read(&[head, tail]).unwrap(), &frames);
             let single: Vec<&[u8]> = bytes.chunks(1).collect();

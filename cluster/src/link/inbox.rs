@@ -36,6 +36,8 @@ pub(crate) struct Answers {
 pub(crate) struct Inbox {
     connection: u64,
     seen: u64,
+    /// The number of the last task that gets no reply.
+    last_task: u64,
     done: u64,
     ack_due: bool,
     running: BTreeSet<u64>,
@@ -60,6 +62,8 @@ impl Inbox {
             self.seen = number;
             if wants_reply {
                 self.running.insert(number);
+            } else {
+                self.last_task = number;
             }
             return Arrival::Run;
         }
@@ -71,6 +75,11 @@ impl Inbox {
             return Arrival::ReplyLost;
         }
         Arrival::Repeated
+    }
+
+    /// Whether a task or request is queued or running.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.done < self.last_task || !self.running.is_empty()
     }
 
     /// Records that the task or request `number`, and all before it, have been executed in order.

@@ -43,17 +43,29 @@ impl<R: AsyncRead + Unpin> FrameSource<R> {
     /// [`ConnectError::Silent`] if no data arrives for `silence`; otherwise the error that broke the connection.
     pub(crate) async fn next(&mut self, silence: Duration) -> Result<Frame, ConnectError> {
         loop {
-            if let Some(frame) = self.frames.next_frame()? {
+            if let Some(frame) = self.take_buffered()? {
                 return Ok(frame);
             }
-            let buffer = self.frames.buffer();
-            buffer.reserve(READ);
-            match timeout(silence, self.reader.read_buf(buffer)).await {
-                Err(_) => return Err(ConnectError::Silent),
-                Ok(Ok(0)) => return Err(ConnectError::Closed),
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => return Err(error.into()),
-            }
+            timeout(silence, self.fill()).await.map_err(|_| ConnectError::Silent)??;
+        }
+    }
+
+    /// The next frame, if it has arrived completely.
+    pub(crate) fn take_buffered(&mut self) -> Result<Option<Frame>, ConnectError> {
+        Ok(self.frames.next_frame()?)
+    }
+
+    pub(crate) fn has_buffered_bytes(&self) -> bool {
+        !self.frames.is_empty()
+    }
+
+    /// Waits for more data. Dropping the future loses none.
+    pub(crate) async fn fill(&mut self) -> Result<(), ConnectError> {
+        let buffer = self.frames.buffer();
+        buffer.reserve(READ);
+        match self.reader.read_buf(buffer).await? {
+            0 => Err(ConnectError::Closed),
+            _ => Ok(()),
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::link::peer::{Callback, Line};
 use crate::link::server::Server;
 use crate::link::tls::LinkTls;
 use crate::link::worker::{Done, Job, Runner};
-use crate::link::{Context, LaneStatus, LinkLimits, LinkTimes, Peer};
+use crate::link::{Context, LaneStatus, LaneTraffic, LinkLimits, LinkTimes, Peer};
 use crate::machine::BoundListener;
 use crate::node_id::{Incarnation, NodeId};
 use crate::supervisor::Supervisor;
@@ -235,6 +235,12 @@ impl Links {
         self.agreed.fetch_max(version.min(VERSION_MAX), Ordering::SeqCst);
     }
 
+    /// The protocol version that all members know, by the cluster metadata.
+    #[must_use]
+    pub fn agreed(&self) -> u16 {
+        self.agreed.load(Ordering::SeqCst)
+    }
+
     /// Whether a lane to the peer has a connection.
     #[must_use]
     pub fn is_connected(&self, node: NodeId) -> bool {
@@ -332,6 +338,12 @@ impl Links {
     #[must_use]
     pub fn counts(&self) -> Vec<TaskCount> {
         self.runner.counts.all()
+    }
+
+    /// The numbers of frames and writes by lane; empty on a single server.
+    #[must_use]
+    pub fn traffic(&self) -> Vec<LaneTraffic> {
+        self.context.as_ref().map_or_else(Vec::new, |context| context.traffic.all())
     }
 
     /// The newest protocol version that all peers know. A peer without any connection so far may know only the

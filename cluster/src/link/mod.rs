@@ -31,12 +31,14 @@ pub mod hello;
 mod inbox;
 mod io;
 mod links;
+mod liveness;
 mod mismatch;
 mod outbox;
 mod peer;
 mod server;
 #[cfg_attr(feature = "simulated", path = "../../simulation/substitutes/tls.rs")]
 pub mod tls;
+mod traffic;
 mod worker;
 
 use std::time::Duration;
@@ -50,16 +52,19 @@ pub use links::Links;
 pub use outbox::OutboxLimits;
 pub use peer::LaneStatus;
 pub use tls::LinkTls;
+pub use traffic::LaneTraffic;
 
 use crate::node_id::NodeId;
 use callers::Callers;
 use hello::{ClusterId, Hello};
+use liveness::Contacts;
 use mismatch::VersionMismatches;
+use traffic::Traffic;
 
 /// Time limits of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkTimes {
-    /// Interval between two heartbeats of each side.
+    /// Interval between two heartbeats of each side. Idle connections to a peer share them.
     pub heartbeat: Duration,
     /// A connection is closed if nothing arrives, or nothing can be sent, for this long. It is several times
     /// `heartbeat`.
@@ -124,6 +129,8 @@ pub(crate) struct Context {
     pub(crate) tls: LinkTls,
     pub(crate) times: LinkTimes,
     pub(crate) callers: Callers,
+    pub(crate) contacts: Contacts,
+    pub(crate) traffic: Traffic,
     pub(crate) mismatches: VersionMismatches,
 }
 
@@ -136,6 +143,8 @@ impl Context {
             tls,
             times,
             callers: Callers::default(),
+            contacts: Contacts::default(),
+            traffic: Traffic::default(),
             mismatches: VersionMismatches::default(),
         }
     }

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backoff::Backoff;
 use crate::executor::TaskRefusal;
@@ -17,13 +17,17 @@ use crate::link::callers::Call;
 use crate::link::dial::{Dialed, Target, dial};
 use crate::link::envelope::read_reply;
 use crate::link::error::{ConnectError, LinkError};
-use crate::link::frame::{FrameKind, Lane};
+use crate::link::frame::{FrameKind, Lane, count_frames};
 use crate::link::hello::{ClusterId, Refusal};
 use crate::link::io::{BATCH, FrameSource, send, write_bare};
+use crate::link::liveness::Liveness;
 use crate::link::outbox::{Entry, Outbox, OutboxLimits};
 use crate::link::tls::Stream;
-use crate::link::{Context, LinkTimes, Peer, next_beat, wake};
+use crate::link::{Context, Peer, wake};
 use crate::node_id::Incarnation;
+
+/// Tasks that follow a write within this time wait for the rest of it, so that a burst shares a packet and an acknowledgement.
+const COALESCING_WINDOW: Duration = Duration::from_millis(1);
 
 /// The receiver of the reply to a request.
 #[derive(Debug)]
@@ -292,7 +296,7 @@ impl Line {
                 }
             };
             let error = match connected {
-                Ok(connection) => self.talk(&context.times, connection).await,
+                Ok(connection) => self.talk(&context, connection).await,
                 Err(error) => error,
             };
             tracing::debug!(member = self.peer.name, lane = self.lane.label(), %error, "link is down");
@@ -335,11 +339,12 @@ impl Line {
             source,
             version,
             reached: Reached { incarnation: theirs.incarnation, address },
+            liveness: Liveness::new(context, &theirs, self.lane, version),
         })
     }
 
-    async fn talk(&self, times: &LinkTimes, connection: Connection) -> ConnectError {
-        let Connection { mut writer, mut source, version, reached } = connection;
+    async fn talk(&self, context: &Context, connection: Connection) -> ConnectError {
+        let Connection { mut writer, mut source, version, reached, liveness } = connection;
         let asked = {
             let mut state = self.state.lock();
             let before = state.reached.replace(reached);
@@ -360,15 +365,15 @@ impl Line {
             waiter.send(Err(LinkError::Refused(TaskRefusal::ReplyLost)));
         }
         let ended = tokio::select! {
-            ended = self.read(times, &mut source, version) => ended,
-            ended = self.write(times, &mut writer, version) => ended,
+            ended = self.read(&liveness, &mut source, version) => ended,
+            ended = self.write(context, &liveness, &mut writer, version) => ended,
         };
         ended.err().unwrap_or(ConnectError::Closed)
     }
 
     async fn read<R>(
         &self,
-        times: &LinkTimes,
+        liveness: &Liveness,
         source: &mut FrameSource<R>,
         version: u16,
     ) -> Result<(), ConnectError>
@@ -376,7 +381,7 @@ impl Line {
         R: AsyncRead + Unpin,
     {
         loop {
-            let frame = source.next(times.silence).await?;
+            let frame = liveness.read_frame(source).await?;
             if frame.lane != self.lane || frame.version != version {
                 return Err(ConnectError::Unexpected);
             }
@@ -394,17 +399,26 @@ impl Line {
         }
     }
 
-    async fn write<W>(&self, times: &LinkTimes, writer: &mut W, version: u16) -> Result<(), ConnectError>
+    async fn write<W>(
+        &self,
+        context: &Context,
+        liveness: &Liveness,
+        writer: &mut W,
+        version: u16,
+    ) -> Result<(), ConnectError>
     where
         W: AsyncWrite + Unpin,
     {
-        let mut beat = Instant::now();
+        let mut coalesce_until = Instant::now();
         let mut out = BytesMut::new();
         loop {
+            if Instant::now() < coalesce_until && self.state.lock().outbox.has_only_tasks_to_write() {
+                sleep_until(coalesce_until).await;
+            }
             out.clear();
-            let (too_old, lowest) = {
+            let (too_old, lowest, is_busy) = {
                 let mut state = self.state.lock();
-                (state.outbox.write(version, BATCH, &mut out), state.outbox.lowest())
+                (state.outbox.write(version, BATCH, &mut out), state.outbox.lowest(), state.outbox.len() > 0)
             };
             for entry in too_old {
                 let error = LinkError::TooOld { needed: entry.since, spoken: version };
@@ -413,15 +427,20 @@ impl Line {
                     None => tracing::warn!(member = self.peer.name, %error, "task dropped"),
                 }
             }
-            if Instant::now() >= beat {
-                write_bare(&mut out, version, self.lane, FrameKind::Heartbeat, lowest);
-                beat = next_beat(times.heartbeat);
+            if is_busy {
+                liveness.expect_response();
             }
-            if out.is_empty() {
-                wake(&self.wake, beat).await;
-            } else {
-                send(writer, &out, times.silence).await?;
+            if !liveness.begin_write(!out.is_empty(), is_busy) {
+                wake(&self.wake, liveness.next_check()).await;
+                continue;
             }
+            if self.lane == Lane::Tasks && out.len() < BATCH {
+                coalesce_until = Instant::now() + COALESCING_WINDOW;
+            }
+            context.traffic.count_write(self.lane, count_frames(&out));
+            // Each write ends with a heartbeat, which lets the peer drop its cached replies without an additional packet.
+            write_bare(&mut out, version, self.lane, FrameKind::Heartbeat, lowest);
+            send(writer, &out, context.times.silence).await?;
         }
     }
 
@@ -449,6 +468,7 @@ struct Connection {
     /// The protocol version that both sides know.
     version: u16,
     reached: Reached,
+    liveness: Liveness,
 }
 
 /// Removes a request from the outbox when nobody waits for it any more.

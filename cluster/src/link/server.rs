@@ -17,13 +17,14 @@ use crate::executor::{LaneService, TaskRefusal, TaskSource};
 use crate::link::discovery::answer;
 use crate::link::envelope::{ReceivedTask, read_task, reply_body};
 use crate::link::error::ConnectError;
-use crate::link::frame::{Frame, FrameKind, Lane};
+use crate::link::frame::{Frame, FrameKind, Lane, count_frames};
 use crate::link::hello::{Hello, Refusal};
 use crate::link::inbox::{Arrival, Inbox};
 use crate::link::io::{BATCH, FrameSource, read_first, send, send_first, write_bare};
+use crate::link::liveness::Liveness;
 use crate::link::tls::bears_name;
 use crate::link::worker::{Done, Job, Runner};
-use crate::link::{Context, next_beat, wake};
+use crate::link::{Context, wake};
 use crate::machine::tune;
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::{Run, TaskReply};
@@ -192,7 +193,8 @@ impl Server {
         let (connection, mut connections) = sender.connect();
         send_first(&mut writer, lane, FrameKind::Hello, &ours, times.silence).await?;
         source.allow(lane);
-        let link = Accepted { server: self, sender: &sender, lane, version, connection };
+        let liveness = Liveness::new(&self.context, &theirs, lane, version);
+        let link = Accepted { server: self, sender: &sender, lane, version, connection, liveness };
         tokio::select! {
             ended = link.read(&mut source) => ended,
             ended = link.write(&mut writer) => ended,
@@ -254,6 +256,7 @@ struct Accepted<'a> {
     lane: Lane,
     version: u16,
     connection: u64,
+    liveness: Liveness,
 }
 
 impl Accepted<'_> {
@@ -262,7 +265,7 @@ impl Accepted<'_> {
         R: AsyncRead + Unpin,
     {
         loop {
-            let frame = source.next(self.server.context.times.silence).await?;
+            let frame = self.liveness.read_frame(source).await?;
             if frame.lane != self.lane || frame.version != self.version {
                 return Err(ConnectError::Unexpected);
             }
@@ -342,12 +345,14 @@ impl Accepted<'_> {
     where
         W: AsyncWrite + Unpin,
     {
-        let times = &self.server.context.times;
-        let mut beat = Instant::now();
+        let context = &self.server.context;
         let mut out = BytesMut::new();
         loop {
             out.clear();
-            let answers = self.sender.inbox.lock().take(self.connection, BATCH);
+            let (answers, is_busy) = {
+                let mut inbox = self.sender.inbox.lock();
+                (inbox.take(self.connection, BATCH), inbox.is_busy())
+            };
             if let Some(number) = answers.ack {
                 write_bare(&mut out, self.version, self.lane, FrameKind::Ack, number);
             }
@@ -355,15 +360,15 @@ impl Accepted<'_> {
                 let (version, lane, kind) = (self.version, self.lane, FrameKind::Reply);
                 Frame { version, lane, kind, id, body }.write(&mut out)?;
             }
-            if Instant::now() >= beat {
-                write_bare(&mut out, self.version, self.lane, FrameKind::Heartbeat, 0);
-                beat = next_beat(times.heartbeat);
+            if !self.liveness.begin_write(!out.is_empty(), is_busy) {
+                wake(&self.sender.wake, self.liveness.next_check()).await;
+                continue;
             }
+            context.traffic.count_write(self.lane, count_frames(&out));
             if out.is_empty() {
-                wake(&self.sender.wake, beat).await;
-            } else {
-                send(writer, &out, times.silence).await?;
+                write_bare(&mut out, self.version, self.lane, FrameKind::Heartbeat, 0);
             }
+            send(writer, &out, context.times.silence).await?;
         }
     }
 }

@@ -55,6 +55,26 @@ async fn a_silent_peer_is_noticed_by_its_missing_heartbeats() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_task_gets_heartbeats_on_its_lane_while_an_idle_lane_stays_quiet() {
+    let ca = Ca::new();
+    let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
+    a.dial(&b);
+    for lane in Lane::KEPT {
+        a.until_lane(&b, lane, |lane| lane.version.is_some()).await;
+    }
+    let writes = |lane: Lane| b.links.traffic().iter().find(|sent| sent.lane == lane).unwrap().writes;
+    let [tasks, store, snapshot] = [Lane::Tasks, Lane::Store, Lane::Snapshot].map(writes);
+    a.links.run_on(b.id, note("wait")).unwrap();
+    let beats =
+        until("heartbeats", async || writes(Lane::Tasks) >= tasks + 8 && writes(Lane::Store) >= store + 8);
+    tokio::select! {
+        reply = a.links.call(b.id, Lane::Store, "wait".into(), TIMEOUT) => panic!("{reply:?}"),
+        () = beats => {}
+    }
+    assert!(writes(Lane::Snapshot) <= snapshot + 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c9_a_peer_that_runs_nothing_takes_bounded_memory_and_then_refuses() {
     let ca = Ca::new();
     let limits = OutboxLimits { entries: 500, bytes: 1 << 20 };

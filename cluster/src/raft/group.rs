@@ -19,8 +19,9 @@ use super::barrier::Barrier;
 use super::commit_notices::Awaited;
 use super::compaction::{Compaction, Compactor, LogLimits};
 use super::elections::Elections;
+use super::followers::FollowerLogs;
 use super::leader::{Leader, own_read_index};
-use super::log_store::{LogStore, Loss};
+use super::log_store::{Deferral, LogStore, Loss};
 use super::network::{Network, Snapshots, dial};
 use super::proposer::{OnBatch, Proposer};
 use super::search::LeaderSearch;
@@ -39,6 +40,9 @@ const MAX_PAYLOAD: u64 = 1_024;
 
 /// Interval between two checks that there are links to all members.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The first protocol version whose leaders accept that a learner loses acknowledged entries.
+const DEFERRAL_SINCE: u16 = 6;
 
 /// Time settings of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +92,7 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
     leader_changes: Arc<AtomicU64>,
     /// Number of snapshots that could not be sent to a member.
     failures: Arc<AtomicU64>,
+    flushes: Arc<AtomicU64>,
     /// The limits of the log, which tests lower.
     #[cfg(test)]
     pub(crate) compaction: Arc<Mutex<Compaction>>,
@@ -110,6 +115,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
             gate: self.gate.clone(),
             leader_changes,
             failures: self.failures.clone(),
+            flushes: self.flushes.clone(),
             #[cfg(test)]
             compaction: self.compaction.clone(),
             loss: self.loss.clone(),
@@ -153,6 +159,8 @@ pub struct GroupNumbers {
     pub reads_waiting: u64,
     /// How often this node, as the leader, could not send a snapshot to a connected member.
     pub snapshot_failures: u64,
+    /// How often this process has flushed the log.
+    pub flushes: u64,
 }
 
 /// Why a group cannot be started.
@@ -206,16 +214,18 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         // The route table is read without asking the leader.
         let awaited = if is_store { Awaited::by_reads() } else { Awaited::always() };
         let elections = Elections::new(times.election, log.has_vote());
+        let followers = Arc::<Mutex<FollowerLogs>>::default();
         let network = Network {
             links: links.clone(),
             snapshots,
             awaited: awaited.clone(),
             elections: elections.clone(),
-            followers: Arc::default(),
+            followers: followers.clone(),
         };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
         let (loss, appended_bytes) = (log.loss(), log.appended_bytes());
+        let (flushes, deferral) = (log.flushes(), log.deferral());
         let raft = Raft::new(links.node(), Arc::new(config), network, log, machine);
         let raft = raft.await.map_err(|error| failed(error.to_string()))?;
         let compactor = Compactor {
@@ -228,7 +238,14 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         };
         tokio::spawn(links.supervisor().finite("raft_compaction", compactor.run()));
         let leader_changes = Arc::new(AtomicU64::new(0));
-        let following = follow(raft.clone(), links.clone(), leader_changes.clone(), elections.clone());
+        let following = follow(
+            raft.clone(),
+            links.clone(),
+            leader_changes.clone(),
+            elections.clone(),
+            followers,
+            deferral,
+        );
         tokio::spawn(links.supervisor().finite("raft_members", following));
         let search = LeaderSearch::default();
         let leader =
@@ -260,6 +277,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             gate,
             leader_changes,
             failures,
+            flushes,
             #[cfg(test)]
             compaction,
             loss,
@@ -393,6 +411,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             leader_changes: self.leader_changes(),
             reads_waiting: self.barrier.waiting() as u64,
             snapshot_failures: self.failures.load(Ordering::Relaxed),
+            flushes: self.flushes.load(Ordering::Relaxed),
         }
     }
 
@@ -413,12 +432,14 @@ impl<M: RaftStateMachine<RouteGroup>> GroupHandle<RouteGroup, M> {
 }
 
 /// Counts changes of the leader, pauses timers and measures their delay, and connects to all members. A node that only follows needs
-/// the connections too: it sends proposals, and may need votes. Ends with the group.
+/// the connections too: it sends proposals, and may need votes. Also tracks which members must flush their entries. Ends with the group.
 async fn follow<C: Group, M: RaftStateMachine<C>>(
     raft: Raft<C, M>,
     links: Arc<Links>,
     changes: Arc<AtomicU64>,
     elections: Elections,
+    followers: Arc<Mutex<FollowerLogs>>,
+    deferral: Deferral,
 ) {
     // The other metrics change many times with each commit.
     let mut metrics = raft.server_metrics();
@@ -437,6 +458,13 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
         for (node, member) in membership.nodes() {
             dial::<C>(&links, *node, member);
         }
+        let changed_at = membership.log_id().as_ref().map_or(0, |id| id.index);
+        followers.lock().set_voters(membership.voter_ids(), changed_at);
+        // A learner of `store` is only about to gain a seat, or has just lost one.
+        if C::LANE == Lane::Routes && links.agreed() >= DEFERRAL_SINCE {
+            let applied = applied_as_learner::<C>(&raft.metrics().borrow_watched());
+            deferral.set_learner_at(applied);
+        }
         let due = tokio::time::Instant::now() + DIAL_INTERVAL;
         match tokio::time::timeout_at(due, metrics.changed()).await {
             Ok(Ok(())) => {}
@@ -444,6 +472,13 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             Err(_) => elections.record_delay(due.elapsed()),
         }
     }
+}
+
+/// The applied index, if this node has no vote.
+fn applied_as_learner<C: Group>(metrics: &RaftMetrics<C>) -> Option<u64> {
+    let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+    let votes = memberships.iter().any(|stored| stored.voter_ids().any(|voter| voter == metrics.id));
+    metrics.last_applied.as_ref().filter(|_| !votes).map(|id| id.index)
 }
 
 /// Whether a heartbeat or an election may become due within [`DIAL_INTERVAL`].
@@ -471,6 +506,7 @@ fn config<C: Group>(times: GroupTimes) -> Config {
         max_in_snapshot_log_to_keep: u64::MAX,
         // A node that was disconnected must not depose the leader when it returns.
         enable_pre_vote: Some(true),
+        // A learner loses its deferred entries in a crash, and gets them again.
         // A voter that has lost entries is refused before openraft sees its replies (`network.rs`). If one is not
         // detected, this setting keeps openraft's leader from panicking, or from repeating its requests without end.
         allow_log_reversion: Some(true),

@@ -7,6 +7,7 @@
 mod acknowledged;
 mod conversion;
 mod database;
+mod deferral;
 mod disk;
 mod entries;
 mod record;
@@ -37,6 +38,8 @@ use crate::blocking;
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
 pub use conversion::LogConverter;
+pub(crate) use deferral::Deferral;
+use deferral::DeferredAppends;
 #[cfg(not(feature = "simulated"))]
 use disk::{Disk, DiskReader};
 use disk::{Value, decode, encode, gap};
@@ -72,6 +75,8 @@ pub struct LogStore<C: RaftTypeConfig> {
     unsent: Option<Committed>,
     appends: u64,
     appended_bytes: Arc<AtomicU64>,
+    flushes: Arc<AtomicU64>,
+    deferral: Deferral,
 }
 
 /// Reads a log, for replication and for applying.
@@ -134,6 +139,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         if let Some(missing) = disk.first_gap(purged)? {
             return Err(gap(dir, missing));
         }
+        let (deferral, flushes) = (Deferral::default(), Arc::new(AtomicU64::new(0)));
+        deferral.suspend_through(state.last.as_ref().map_or(0, |id| id.index));
         let shared = Arc::new(Shared {
             dir: dir.to_owned(),
             disk: RwLock::new(disk.reader()),
@@ -147,6 +154,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
             purged,
             is_purging: purged.is_some(),
             converting: Vec::new(),
+            deferred: DeferredAppends::default(),
+            flushes: Arc::clone(&flushes),
             failure: None,
             gate,
         };
@@ -154,7 +163,15 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         tokio::spawn(simulated::write(writer, queue));
         #[cfg(not(feature = "simulated"))]
         std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run(queue))?;
-        Ok(LogStore { shared, jobs, unsent: None, appends: 0, appended_bytes: Arc::default() })
+        Ok(LogStore {
+            shared,
+            jobs,
+            unsent: None,
+            appends: 0,
+            appended_bytes: Arc::default(),
+            flushes,
+            deferral,
+        })
     }
 
     /// A handle that converts this log to segment files, also after a group has taken the log.
@@ -176,6 +193,16 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     /// Counts the size of all entries that are appended, in bytes.
     pub(crate) fn appended_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.appended_bytes)
+    }
+
+    /// Counts the flushes since the log was opened.
+    pub(crate) fn flushes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.flushes)
+    }
+
+    /// A handle that lets this log defer entries while its node is a learner.
+    pub(crate) fn deferral(&self) -> Deferral {
+        self.deferral.clone()
     }
 
     async fn send(&mut self, job: Job<C>) -> io::Result<()> {
@@ -380,6 +407,9 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
             let mut state = self.shared.state.write();
             for (entry, bytes) in encoded {
                 let id = entry.log_id();
+                if entry.get_membership().is_some() {
+                    self.deferral.suspend_through(id.index);
+                }
                 let recent = Recent { entry, bytes: bytes.len(), append };
                 state.tail_bytes += bytes.len();
                 self.appended_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -390,8 +420,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
                 state.last = Some(id);
             }
         }
-        let committed = self.unsent.take();
-        self.send(Job::Append { committed, rows, append, flushed }).await
+        let (committed, may_defer) = (self.unsent.take(), self.deferral.is_allowed());
+        self.send(Job::Append { committed, rows, append, may_defer, flushed }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
@@ -408,6 +438,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
 
     async fn purge(&mut self, id: LogIdOf<C>) -> io::Result<()> {
         let (through, marker) = (id.index, encode(&id)?);
+        // An installed snapshot can make this node a voter without an entry.
+        self.deferral.suspend_through(through);
         {
             let mut state = self.shared.state.write();
             state.forget(|index| index <= through);

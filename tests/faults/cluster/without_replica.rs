@@ -111,3 +111,30 @@ async fn messages_are_stored_in_batches_once_and_in_order_while_leaders_of_the_s
         of_alice.map(|(_, message)| message.attr("id").unwrap().parse().unwrap()).collect();
     assert_eq!(numbers, (0..sent).collect::<Vec<_>>());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_vote_flushes_no_route_entries_and_catches_up_after_a_crash() {
+    const FLUSHES: &str = "althing_raft_flushes_total{group=\"routes\"}";
+    let mut cluster = TestCluster::founded(SPARE + 1, "").await.unwrap();
+    cluster.start_all().await.unwrap();
+    // The node still flushes for a moment after it has joined.
+    let (began, mut clients) = (Instant::now(), Vec::new());
+    loop {
+        let before = cluster.metric(SPARE, FLUSHES).await.unwrap();
+        for _ in 0..5 {
+            // A bind returns only after this node has applied its entry.
+            clients.push(newcomer(&cluster.endpoint(SPARE), "early").await.unwrap());
+        }
+        if cluster.metric(SPARE, FLUSHES).await.unwrap() == before {
+            break;
+        }
+        assert!(began.elapsed() < step(), "the node keeps flushing");
+    }
+    let alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
+    cluster.node_mut(SPARE).kill().unwrap();
+    cluster.node_mut(SPARE).restart().await.unwrap();
+    cluster.until_settled().await.unwrap();
+    let bob = newcomer(&cluster.endpoint(SPARE), "bob").await.unwrap();
+    let (to_alice, to_bob) = (alice.jid().to_owned(), bob.jid().to_owned());
+    round(&mut Speaker::new(alice, to_bob), &mut Speaker::new(bob, to_alice), 1).await.unwrap();
+}

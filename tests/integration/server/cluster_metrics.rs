@@ -61,6 +61,9 @@ async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
     for node in 0..2 {
         until(&cluster, node, "althing_tasks_sent_total{kind=\"NotifyMessage\"}", 50.0).await;
         until(&cluster, node, "althing_tasks_run_total{kind=\"NotifyMessage\",outcome=\"done\"}", 50.0).await;
+        until(&cluster, node, "althing_link_frames_total{lane=\"tasks\"}", 50.0).await;
+        until(&cluster, node, "althing_link_writes_total{lane=\"routes\"}", 1.0).await;
+        until(&cluster, node, "althing_raft_flushes_total{group=\"store\"}", 1.0).await;
         until(&cluster, node, "althing_raft_commands_total{group=\"routes\"}", 1.0).await;
     }
     let leader = cluster.leader().await.unwrap();

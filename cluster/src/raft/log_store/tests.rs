@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::database::LogDatabase;
+use super::deferral::MAX_DEFERRED_ENTRIES;
 use super::record::{Record, checksum};
 use super::*;
 use crate::disk::SpaceLevel;
@@ -90,6 +91,57 @@ async fn a_log_of_large_entries_that_is_purged_does_not_grow() {
     assert!(late <= 2 * early, "MiB on disk after each round of 6 MB: {sizes:?}");
     let files = std::fs::read_dir(dir.path().join("log/blobs")).unwrap().count();
     assert_eq!(files, 0, "pages in files of their own, of which sled leaves some");
+}
+
+fn route_id(index: u64) -> LogIdOf<RouteGroup> {
+    LogIdOf::<RouteGroup>::new(LeaderId { term: 1, node_id: NodeId::new(7) }, index)
+}
+
+fn open_as_learner(dir: &Path) -> LogStore<RouteGroup> {
+    let log =
+        LogStore::<RouteGroup>::open(dir, LogOptions { tail_bytes: 0, ..LogOptions::default() }).unwrap();
+    log.deferral().set_learner_at(Some(0));
+    log
+}
+
+/// Appends entries one at a time. Returns the number of flushes that this took.
+async fn append_singly(log: &mut LogStore<RouteGroup>, indexes: std::ops::Range<u64>) -> u64 {
+    let before = log.flushes.load(Ordering::Relaxed);
+    for index in indexes {
+        let entry = EntryOf::<RouteGroup> { log_id: route_id(index), payload: EntryPayload::Blank };
+        log.blocking_append([entry]).await.unwrap();
+    }
+    log.flushes.load(Ordering::Relaxed) - before
+}
+
+#[tokio::test]
+async fn a_learner_does_not_flush_each_entry_and_restarts_with_a_prefix_of_its_log() {
+    let (dir, most) = (tempfile::tempdir().unwrap(), MAX_DEFERRED_ENTRIES as u64);
+    let mut log = open_as_learner(dir.path());
+    assert_eq!(append_singly(&mut log, 0..most).await, 0);
+    assert_eq!(append_singly(&mut log, most..most + 10).await, 1);
+    let entries = log.get_log_reader().await.try_get_log_entries(0..).await.unwrap();
+    assert_eq!(entries.len() as u64, most + 10);
+    drop(log);
+    let mut log = open_as_learner(dir.path());
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(route_id(most)));
+    assert_eq!(append_singly(&mut log, most + 1..most + 3).await, 2, "the log may hold a promotion");
+}
+
+#[tokio::test]
+async fn a_learner_that_may_have_been_promoted_flushes_everything() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open_as_learner(dir.path());
+    assert_eq!(append_singly(&mut log, 0..5).await, 0);
+    let payload = EntryPayload::Membership(openraft::Membership::default());
+    log.blocking_append([EntryOf::<RouteGroup> { log_id: route_id(5), payload }]).await.unwrap();
+    assert_eq!(log.shared.disk.read().read(0..9).count(), 6);
+    log.deferral().set_learner_at(Some(4));
+    assert_eq!(append_singly(&mut log, 6..8).await, 2, "the report is outdated");
+    log.deferral().set_learner_at(Some(5));
+    assert_eq!(append_singly(&mut log, 8..10).await, 0);
+    log.purge(route_id(20)).await.unwrap();
+    assert_eq!(append_singly(&mut log, 21..23).await, 2, "a snapshot was installed");
 }
 
 fn open(dir: &Path) -> Disk {

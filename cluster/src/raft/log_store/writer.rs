@@ -3,12 +3,14 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
+use super::deferral::DeferredAppends;
 use super::disk::{Value, invalid};
 use super::{Disk, LogOptions, Shared};
 use crate::disk::{Gate, SpaceLevel};
@@ -24,6 +26,8 @@ pub(super) enum Job<C: RaftTypeConfig> {
         committed: Option<Committed>,
         rows: Vec<(u64, Vec<u8>)>,
         append: u64,
+        /// Whether the entries may be acknowledged before they are on disk.
+        may_defer: bool,
         flushed: IOFlushed<C>,
     },
     Vote {
@@ -69,6 +73,8 @@ pub(super) struct Writer<C: RaftTypeConfig> {
     pub(super) is_purging: bool,
     /// The callers that wait for the conversion to segments.
     pub(super) converting: Vec<Done>,
+    pub(super) deferred: DeferredAppends,
+    pub(super) flushes: Arc<AtomicU64>,
     /// After a failed write, the state of the disk is unknown, so all later jobs get the first error.
     pub(super) failure: Option<String>,
     /// Closed while the disk has too little space for entries.
@@ -104,9 +110,24 @@ impl<C: RaftTypeConfig> Writer<C> {
 
     /// Writes the jobs, reports their results, and leaves `group` empty.
     pub(super) fn perform(&mut self, group: &mut Vec<Job<C>>) {
+        self.defer_appends(group);
         let result = self.attempt(|writer| writer.write(group));
         self.report(group, &result);
         self.convert_part();
+    }
+
+    /// Acknowledges and removes the leading jobs of `group` that need no flush. Readers find their entries in memory.
+    fn defer_appends(&mut self, group: &mut Vec<Job<C>>) {
+        while self.failure.is_none()
+            && matches!(group.first(), Some(Job::Append { may_defer: true, rows, .. }) if self.deferred.has_space_for(rows))
+            && let Job::Append { committed, rows, flushed, .. } = group.remove(0)
+        {
+            self.deferred.rows.extend(rows);
+            if committed.is_some() {
+                self.deferred.committed = committed;
+            }
+            flushed.io_completed(Ok(()));
+        }
     }
 
     /// Waits while the disk has too little space for `group`. Returns `false` if all senders were dropped in the
@@ -146,7 +167,15 @@ impl<C: RaftTypeConfig> Writer<C> {
 
     /// Writes the jobs, and flushes once.
     fn write(&mut self, group: &[Job<C>]) -> io::Result<()> {
-        let disk = &mut self.disk;
+        let (disk, has_writes) = (&mut self.disk, group.iter().any(Job::is_write));
+        if has_writes {
+            let DeferredAppends { rows, committed } = std::mem::take(&mut self.deferred);
+            // The entries come first, so that a crash leaves no commit index beyond the log.
+            disk.append(&rows)?;
+            if let Some(value) = committed {
+                disk.set(Value::Committed, value.as_deref())?;
+            }
+        }
         for job in group {
             match job {
                 Job::Append { committed, rows, .. } => {
@@ -165,8 +194,9 @@ impl<C: RaftTypeConfig> Writer<C> {
                 Job::Convert { .. } => {}
             }
         }
-        if group.iter().any(Job::is_write) {
+        if has_writes {
             disk.flush()?;
+            self.flushes.fetch_add(1, Ordering::Relaxed);
         }
         // Remove entries only after the flush, when the purge marker is on disk.
         if let Some(through) = self.purged.filter(|_| self.is_purging) {

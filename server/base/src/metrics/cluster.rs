@@ -85,7 +85,7 @@ type Read<T> = fn(&T) -> u64;
 
 struct Series {
     by_group: [(IntGaugeVec, Read<GroupNumbers>); 8],
-    group_counters: [(IntCounterVec, Read<GroupNumbers>); 2],
+    group_counters: [(IntCounterVec, Read<GroupNumbers>); 3],
     is_voter: IntGaugeVec,
     serving: IntGauge,
     remaining: prometheus::Gauge,
@@ -93,6 +93,8 @@ struct Series {
     may_fail: IntGauge,
     link_gauges: [(IntGaugeVec, Read<LaneStatus>); 3],
     link_counters: [(IntCounterVec, Read<LaneStatus>); 2],
+    frames: IntCounterVec,
+    writes: IntCounterVec,
     sent: IntCounterVec,
     ran: IntCounterVec,
     routes: IntGauge,
@@ -120,6 +122,7 @@ impl ClusterCollector {
             group_counters: [
                 (factory.make("althing_raft_leader_changes_total")?, |group| group.leader_changes),
                 (factory.make("althing_raft_snapshot_failures_total")?, |group| group.snapshot_failures),
+                (factory.make("althing_raft_flushes_total")?, |group| group.flushes),
             ],
             is_voter: factory.make("althing_raft_is_voter")?,
             serving: factory.make("althing_cluster_serving")?,
@@ -135,6 +138,8 @@ impl ClusterCollector {
                 (factory.make("althing_link_connects_total")?, |lane| lane.connects),
                 (factory.make("althing_link_resent_total")?, |lane| lane.resent),
             ],
+            frames: factory.make("althing_link_frames_total")?,
+            writes: factory.make("althing_link_writes_total")?,
             sent: factory.make("althing_tasks_sent_total")?,
             ran: factory.make("althing_tasks_run_total")?,
             routes: factory.make("althing_routes")?,
@@ -181,6 +186,12 @@ impl ClusterCollector {
                     counter.with_label_values(&labels).inc_by(value(lane));
                 }
             }
+        }
+        series.frames.reset();
+        series.writes.reset();
+        for traffic in cluster.links().traffic() {
+            series.frames.with_label_values(&[traffic.lane.label()]).inc_by(traffic.frames);
+            series.writes.with_label_values(&[traffic.lane.label()]).inc_by(traffic.writes);
         }
         series.sent.reset();
         series.ran.reset();

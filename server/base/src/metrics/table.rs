@@ -508,6 +508,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         &["group"],
         "Snapshots that this node, as the leader, could not transfer to a reachable member: a disk was full, or the connection broke.",
     ),
+    counter("althing_raft_flushes_total", &["group"], "Flushes of the Raft log to this node's disk."),
     counter("althing_raft_proposals_total", &["group"], "Batches of commands that this node has proposed."),
     counter(
         "althing_raft_commands_total",
@@ -585,6 +586,16 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         "althing_link_resent_total",
         &["peer", "lane"],
         "Frames retransmitted after the lane reconnected.",
+    ),
+    counter(
+        "althing_link_frames_total",
+        &["lane"],
+        "Tasks, requests, responses and acknowledgements sent to other nodes.",
+    ),
+    counter(
+        "althing_link_writes_total",
+        &["lane"],
+        "Socket writes to other nodes, each with one or more frames or with a heartbeat.",
     ),
     counter(
         "althing_tasks_sent_total",

@@ -192,6 +192,7 @@ mod tests {
             leader_changes: 1,
             reads_waiting: 0,
             snapshot_failures: 0,
+            flushes: 0,
         }
     }
 

@@ -27,7 +27,7 @@ use crate::node_id::Incarnation;
 use crate::raft::group::GroupParts;
 use crate::raft::service::{Deferred, Groups};
 use crate::raft::state_machine::{RouteEvents, RouteSpool};
-use crate::raft::yielding::yield_when_low;
+use crate::raft::yielding::{separate_leaders, yield_when_low};
 use crate::raft::{
     GroupHandle, LogOptions, LogStore, Member, RaftGroup, RaftRoutes, RouteGroup, RouteStateMachine,
     StoreGroup, StoreMachine, StoreSpool, fatal, sole_voter,
@@ -245,6 +245,13 @@ fn background(
     let (node, supervisor) = (config.node, links.supervisor().clone());
     tokio::spawn(supervisor.finite("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
     tokio::spawn(supervisor.finite("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
+    // With an external store, the leader of `store` has no work to spread.
+    if external.is_none() {
+        let members = controller.clone();
+        let separating =
+            separate_leaders(route_group.clone(), store_group.clone(), disk.clone(), move || members.state());
+        tokio::spawn(supervisor.finite("leader_separation", separating));
+    }
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
         Arc::new(RaftGroup::new(route_group.raft.clone(), GroupName::Routes)),
         Arc::new(RaftGroup::new(store_group.raft.clone(), GroupName::Store)),

@@ -1,5 +1,5 @@
-//! Transfers leadership from a node whose disk is nearly full, or does not answer. A leader whose disk is full stops its
-//! heartbeats instead.
+//! Transfers leadership from a node whose disk is nearly full or does not answer, or that leads both groups. A leader whose disk is
+//! full stops its heartbeats instead.
 
 use std::time::Duration;
 
@@ -8,7 +8,10 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 
 use super::group::GroupHandle;
-use super::types::Group;
+use super::state_machine::RouteStateMachine;
+use super::store_machine::StoreMachine;
+use super::types::{Group, RouteGroup, StoreGroup};
+use crate::members::state::ClusterState;
 use crate::node_id::NodeId;
 use crate::upkeep::low_space::DiskReports;
 
@@ -24,6 +27,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A leader that has applied none of its committed entries at this many checks in a row has a disk that does not answer. Checks
 /// are counted and not seconds, since a paused process applies nothing either.
 const MAX_STALLED_CHECKS: u32 = 5;
+
+/// A node gives up one group after it has led both at this many checks in a row. During a rollout, leaders move anyway.
+const MAX_DOUBLE_LEADER_CHECKS: u32 = 60;
 
 /// PURE: notices that the state machine stands still. The heartbeats go on then, but a node without a replica gets no reply.
 #[derive(Default)]
@@ -101,6 +107,56 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
     }
 }
 
+/// PURE: decides when the leader of both groups gives up `store`.
+#[derive(Default)]
+struct Separation {
+    checks: u32,
+    attempted_term: Option<u64>,
+}
+
+impl Separation {
+    /// Records a check. `routes_term` is set while this node leads both groups of a settled cluster. Returns `true` at most once per
+    /// term, because a successor with a bad disk returns the leadership, and each transfer delays writes.
+    fn check(&mut self, routes_term: Option<u64>) -> bool {
+        self.checks = if routes_term > self.attempted_term { self.checks + 1 } else { 0 };
+        let is_due = self.checks >= MAX_DOUBLE_LEADER_CHECKS;
+        if is_due {
+            *self = Separation { checks: 0, attempted_term: routes_term };
+        }
+        is_due
+    }
+}
+
+/// PURE: whether there are several replicas, and all of them are up and staying.
+fn is_settled(state: &ClusterState) -> bool {
+    let seats = &state.metadata().seats;
+    let stays =
+        |node: &NodeId| state.is_up(*node) && state.leave(*node).is_none() && !state.is_being_removed(*node);
+    seats.len() > 1 && seats.iter().all(stays)
+}
+
+/// Spreads the work of the two leaders over two nodes. It moves `store`, because a new leader of `routes` delays failure detection.
+pub(crate) async fn separate_leaders(
+    routes: GroupHandle<RouteGroup, RouteStateMachine>,
+    store: GroupHandle<StoreGroup, StoreMachine>,
+    disk: DiskReports,
+    state: impl Fn() -> ClusterState,
+) {
+    let mut separation = Separation::default();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let leadership = routes.leadership().filter(|_| store.leadership().is_some() && is_settled(&state()));
+        if !separation.check(leadership.map(|leadership| leadership.term)) {
+            continue;
+        }
+        let transfer =
+            store.transfer_leadership_to(|node, silence, lacks| may_lead(disk.low.has(node), silence, lacks));
+        if tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await.is_ok() && store.leadership().is_none() {
+            tracing::info!(group = StoreGroup::NAME, "leadership transferred: this node led both groups");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,5 +177,20 @@ mod tests {
         assert!(!may_lead(true, lately, 0), "its disk is low too");
         assert!(!may_lead(false, long_ago, 0), "it is gone");
         assert!(!may_lead(false, lately, MAX_LAG), "it has much to fetch");
+    }
+
+    #[test]
+    fn the_leaders_of_a_settled_cluster_are_separated_once_per_term() {
+        assert!(is_settled(&ClusterState::of(3, "UUUd")));
+        for letters in ["Uu", "UUD", "UUW", "UURu"] {
+            assert!(!is_settled(&ClusterState::of(3, letters)), "{letters}");
+        }
+        let mut separation = Separation::default();
+        assert!(!separation.check(Some(1)) && !separation.check(None));
+        for (term, due) in
+            [(1, Some(MAX_DOUBLE_LEADER_CHECKS)), (1, None), (2, Some(MAX_DOUBLE_LEADER_CHECKS))]
+        {
+            assert_eq!((1..1_000).find(|_| separation.check(Some(term))), due);
+        }
     }
 }

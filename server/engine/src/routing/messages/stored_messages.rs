@@ -504,9 +504,7 @@ impl PreparedMessage {
             Err(_) => StoreResult::Refused,
         };
         node.metrics.stored_messages.record_result(result, self.since.elapsed());
-        if let Some(wait) =
-            self.turn.take().filter(|_| outcome.is_ok()).and_then(|turn| turn.finish(node.now()))
-        {
+        if let Some(wait) = self.turn.take().filter(|_| outcome.is_ok()).and_then(Turn::finish) {
             node.metrics.stored_messages.record_wait(wait);
         }
         match outcome {

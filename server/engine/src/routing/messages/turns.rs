@@ -17,7 +17,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use althing_proto::jid::Jid;
-use althing_proto::time::Timestamp;
 
 use window::{Commit, Window};
 
@@ -125,7 +124,7 @@ impl Turns {
 impl State {
     /// If quiet senders alone make commits slow, the busy ones still get as much as they do.
     fn has_space(&self) -> bool {
-        self.busy_cost < self.window.size().max(self.quiet_messages)
+        self.busy_cost < self.window.size(self.senders.len()).max(self.quiet_messages)
     }
 
     fn remove_message(&mut self, sender: u64) {
@@ -157,9 +156,9 @@ impl State {
 
 impl Turn {
     /// Ends the turn of a message that is committed. Returns how long that took if its sender was quiet.
-    pub(crate) fn finish(mut self, at: Timestamp) -> Option<Duration> {
+    pub(crate) fn finish(mut self) -> Option<Duration> {
         let duration = self.since.elapsed();
-        self.commit = Some(Commit { submitted: self.since, duration, at });
+        self.commit = Some(Commit { submitted: self.since, duration });
         self.cost.is_none().then_some(duration)
     }
 }
@@ -226,7 +225,9 @@ mod tests {
     /// Each stream has an address and a size of its messages, and sends without a pause. Returns how many each has stored.
     fn compete(streams: &[(&str, usize)]) -> Vec<usize> {
         let turns = Arc::<Turns>::default();
-        let mut stored = VecDeque::new();
+        // The window depends on the number of senders, so all begin before it is filled.
+        let begin = |(address, _): &(&str, usize)| turns.take(Sender::Account(&jid(address)), 100).unwrap();
+        let mut stored: VecDeque<Turn> = streams.iter().map(begin).collect();
         for (address, _) in streams {
             stored.extend(fill(&turns, Sender::Account(&jid(address))));
         }

@@ -3,15 +3,20 @@
 //! Every other message and every login waits behind that queue, so it should be short in time. But the store needs batches, and
 //! the slower its commits are, the larger ones. So the window follows the duration of commits, as delay-based congestion control
 //! does: it aims at a small multiple of the fastest recent commit.
+//!
+//! Under load, a commit also waits for its batch to fill and for the processors of all replicas, so even a minimal window can miss that target.
+//! Shrinking it then mostly costs throughput. The window therefore has a floor, which grows with the number of senders: a few flooding
+//! accounts get a short queue, and many busy ones get full batches.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use althing_proto::time::Timestamp;
-
-/// The smallest window, in units of cost.
+/// The smallest window for each sender, in units of cost.
 const MIN_WINDOW: u32 = 8;
+
+/// Senders beyond this number do not raise the floor, which then holds about one full batch of short messages.
+const MAX_FLOOR_SENDERS: usize = 16;
 
 /// The window before the first measurement.
 pub(super) const INITIAL_WINDOW: u32 = 64;
@@ -25,23 +30,19 @@ const MIN_TARGET: Duration = Duration::from_millis(10);
 /// The target, as a multiple of the fastest commit. It is above 2, since a message usually waits for the commit before its own.
 const TARGET_FACTOR: f64 = 2.5;
 
-/// Each period begins with a probe, in which the window is minimal. Otherwise the fastest commit of a long flood would include
-/// the queue, and the target would keep growing. The nodes of a cluster share the queue, so the wall clock aligns their probes.
-const PERIOD_MS: u64 = 20_000;
-const PROBE_MS: u64 = 200;
+/// The fastest commit is that of the last two periods. A period ends only when no sender has waited for [`CALM_TIME`]: in a flood, all
+/// commits include the queue, which the nodes of a cluster share, so the target would keep growing.
+const MIN_PERIOD: Duration = Duration::from_secs(20);
+const CALM_TIME: Duration = Duration::from_secs(1);
 
-/// A node that is flooded from its start has seen no commit without a queue. So in the first seconds in which its window is full,
-/// each second begins with a probe.
-const EARLY_SECONDS: u32 = 4;
-const EARLY_PERIOD_MS: u64 = 1_000;
+/// A node that is flooded from its start has seen no commit without a queue. So its first flood begins with a minimal window for this time.
+const PROBE_TIME: Duration = Duration::from_millis(200);
 
 /// The commit of one message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Commit {
     pub(super) submitted: Instant,
     pub(super) duration: Duration,
-    /// The wall clock at its end.
-    pub(super) at: Timestamp,
 }
 
 #[derive(Debug)]
@@ -52,10 +53,10 @@ pub(super) struct Window {
     /// Whether a sender had to wait since then. If none had to, commits say nothing about the window.
     was_full: bool,
     is_probing: bool,
-    period: u64,
-    /// The number of seconds in which the window was full, and the last of them.
-    full_seconds: u32,
-    last_full_second: u64,
+    period_began: Option<Instant>,
+    /// The ends of the first and the last commit with a full window.
+    first_full: Option<Instant>,
+    last_full: Option<Instant>,
     fastest: Duration,
     fastest_of_last_period: Duration,
 }
@@ -67,9 +68,9 @@ impl Default for Window {
             resized: None,
             was_full: false,
             is_probing: false,
-            period: 0,
-            full_seconds: 0,
-            last_full_second: 0,
+            period_began: None,
+            first_full: None,
+            last_full: None,
             fastest: Duration::MAX,
             fastest_of_last_period: Duration::MAX,
         }
@@ -77,8 +78,10 @@ impl Default for Window {
 }
 
 impl Window {
-    pub(super) fn size(&self) -> u32 {
-        if self.is_probing { MIN_WINDOW } else { self.size }
+    /// The size while this many senders have messages queued or in flight.
+    pub(super) fn size(&self, senders: usize) -> u32 {
+        let floor = MIN_WINDOW * senders.min(MAX_FLOOR_SENDERS) as u32;
+        if self.is_probing { MIN_WINDOW } else { self.size.max(floor) }
     }
 
     /// Records that a sender has to wait.
@@ -88,23 +91,23 @@ impl Window {
 
     /// Adapts the size, by a factor of two at most for each round trip to the store.
     pub(super) fn record(&mut self, commit: Commit) {
-        let period = commit.at.as_millis() / PERIOD_MS;
-        if std::mem::replace(&mut self.period, period) != period {
+        let now = commit.submitted + commit.duration;
+        if self.was_full {
+            self.first_full.get_or_insert(now);
+            self.last_full = Some(now);
+        }
+        let is_calm = self.last_full.is_none_or(|full| commit.submitted >= full + CALM_TIME);
+        if is_calm && self.period_began.is_none_or(|began| now >= began + MIN_PERIOD) {
+            self.period_began = Some(now);
             self.fastest_of_last_period = std::mem::replace(&mut self.fastest, Duration::MAX);
         }
         self.fastest = self.fastest.min(commit.duration);
-        let second = commit.at.as_millis() / EARLY_PERIOD_MS;
-        if self.was_full && std::mem::replace(&mut self.last_full_second, second) != second {
-            self.full_seconds = self.full_seconds.saturating_add(1);
-        }
-        let period_ms =
-            if (2..=EARLY_SECONDS).contains(&self.full_seconds) { EARLY_PERIOD_MS } else { PERIOD_MS };
-        let was_probing =
-            std::mem::replace(&mut self.is_probing, commit.at.as_millis() % period_ms < PROBE_MS);
+        let is_probing = self.first_full.is_some_and(|first| now < first + PROBE_TIME);
+        let was_probing = std::mem::replace(&mut self.is_probing, is_probing);
         if Some(commit.submitted) < self.resized && !was_probing {
             return;
         }
-        self.resized = Some(commit.submitted + commit.duration);
+        self.resized = Some(now);
         if std::mem::take(&mut self.was_full) && !was_probing {
             let target = self.fastest.min(self.fastest_of_last_period).mul_f64(TARGET_FACTOR).max(MIN_TARGET);
             let factor = target.div_duration_f64(commit.duration).clamp(0.5, 2.0);
@@ -123,7 +126,7 @@ mod tests {
         let mut windows: Vec<_> = (0..nodes).map(|_| Window::default()).collect();
         let (start, mut elapsed) = (Instant::now(), Duration::from_millis(1_500));
         loop {
-            let messages: u32 = windows.iter().map(Window::size).sum();
+            let messages: u32 = windows.iter().map(|window| window.size(1)).sum();
             let (submitted, duration) = (start + elapsed, fixed + each * messages);
             elapsed += duration;
             if elapsed > Duration::from_millis(end_ms) {
@@ -131,8 +134,7 @@ mod tests {
             }
             for window in &mut windows {
                 window.mark_full();
-                let at = Timestamp::from_millis(u64::try_from(elapsed.as_millis()).unwrap());
-                window.record(Commit { submitted, duration, at });
+                window.record(Commit { submitted, duration });
             }
         }
     }
@@ -156,12 +158,37 @@ mod tests {
     fn a_window_that_is_not_used_does_not_grow() {
         let (mut window, start, duration) = (Window::default(), Instant::now(), Duration::from_millis(1));
         for number in 0..100 {
-            window.record(Commit {
-                submitted: start + duration * number,
-                duration,
-                at: Timestamp::from_millis(1_000),
-            });
+            window.record(Commit { submitted: start + duration * number, duration });
         }
-        assert_eq!(window.size(), INITIAL_WINDOW);
+        assert_eq!(window.size(1), INITIAL_WINDOW);
+    }
+
+    /// Records consecutive commits of `millis` each for a minute.
+    fn commit_for_a_minute(window: &mut Window, now: &mut Instant, millis: u64, is_full: bool) {
+        let duration = Duration::from_millis(millis);
+        for _ in 0..60_000 / millis {
+            if is_full {
+                window.mark_full();
+            }
+            window.record(Commit { submitted: *now, duration });
+            *now += duration;
+        }
+    }
+
+    #[test]
+    fn many_senders_keep_full_batches_if_the_target_is_out_of_reach() {
+        let (mut window, mut now) = (Window::default(), Instant::now());
+        commit_for_a_minute(&mut window, &mut now, 3, false);
+        commit_for_a_minute(&mut window, &mut now, 15, true);
+        assert_eq!([1, 4, 17, 1_000].map(|senders| window.size(senders)), [8, 32, 128, 128]);
+    }
+
+    #[test]
+    fn the_target_follows_a_store_that_has_become_slower() {
+        let (mut window, mut now) = (Window::default(), Instant::now());
+        for (millis, is_full) in [(3, true), (50, false), (60, true)] {
+            commit_for_a_minute(&mut window, &mut now, millis, is_full);
+        }
+        assert_eq!(window.size(1), MAX_WINDOW);
     }
 }

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod clients;
+mod crowd;
 mod dice;
 mod faults;
 mod host;
@@ -71,6 +72,7 @@ mod search {
     seeds! {
         slow_a_node_that_comes_up_during_its_drain_counts_for_no_majority: Faults [572];
         slow_starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
+        slow_fifty_nodes_share_heartbeats_and_only_voters_flush: Crowd [1];
     }
 
     /// In this run, one change of a `watch` wakes several futures of one task.

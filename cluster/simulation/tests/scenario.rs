@@ -15,7 +15,7 @@ use tracing::info;
 use crate::dice::Dice;
 use crate::host::{Host, Plan, Site};
 use crate::invariants::{acknowledged_survives, heals};
-use crate::{faults, operator, scripts};
+use crate::{crowd, faults, operator, scripts};
 
 /// Each clock is off by at most this many parts in a million (`docs/contributors/consensus.md`, "Leases").
 pub(crate) const MAX_DRIFT_PPM: i64 = 10_000;
@@ -36,6 +36,8 @@ pub(crate) enum Scene {
     Exile,
     /// A node comes up while it is being removed.
     Comeback,
+    /// The cluster grows to 50 nodes without faults, and the work of its nodes is counted.
+    Crowd,
 }
 
 /// The work of some runs.
@@ -80,7 +82,7 @@ impl Scene {
 
     pub(crate) fn named(name: &str) -> Scene {
         use Scene::*;
-        let all = [Faults, Life, Starved, Straggler, Handover, Exile, Comeback];
+        let all = [Faults, Life, Starved, Straggler, Handover, Exile, Comeback, Crowd];
         all.into_iter()
             .find(|scene| scene.name() == name)
             .unwrap_or_else(|| panic!("SCENE is one of {:?}", all.map(Scene::name)))
@@ -98,6 +100,7 @@ impl Scene {
             Scene::Handover => scripts::pass_only_seat(&site, dice).await,
             Scene::Exile => scripts::exile_leader(&site).await,
             Scene::Comeback => scripts::return_during_removal(&site, dice).await,
+            Scene::Crowd => crowd::count_work(&site).await,
         };
         Totals { runs: 1, time: world::now(), writes: acknowledged_survives::count(), ..totals }
     }
@@ -108,11 +111,13 @@ impl Scene {
                 (dice.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6, 7, 8, 9]), dice.pick(&[300, 1_000, 3_000]))
             }
             Scene::Life => (dice.pick(&[1, 2, 3, 3, 3, 4]), 30_000),
-            Scene::Starved => (HOSTS, 1_000),
+            Scene::Starved => (9, 1_000),
             Scene::Straggler => (dice.pick(&[3, 4]), 1_000),
             Scene::Handover => (2, 50),
             Scene::Exile => (5, 3_000),
             Scene::Comeback => (4, 3_000),
+            // The scene brings its own load, which is the same for each size.
+            Scene::Crowd => (HOSTS, 86_400_000),
         };
         let is_random = matches!(self, Scene::Faults | Scene::Life);
         let initial = if is_random { dice.pick(&[1, 2, 3, 3, 3, 5, HOSTS]) } else { 3 }.min(hosts);

@@ -19,8 +19,8 @@ use crate::world::{self, Process};
 
 pub use std::string::ToString as ToSocketAddrs;
 
-/// Number of hosts.
-pub const HOSTS: usize = 9;
+/// Maximum number of hosts.
+pub const HOSTS: usize = 50;
 /// The least delay of a packet, in nanoseconds.
 const LATENCY: u64 = 200_000;
 /// Delay before a lost SYN is sent again.
@@ -78,12 +78,22 @@ struct Socket {
     reader: Option<Waker>,
 }
 
-#[derive(Default)]
 struct Network {
-    paths: [[Path; HOSTS]; HOSTS],
+    paths: Vec<[Path; HOSTS]>,
     listeners: [Option<mpsc::UnboundedSender<TcpStream>>; HOSTS],
     sockets: Slab<Socket>,
     last_heard: [u64; HOSTS],
+}
+
+impl Default for Network {
+    fn default() -> Self {
+        Network {
+            paths: vec![[Path::default(); HOSTS]; HOSTS],
+            listeners: std::array::from_fn(|_| None),
+            sockets: Slab::new(),
+            last_heard: [0; HOSTS],
+        }
+    }
 }
 
 impl Network {

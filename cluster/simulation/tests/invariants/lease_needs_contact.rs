@@ -14,7 +14,7 @@ const ROUNDING: Duration = Duration::from_micros(1);
 
 thread_local! {
     /// The time until which each host may have granted leases to itself.
-    static LED_UNTIL: RefCell<[Duration; HOSTS]> = RefCell::default();
+    static LED_UNTIL: RefCell<[Duration; HOSTS]> = const { RefCell::new([Duration::ZERO; HOSTS]) };
 }
 
 pub(super) fn check(server: &Server) {

@@ -17,6 +17,7 @@ pub(crate) mod bans;
 pub(crate) mod block_lists;
 pub(crate) mod console;
 pub(crate) mod conversations;
+pub(crate) mod counters;
 pub(crate) mod directories;
 pub(crate) mod documents;
 pub(crate) mod domains;
@@ -233,8 +234,9 @@ concerns! {
     } {
         170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems, 176 GetConfiguredNode since 4,
         177 GetNodeOptions since 4, 178 GetPubsubPosition since 4, 179 FindExpiredItems since 4,
-        182 ListServiceAffiliations since 6,
+        182 ListServiceAffiliations since 6, 183 GetPubsubPositions since 6,
     }
+    counters since 6 {} {}
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
         { 190 GetUploads, 191 CheckUploadRoom for CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }

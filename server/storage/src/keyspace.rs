@@ -174,6 +174,13 @@ pub(crate) fn number_in(key: &[u8]) -> Result<u64, Fault> {
     number.ok_or_else(|| Fault::Row(format!("the row {:?} has no number", String::from_utf8_lossy(key))))
 }
 
+/// FNV-1a, with its upper half folded into the lower. It selects locks and buckets, so it is part of the storage format.
+pub(crate) fn hash(bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
+    hash ^ (hash >> 32)
+}
+
 /// Appends `user` to a key.
 pub(crate) fn push_user(key: &mut Vec<u8>, user: &BareJid) {
     key.extend_from_slice(user.domain().stored().as_bytes());

@@ -129,12 +129,9 @@ fn list_event(list: Option<Element>) -> Event {
 }
 
 /// The notification with the list, for a client that has come online and wants it (XEP-0163 §4.3.4). `position` is read before.
-pub(super) async fn last_list(
-    node: &NodeContext,
-    client: &FullJid,
-    position: Option<u64>,
-) -> Result<Option<Stanza>, StorageError> {
+pub(super) async fn last_list(node: &NodeContext, client: &FullJid) -> Result<Option<Stanza>, StorageError> {
     let owner = client.to_bare();
+    let position = store::position(node, &owner).await?;
     let message = list(node, &owner).await?.map(|list| list_event(Some(list)).message(&owner, STORAGE));
     Ok(message
         .map(|message| with_order(&message, Order::of(position, &list_config())).with_to(client.clone())))
@@ -143,7 +140,7 @@ pub(super) async fn last_list(
 /// Announces a change to clients that want the list (XEP-0411 §3).
 async fn announce_list(request: &Request) -> Effects {
     let announced = async {
-        let position = store::position(&request.node).await?;
+        let position = store::position(&request.node, &request.owner).await?;
         let event = list_event(list(&request.node, &request.owner).await?);
         let node = PubsubNode { config: list_config(), ..PubsubNode::default() };
         request.announce(STORAGE, &node, event, position).await

@@ -77,23 +77,24 @@ fn is_sent(config: &NodeConfig) -> bool {
 struct Reader {
     node: Arc<NodeContext>,
     to: Jid,
-    position: Option<u64>,
+    /// The positions of the owners, from before the current page was read.
+    positions: HashMap<BareJid, u64>,
     /// The remaining queries, the next one last.
     queries: Vec<ReadLastItems>,
     page: std::vec::IntoIter<LastItem>,
 }
 
 impl Reader {
-    async fn open(
-        node: &Arc<NodeContext>,
-        to: Jid,
-        owners: &[BareJid],
-        nodes: &[String],
-    ) -> Result<Self, StorageError> {
+    fn new(node: &Arc<NodeContext>, to: Jid, owners: &[BareJid], nodes: &[String]) -> Self {
         let query = |owners: &[BareJid]| ReadLastItems { owners: owners.to_vec(), nodes: nodes.to_vec() };
         let queries = owners.chunks(OWNERS_PER_QUERY).rev().map(query).collect();
-        let position = store::position(node).await?;
-        Ok(Reader { node: Arc::clone(node), to, position, queries, page: Vec::new().into_iter() })
+        Reader {
+            node: Arc::clone(node),
+            to,
+            positions: HashMap::new(),
+            queries,
+            page: Vec::new().into_iter(),
+        }
     }
 
     fn is_done(&self) -> bool {
@@ -110,7 +111,8 @@ impl Reader {
                 continue;
             };
             let stored = StoredNode { context: &self.node, owner: &owner, name: &name };
-            match notification(stored, &node.config, item, self.position, &self.to).await {
+            let position = self.positions.get(&owner).copied();
+            match notification(stored, &node.config, item, position, &self.to).await {
                 Ok(Some(message)) => {
                     used += message.to_bytes().len();
                     batch.push(message);
@@ -124,7 +126,8 @@ impl Reader {
     }
 
     async fn read_page(&mut self, query: ReadLastItems) -> Result<(), StorageError> {
-        let mut found = self.node.storage.ask(query.clone()).await?;
+        let (positions, mut found) = store::positions_and_last_items(&self.node, query.clone()).await?;
+        self.positions = positions;
         self.queries.extend(query.rest(&found).into_iter().rev());
         found.retain(|last| is_sent(&last.node.config));
         if found.is_empty() {
@@ -196,10 +199,10 @@ async fn feed(
     contacts: &[BareJid],
     nodes: &[String],
 ) -> Result<(), StorageError> {
-    let mut reader = Reader::open(node, session.jid.clone().into(), contacts, nodes).await?;
+    let mut reader = Reader::new(node, session.jid.clone().into(), contacts, nodes);
     let mut batch = Vec::new();
     if nodes.iter().any(|name| name == bookmarks::STORAGE) {
-        match bookmarks::last_list(node, &session.jid, reader.position).await {
+        match bookmarks::last_list(node, &session.jid).await {
             Ok(list) => batch.extend(list),
             Err(error) => warn!(jid = %session.jid, %error, "a client does not get its list of bookmarks"),
         }
@@ -242,7 +245,12 @@ pub(crate) async fn last_items_for(node: &Arc<NodeContext>, owner: &BareJid, con
         if nodes.is_empty() {
             return Ok(None);
         }
-        Reader::open(node, contact.clone().into(), std::slice::from_ref(owner), &nodes).await.map(Some)
+        Ok::<_, StorageError>(Some(Reader::new(
+            node,
+            contact.clone().into(),
+            std::slice::from_ref(owner),
+            &nodes,
+        )))
     };
     match opened.await {
         Ok(Some(reader)) => batches_for_contact(reader, Duration::ZERO).await,
@@ -261,7 +269,7 @@ pub(super) async fn for_remote_address(
     if nodes.is_empty() || !peer(node, owner, &to).await?.sees_presence {
         return Ok(Effects::new());
     }
-    let reader = Reader::open(node, to, std::slice::from_ref(owner), &nodes).await?;
+    let reader = Reader::new(node, to, std::slice::from_ref(owner), &nodes);
     Ok(batches_for_contact(reader, Duration::ZERO).await)
 }
 

@@ -1,6 +1,8 @@
 //! The changes and queries of the store that a node needs more than one of: long work goes in steps, so that changes of other users
 //! come between them, and while the cluster has a node of an older release, only what that node knows is used.
 
+use std::collections::HashMap;
+
 use tracing::warn;
 
 use althing_engine::core::context::NodeContext;
@@ -8,10 +10,10 @@ use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions,
-    GetPubsubNode, GetPubsubPosition, ITEMS_PER_STEP, ItemsChanged, ListSubscriptions,
-    MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode, PutPubsubNode, RetractItems,
-    StorageError, TrimItems,
+    COUNTERS_VERSION, ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode,
+    GetNodeOptions, GetPubsubNode, GetPubsubPosition, GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged,
+    LastItem, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode,
+    PutPubsubNode, ReadLastItems, RetractItems, StorageError, TrimItems,
 };
 
 /// The version of the protocol between nodes that has options, positions and steps.
@@ -25,12 +27,39 @@ pub(super) fn is_upgraded(node: &NodeContext) -> bool {
     node.links.spoken() >= VERSION
 }
 
-/// The position of the last change of any item. What is read afterwards is at least as new.
-pub(super) async fn position(node: &NodeContext) -> Result<Option<u64>, StorageError> {
+/// The position of the last change of any item of `owner`. Items that are read afterwards are at least as new.
+pub(super) async fn position(node: &NodeContext, owner: &BareJid) -> Result<Option<u64>, StorageError> {
+    match has_buckets(node) {
+        true => Ok(node.storage.ask(GetPubsubPositions { owners: vec![owner.clone()] }).await?.pop()),
+        false => shared_position(node).await,
+    }
+}
+
+fn has_buckets(node: &NodeContext) -> bool {
+    is_upgraded(node) && node.storage.engine.has_version(COUNTERS_VERSION)
+}
+
+async fn shared_position(node: &NodeContext) -> Result<Option<u64>, StorageError> {
     match is_upgraded(node) {
         true => node.storage.ask(GetPubsubPosition {}).await.map(Some),
         false => Ok(None),
     }
+}
+
+/// The [`position`] of each owner in `query`, and then its last items.
+pub(super) async fn positions_and_last_items(
+    node: &NodeContext,
+    query: ReadLastItems,
+) -> Result<(HashMap<BareJid, u64>, Vec<LastItem>), StorageError> {
+    let owners = query.owners.clone();
+    let (positions, items) = if has_buckets(node) {
+        node.storage.ask((GetPubsubPositions { owners: owners.clone() }, query)).await?
+    } else {
+        let shared = shared_position(node).await?;
+        let positions = shared.map_or_else(Vec::new, |position| vec![position; owners.len()]);
+        (positions, node.storage.ask(query).await?)
+    };
+    Ok((owners.into_iter().zip(positions).collect(), items))
 }
 
 /// The options of these nodes and the results of these checks, each in the same order.

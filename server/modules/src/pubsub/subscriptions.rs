@@ -73,7 +73,7 @@ impl Request {
         if state.config.send_last == SendLast::Never || !state.config.persists {
             return Ok(Effects::new());
         }
-        let position = store::position(&self.node).await?;
+        let position = store::position(&self.node, &self.owner).await?;
         let choice = ItemChoice::Last { before: None, limit: 1 };
         let read = ReadItems { owner: self.owner.clone(), node: name.to_owned(), choice };
         let Some(item) = self.node.storage.ask(read).await?.pop() else { return Ok(Effects::new()) };

@@ -12,7 +12,7 @@ use super::events::{decode_change, encode_change};
 use crate::concern::{Apply, Fault, Refusal, Tx};
 use crate::keyspace::{Holds, Keyspace};
 use crate::reply::Reply;
-use crate::{Command, LifeCycle, MessageOwner, StorageError, StoreMessage, keyspaces};
+use crate::{Command, LifeCycle, MessageChange, MessageOwner, StorageError, StoreMessage, keyspaces};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 
@@ -54,7 +54,7 @@ impl Apply for ApplyLifeCycle {
 }
 
 /// A command under the rules of the life cycle: new accounts get ids, revocations reach all rows, and disabled accounts keep
-/// their messages.
+/// their messages. Pubsub changes and outbox rows are numbered per bucket (`counters.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithLifeCycle {
     #[serde(serialize_with = "encode_change", deserialize_with = "decode_change")]
@@ -121,7 +121,13 @@ impl Command {
             Command::StoreStreamMessage(change) => is_for_absent(&change.message),
             Command::StoreOfflineMessage(change) => is_for_absent(&change.message),
             Command::StoreReceipt(change) => is_for_absent(&change.message),
-            Command::StoreMessageOnce(change) => is_for_absent(change.message()),
+            Command::StoreMessageOnce(change) => {
+                matches!(change.change, MessageChange::Outbound(_)) || is_for_absent(change.message())
+            }
+            Command::ChangeItems(_)
+            | Command::StoreOutbound(_)
+            | Command::CommitRoomAndSend(_)
+            | Command::WithdrawAnnouncement(_) => true,
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! The outboxes: stanzas for other servers, until these have confirmed them.
 //!
-//! Each pair of domains has an outbox. One counter numbers the rows of all outboxes, so a number is never used again, although
+//! Each pair of domains has an outbox. A [`Counter`] numbers its rows, so it never uses a number again, although
 //! a pair without rows and without a holder leaves nothing in the store.
 
 use althing_cluster::disk::SpaceLevel;
@@ -13,6 +13,7 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::counters::Counter;
 use super::messages::{MAX_PAGE, StoreMessage, number_of};
 use super::streams::{Handled, StreamChange, StreamRow, stream_key};
 use crate::StorageError;
@@ -26,8 +27,9 @@ const HEADS: Keyspace = Keyspace::of_addresses(b'D', Holds::Data).restored(resto
 const OUTBOXES: Keyspace = Keyspace::of_addresses(b'E', Holds::Data);
 /// `F` sender: its [`OutboxUsage`] in all outboxes. `F` sender pair: the same in one outbox.
 const SHARES: Keyspace = Keyspace::of_addresses(b'F', Holds::Data);
-/// `N`: the last number. `N` id: empty, while an outbox has the message with this id and no archive has it.
+/// `N`: the shared row of [`COUNTER`]. `N` id: empty, while an outbox has the message with this id and no archive has it.
 const NUMBERS: Keyspace = Keyspace::of_ids(b'N', Holds::Data);
+const COUNTER: Counter = Counter { shared: NUMBERS.kind(), headroom: 0 };
 
 pub(crate) const ROWS: &[Keyspace] = &[HEADS, OUTBOXES, SHARES, NUMBERS];
 
@@ -193,8 +195,7 @@ fn append_stored(
     ) else {
         return Ok(None);
     };
-    let last = rows.read::<u64>(&[NUMBERS.kind()])?.unwrap_or(0) + 1;
-    rows.put(vec![NUMBERS.kind()], &last)?;
+    let last = COUNTER.advance(rows, &head_key(pair))?;
     rows.put(total_key, &total)?;
     rows.put(share_key, &share)?;
     rows.put(row_key(pair, last), stored)?;
@@ -459,7 +460,22 @@ mod tests {
         page.rows.into_iter().map(|(number, _)| number).collect()
     }
 
-    on_every_backend!(rows_are_bounded_and_stored_once_and_leave_nothing, one_process_holds_an_outbox,);
+    on_every_backend!(
+        rows_are_bounded_and_stored_once_and_leave_nothing,
+        one_process_holds_an_outbox,
+        outboxes_continue_separately_after_an_upgrade,
+    );
+
+    async fn outboxes_continue_separately_after_an_upgrade(storage: Storage) {
+        // Without the wrapper, as an earlier release submits it.
+        storage.backend.run(outbound("a", 1, false).into()).await.unwrap();
+        for (id, remote) in [(2, "b"), (3, "c")] {
+            let change =
+                StoreOutbound { pair: Pair::of(&jid("a"), &jid(remote)), ..outbound("a", id, false) };
+            assert_eq!(storage.store_outbound(change).await.unwrap(), [OwnerOutcome::At(2)]);
+        }
+        assert_eq!(numbers(&storage, 0, 9).await, [1, 2]);
+    }
 
     async fn rows_are_bounded_and_stored_once_and_leave_nothing(storage: Storage) {
         with_users(&storage).await;

@@ -31,7 +31,7 @@ pub use oldest::{ITEMS_PER_STEP, TrimItems};
 pub use options::{
     ConfigureNode, ExpiredNodes, FindExpiredItems, GetConfiguredNode, GetNodeOptions, NodeName,
 };
-pub use positions::{ChangeItems, GetPubsubPosition, PubsubChange};
+pub use positions::{ChangeItems, GetPubsubPosition, GetPubsubPositions, PubsubChange};
 
 /// `v` owner node: the [`PubsubNode`].
 pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v', Holds::Data);

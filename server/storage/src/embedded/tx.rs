@@ -82,6 +82,11 @@ impl<'a, 'v> Tx<'a, 'v> {
         self.view.tree().remote().is_some()
     }
 
+    /// Whether the row has read as absent only because it is not fetched from PostgreSQL yet.
+    pub(crate) fn has_missed(&self, key: &[u8]) -> bool {
+        self.view.tree().has_missed(key)
+    }
+
     /// Names a row that the change will probably read, so that it comes from PostgreSQL with those that are missed now.
     pub(crate) fn prefetch(&self, key: impl FnOnce() -> Vec<u8>) -> Result<(), Fault> {
         self.view.tree().remote().map_or(Ok(()), |remote| remote.get(&key()).map(drop))

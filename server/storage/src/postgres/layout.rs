@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use crate::concerns::keyspaces;
-use crate::keyspace::{Keyspace, LockScope};
+use crate::keyspace::{Keyspace, LockScope, hash};
 
 /// Maximum length of a key that is indexed as it is. An entry of PostgreSQL's index has at most 2,704 bytes.
 pub(super) const MAX_INDEXED_BYTES: usize = 2_600;
@@ -148,13 +148,6 @@ fn fields_end(key: &[u8], count: usize) -> Option<usize> {
     ends.nth(count.checked_sub(1)?).map(|(index, _)| index + 1)
 }
 
-/// FNV-1a, with its upper half folded into the lower. A collision only makes two changes wait for each other.
-fn hash(bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
-    hash ^ (hash >> 32)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,7 +163,7 @@ mod tests {
     #[test]
     fn the_tables_and_locks_of_kinds_stay_as_they_are() {
         assert_eq!(kinds(|kind| kind.is_cold), "Mcefn");
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users), "068ADEFGHLMOPW");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m{");

@@ -68,6 +68,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetNodeOptions(_)
         | Query::GetPrivate(_)
         | Query::GetPubsubPosition(_)
+        | Query::GetPubsubPositions(_)
         | Query::GetPushStatus(_)
         | Query::GetRosterItem(_)
         | Query::GetSend(_)

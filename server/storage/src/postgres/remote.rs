@@ -286,3 +286,35 @@ impl RemoteRows<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::concern::{Rows, Tx};
+    use crate::concerns::counters::Counter;
+    use crate::embedded::view::View;
+
+    #[test]
+    fn counters_of_different_subjects_share_no_lock_in_any_run() {
+        let [one, other] = [b"a", b"b"].map(|subject| {
+            let (remote, mut locks) = (Remote::new(true), Vec::new());
+            let rows = Rows::remote(remote.clone());
+            loop {
+                let mut view = View::new(&rows);
+                let mut change = Tx::new(&mut view);
+                change.has_life_cycle = true;
+                let number = Counter { shared: b'3', headroom: 0 }.advance(&mut change, subject).unwrap();
+                let trace = remote.take_trace();
+                locks.extend(trace.locks);
+                if trace.missed.is_empty() {
+                    assert_eq!(number, 8);
+                    return locks;
+                }
+                for key in trace.missed.keys {
+                    remote.state.lock().add_row(key.into(), Some(Bytes::from_static(&[7])));
+                }
+            }
+        });
+        assert!(!one.is_empty() && one.iter().all(|lock| !other.contains(lock)), "{one:?} {other:?}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Changes of items that get a position in the order of the store. Their notifications take different ways through the cluster, and
 //! the position tells a receiver which one is the later.
 //!
-//! One counter serves all nodes. A counter of the node or its owner would begin again when these are deleted and created anew.
+//! Only positions of the same owner are comparable. They keep increasing when a node or its owner is deleted and created again.
 
 use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
@@ -11,12 +11,15 @@ use super::oldest::{self, Step};
 use super::{DeletePubsubNode, PublishItem, PubsubNode, RetractItems, node_key};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concerns::counters::Counter;
 use crate::keyspace::{Holds, Keyspace, left_out};
 use crate::outcomes::ItemsChanged;
 
-/// `3`: the position of the last change. Only sessions compare positions, so a backup does not need it.
+/// `3`: the shared row of [`COUNTER`]. Only sessions compare positions, so a backup does not need it.
 pub(super) const POSITION: Keyspace = Keyspace::of_nobody(b'3', Holds::Data).restored(left_out);
-const KEY: [u8; 1] = [POSITION.kind()];
+/// Until a node learns that the upgrade is complete, it labels last items with the shared value. The headroom keeps that value below
+/// all buckets, so that such an item cannot make later notifications look outdated.
+pub(super) const COUNTER: Counter = Counter { shared: POSITION.kind(), headroom: 1 << 32 };
 
 /// A change that subscribers are notified of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,14 +84,13 @@ impl Apply for ChangeItems {
         if let Some(node) = &node {
             oldest::record(rows, (&owner, &name), node)?;
         }
-        let position = rows.read::<u64>(&KEY)?.unwrap_or(0) + 1;
-        rows.put(KEY.to_vec(), &position)?;
+        let position = COUNTER.advance(rows, &POSITION.of(&owner))?;
         let subscriptions = node.map_or(0, |node| node.subscriptions);
         Ok(ItemsChanged { is_done, position: Some(position), retracted, subscriptions })
     }
 }
 
-/// The position of the last change. Later queries see at least the changes up to it.
+/// The position that all owners share while a node runs a release without [`GetPubsubPositions`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetPubsubPosition {}
 
@@ -96,6 +98,21 @@ impl Lookup for GetPubsubPosition {
     type Answer = u64;
 
     fn read(&self, rows: &Rows) -> Result<u64, Fault> {
-        Ok(rows.read(&KEY)?.unwrap_or(0))
+        Ok(rows.read(&[COUNTER.shared])?.unwrap_or(0))
+    }
+}
+
+/// The current position of each owner. Later queries see at least the owner's changes up to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPubsubPositions {
+    /// The accounts or services.
+    pub owners: Vec<BareJid>,
+}
+
+impl Lookup for GetPubsubPositions {
+    type Answer = Vec<u64>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<u64>, Fault> {
+        self.owners.iter().map(|owner| COUNTER.current(rows, &POSITION.of(owner))).collect()
     }
 }

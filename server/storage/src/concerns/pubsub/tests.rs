@@ -321,8 +321,11 @@ async fn changes_of_items_have_increasing_positions(storage: Storage) {
         let delete = PubsubChange::Delete(DeletePubsubNode { owner: juliet(), node: node() });
         positions.extend([retracted.position, storage.change_items(delete, true).await.unwrap().position]);
     }
-    assert_eq!(positions, (1..=10).map(Some).collect::<Vec<_>>());
-    assert_eq!(storage.ask(GetPubsubPosition {}).await, Ok(10));
+    let start = super::positions::COUNTER.headroom;
+    assert_eq!(positions, (start + 1..=start + 10).map(Some).collect::<Vec<_>>());
+    let owners = vec![juliet(), BareJid::new("romeo@example.com").unwrap()];
+    assert_eq!(storage.ask(GetPubsubPositions { owners }).await, Ok(vec![start + 10, 0]));
+    assert_eq!(storage.ask(GetPubsubPosition {}).await, Ok(0), "the shared row is not written");
 }
 
 async fn many_items_are_deleted_in_steps(storage: Storage) {
@@ -389,6 +392,7 @@ fn golden_bytes_of_options_and_positions() {
         ("00b0036a4064016e", Query::GetConfiguredNode(GetConfiguredNode { owner: owner(), node: node() })),
         ("00b101036a4064016e", Query::GetNodeOptions(GetNodeOptions { nodes: vec![name()] })),
         ("00b2", Query::GetPubsubPosition(GetPubsubPosition {})),
+        ("00b700", Query::GetPubsubPositions(GetPubsubPositions { owners: Vec::new() })),
         ("00b301036a4064016e05", Query::FindExpiredItems(FindExpiredItems { after: Some(name()), now })),
     ];
     assert_golden!(Query, questions);

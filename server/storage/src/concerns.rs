@@ -211,7 +211,7 @@ concerns! {
     documents since 1 { 21 PutPart, 22 SealDocument, 441 ReplaceDocument since 5 } { 20 LoadDocument, 21 SearchDirectory }
     logouts since 1 { 23 NoteLogouts } { 22 GetLogout }
     logins since 1 {} { 23 Login }
-    together since 5 {} { 24 Together }
+    together since 5 {} { 24 Together, 25 ReadBatch since 6 }
     messages since 1 { 50 StoreMessage, 51 RetractMessage } {}
     inbox since 1 {
         52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice, 90 AcknowledgeEarlyMessages,

@@ -1,6 +1,7 @@
 //! Several queries as one request: `storage.ask((first, second))`, or a `Vec` of queries. They share one turn of a reader thread, one
 //! read barrier of a cluster, and the round trips to PostgreSQL. As with separate requests, a change can come between them.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::concern::{Fault, Lookup, Rows};
@@ -9,7 +10,11 @@ use crate::{Answer, Asked, Query, StorageError};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 
-/// Several queries. They have no encoding: a node without a replica sends them one by one, so that each answer keeps its limit.
+/// Maximum size of the queries of a [`ReadBatch`], and of its responses, unless the first one alone is larger.
+pub(crate) const READ_BATCH_BYTES: usize = 256 << 10;
+
+/// Several queries, which are read in order. They have no encoding: a node without a replica sends them as [`ReadBatch`]. While a
+/// member runs an earlier release, it sends them singly and concurrently instead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Together {
     /// The queries.
@@ -33,6 +38,37 @@ impl Lookup for Together {
 
     fn read(&self, rows: &Rows) -> Result<Answers, Fault> {
         Ok(Answers { answers: self.queries.iter().map(|query| query.read(rows)).collect::<Result<_, _>>()? })
+    }
+}
+
+/// Encoded queries for the replica of another node. It responds to as many of the first ones as fit, and the caller resends the rest.
+///
+/// It also stops before a query that it cannot decode, or whose response it cannot encode. Sent alone, that query gets its error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadBatch {
+    pub(crate) queries: Vec<Bytes>,
+}
+
+impl Lookup for ReadBatch {
+    type Answer = Vec<Bytes>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<Bytes>, Fault> {
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        for query in &self.queries {
+            let query = match Query::decode(query) {
+                Ok(Query::ReadBatch(_)) | Err(_) => break,
+                Ok(query) => query,
+            };
+            let Ok(answer) = query.read(rows)?.encode() else { break };
+            bytes += answer.len();
+            if bytes <= READ_BATCH_BYTES || answers.is_empty() {
+                answers.push(answer);
+            }
+            if bytes >= READ_BATCH_BYTES {
+                break;
+            }
+        }
+        Ok(answers)
     }
 }
 

@@ -4,6 +4,7 @@
 //! | file     | content                                                            |
 //! |----------|--------------------------------------------------------------------|
 //! | `remote` | how a node reads from the replicas of other nodes                  |
+//! | `batches` | how it sends them several queries at once                         |
 //! | `serve`  | how a node answers requests of other nodes                         |
 //! | `older`  | queries that replicas of release 0.2.0 do not know                 |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
@@ -74,6 +75,7 @@
 //! [`PrivacyError::UnknownList`]: althing_proto::privacy::PrivacyError::UnknownList
 //! [`RosterError::UnknownItem`]: althing_proto::roster::RosterError::UnknownItem
 
+mod batches;
 mod lag;
 mod older;
 mod remote;
@@ -295,6 +297,7 @@ impl StorageBackend for Replicated {
                     None if self.lag.is_behind() => continue,
                     None => "this node's replica did not catch up in time".to_owned(),
                 },
+                None if self.can_batch(&query) => return Box::pin(self.ask_in_batches(&query)).await,
                 None if query.since() > self.log.version() || matches!(query, Query::Together(_)) => {
                     return Box::pin(self.ask_older_replicas(query)).await;
                 }

@@ -1,7 +1,7 @@
 //! Answers queries that replicas of earlier releases do not know, by means of older ones.
 //!
 //! A node needs this during a rolling upgrade if it has no replica, or while its replica is behind. [`Together`](crate::Together)
-//! is taken apart for replicas of any release.
+//! is taken apart for replicas that cannot read batches.
 
 use althing_proto::jid::BareJid;
 use futures_util::future::try_join_all;
@@ -38,7 +38,7 @@ impl Replicated {
         }
     }
 
-    async fn answer_to<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
+    pub(super) async fn answer_to<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
         Q::answer(self.ask(question.into()).await?).ok_or(StorageError::Unknown)
     }
 

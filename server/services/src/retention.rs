@@ -1,9 +1,9 @@
-//! Deletes expired messages, invitations and records of sends, and the rest of partly deleted accounts. In a cluster, the first node
-//! that is up does this for all nodes.
+//! Deletes expired messages, invitations and records of sends, and the rest of partly deleted accounts. In a cluster, each node
+//! expires the messages of its share of the accounts, and the first node that is up does the rest.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
-//! expired messages. It pauses after each step, unless it has already taken the longest interval. If a round is interrupted
-//! by an error, or because another node is the first now, the next round starts from the beginning.
+//! expired messages. It spreads the deletions over most of its interval. After a membership change, an account may be swept twice,
+//! which is harmless, or only in the next round. After an error, the next round starts from the beginning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +13,24 @@ use tokio::time::{Instant, sleep_until};
 use althing_base::metrics::Dropped;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_engine::routing::rooms::host_of;
 use althing_modules::invitations;
+use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{FindDue, FindOldSends, ForgetSends, Query, StorageError, Swept};
+use althing_storage::{
+    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, Query, StorageError, SweepPace,
+    SweepRules, Swept,
+};
 
 /// Time from the beginning of one round to the next, at least and at most. Short rounds spread the work evenly.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// The time that each page of accounts adds to the interval. A round reads all accounts, so a large site has fewer rounds.
-const INTERVAL_PER_PAGE: Duration = Duration::from_secs(1);
+/// The time that each account adds to the interval. A round lists all accounts, so a large site has fewer rounds.
+const INTERVAL_PER_ACCOUNT: Duration = Duration::from_millis(5);
+/// The part of the interval over which deletions are spread. The rest is a reserve for slow commits.
+const PACED_PART: f64 = 0.75;
+/// The first version of the protocol between nodes in which each node expires its share. Before that, the first node expires all.
+const SHARES_VERSION: u16 = 6;
 /// Delay after each page, unless the round is late.
 const PAGE_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one query checks.
@@ -37,31 +46,82 @@ struct Round {
     /// Deleted messages of inboxes and of archives.
     inbox: u64,
     archive: u64,
-    /// Pages of accounts that were checked.
-    pages: u32,
+    /// Listed accounts, including the shares of other nodes.
+    accounts: u32,
 }
 
 /// Runs until it is dropped. `now` reads the clock.
 pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     let job = |name| Job::cleanup(name, MAX_ROUND_INTERVAL, Scope::OneNode);
-    let messages = Job::cleanup("message_expiry", MIN_ROUND_INTERVAL, Scope::OneNode);
+    let messages = Job::cleanup("message_expiry", MIN_ROUND_INTERVAL, Scope::Share);
+    let mut accounts = 0;
     let invitations = async || Ok(invitations::delete_old(&node, now()).await.map(|_| Next::Interval)?);
     tokio::join!(
-        messages.run(&node, async || delete_messages(&node, now()).await),
+        messages.run(&node, async || delete_messages(&node, now(), &mut accounts).await),
         job("account_deletions").run(&node, async || finish_deletions(&node).await),
         job("invitation_expiry").run(&node, invitations),
         job("idempotency_keys").run(&node, async || forget_sends(&node, now()).await),
     );
 }
 
-async fn delete_messages(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
+/// `accounts` carries the number of accounts from one round to the next.
+async fn delete_messages(node: &NodeContext, now: Timestamp, accounts: &mut u32) -> anyhow::Result<Next> {
+    if !is_sweeper(node) {
+        return Ok(Next::NotReady);
+    }
     let began = Instant::now();
-    let Round { inbox, archive, pages } = round(node, now).await?;
+    let Round { inbox, archive, accounts: listed } = round(node, now, *accounts).await?;
+    *accounts = listed;
     if inbox + archive > 0 {
         tracing::info!(expired = inbox, deleted = archive, "old messages were deleted");
     }
-    let interval = (INTERVAL_PER_PAGE * pages).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL);
-    Ok(Next::After(interval.saturating_sub(began.elapsed())))
+    Ok(Next::After(interval(listed).saturating_sub(began.elapsed())))
+}
+
+fn interval(accounts: u32) -> Duration {
+    (INTERVAL_PER_ACCOUNT * accounts).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL)
+}
+
+/// The time from the start of a round by which the first `listed` of the `expected` accounts should be swept.
+fn schedule(listed: u32, expected: u32) -> Duration {
+    let all = expected.max(listed).max(1);
+    interval(all).mul_f64(PACED_PART * f64::from(listed) / f64::from(all))
+}
+
+fn has_shares(node: &NodeContext) -> bool {
+    node.storage.engine.has_version(SHARES_VERSION)
+}
+
+fn is_sweeper(node: &NodeContext) -> bool {
+    let scope = if has_shares(node) { Scope::Share } else { Scope::OneNode };
+    scope.includes(node)
+}
+
+/// The number of nodes that expire messages.
+fn sweepers(node: &NodeContext) -> u32 {
+    if has_shares(node) { node.nodes_up().len() as u32 } else { 1 }
+}
+
+/// The accounts of the next page that this node has to sweep, and the size of that page.
+async fn find_due(
+    node: &NodeContext,
+    domain: String,
+    after: Option<BareJid>,
+    rules: SweepRules,
+) -> Result<(Due, u32), StorageError> {
+    if !has_shares(node) {
+        let due = node.storage.ask(FindDue { domain, after, rules, look: ACCOUNTS_PER_PAGE }).await?;
+        return Ok((due, ACCOUNTS_PER_PAGE));
+    }
+    let page =
+        node.storage.ask(ListMailboxes { domain, after, limit: ACCOUNTS_PER_PAGE * sweepers(node) }).await?;
+    let (next, listed) = (page.rows.last().filter(|_| page.more).cloned(), page.rows.len() as u32);
+    let mut users = page.rows;
+    users.retain(|user| host_of(node, user) == node.node_id);
+    if !users.is_empty() {
+        users = node.storage.ask(FindDueAmong { users, rules }).await?;
+    }
+    Ok((Due { users, next }, listed))
 }
 
 /// Deletes the records of sends that can no longer be repeated.
@@ -79,29 +139,33 @@ async fn forget_sends(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next
     Ok(Next::Interval)
 }
 
-/// One round through all accounts, with the current configuration.
-async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError> {
+/// One round through all accounts, with the current configuration. It is paced for the `expected` number of accounts.
+async fn round(node: &NodeContext, now: Timestamp, expected: u32) -> Result<Round, StorageError> {
     let domains = node.config().xmpp.domains.clone();
-    let (mut all, deadline) = (Round::default(), Instant::now() + MAX_ROUND_INTERVAL);
+    let began = Instant::now();
+    let (mut all, deadline) = (Round::default(), began + MAX_ROUND_INTERVAL);
     for domain in domains {
         let mut after = None;
         loop {
-            if !Scope::OneNode.includes(node) {
+            if !is_sweeper(node) {
                 return Ok(all);
             }
             let rules = node.config().sweep_rules(&domain, now);
-            let due = node
-                .storage
-                .ask(FindDue { domain: domain.clone(), after: after.clone(), rules, look: ACCOUNTS_PER_PAGE })
-                .await?;
+            let (due, listed) = find_due(node, domain.clone(), after, rules).await?;
+            all.accounts += listed;
+            let pace = SweepPace {
+                period: schedule(all.accounts, expected).saturating_sub(began.elapsed()),
+                deadline: Some(deadline),
+                // On PostgreSQL, each node has its own writer.
+                sweepers: if node.storage.engine.postgres().is_some() { 1 } else { sweepers(node) },
+            };
             let count = |swept: Swept| {
                 all.inbox += u64::from(swept.inbox);
                 all.archive += u64::from(swept.archive);
                 (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
-                Scope::OneNode.includes(node)
+                is_sweeper(node)
             };
-            node.storage.sweep_accounts(due.users, rules, Some(deadline), count).await?;
-            all.pages += 1;
+            node.storage.sweep_paced(due.users, rules, pace, count).await?;
             after = due.next;
             if after.is_none() {
                 break;
@@ -124,7 +188,7 @@ async fn finish_deletions(node: &NodeContext) -> anyhow::Result<Next> {
 mod tests {
     use althing_base::config::Host;
     use althing_cluster::lease::Lease;
-    use althing_proto::jid::{BareJid, Jid};
+    use althing_proto::jid::Jid;
     use althing_proto::stanza_id::StanzaId;
     use althing_storage::{
         ArchiveDefault, ArchiveQuery, GetInboxSummary, GetSend, InboxDelivery, InboxShares, MessageOwner,
@@ -201,7 +265,7 @@ mod tests {
             (368, (0, 1)),
             (369, (0, 0)),
         ] {
-            round(&node, day(today)).await.unwrap();
+            round(&node, day(today), 0).await.unwrap();
             assert_eq!(there(&node.storage).await, left, "on day {today}");
         }
     }
@@ -213,7 +277,7 @@ mod tests {
         for (days, today, left) in [(0, 1_000, 1), (10, 11, 1), (10, 12, 0)] {
             let host = Host { domain: "localhost".to_owned(), retention_days: Some(days), ..Host::default() };
             node.configure(|config| config.xmpp.hosts = vec![host]);
-            round(&node, day(today)).await.unwrap();
+            round(&node, day(today), 0).await.unwrap();
             assert_eq!(there(&node.storage).await.1, left, "on day {today}");
         }
     }
@@ -236,13 +300,13 @@ mod tests {
         node.configure(|config| config.archive.retention_days = 0);
         keep(&node, 1).await;
         keep(&node, 2).await;
-        round(&node, day(100_000)).await.unwrap();
+        round(&node, day(100_000), 0).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 2));
         node.configure(|config| config.archive.max_bytes_per_user = 10);
-        round(&node, day(100_000)).await.unwrap();
+        round(&node, day(100_000), 0).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 1));
         node.configure(|config| config.archive.max_bytes_per_user = 0);
-        round(&node, day(100_000)).await.unwrap();
+        round(&node, day(100_000), 0).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 1));
     }
 
@@ -255,10 +319,10 @@ mod tests {
         }
         let late = day(10_000);
         node.lease = Lease::none();
-        assert_eq!(round(&node, late).await, Ok(Round::default()));
+        assert_eq!(round(&node, late, 0).await, Ok(Round::default()));
         assert_eq!(there(&node.storage).await, (u32::try_from(many).unwrap(), many));
         node.lease = Lease::always();
-        let swept = round(&node, late).await.unwrap();
+        let swept = round(&node, late, 0).await.unwrap();
         assert_eq!((swept.inbox, swept.archive), (many, many));
         assert_eq!(there(&node.storage).await, (0, 0));
     }
@@ -278,5 +342,14 @@ mod tests {
             let records = node.storage.ask(Vec::from_iter(names.iter().map(|&name| GetSend { name }))).await;
             assert_eq!(records.unwrap().iter().flatten().count(), left);
         }
+    }
+
+    #[test]
+    fn a_round_is_spread_over_most_of_its_interval() {
+        let cases = [(0, 0), (200, 0), (200, 600), (600, 600), (500_000, 1_000_000)];
+        assert_eq!(
+            cases.map(|(listed, expected)| schedule(listed, expected).as_secs()),
+            [0, 45, 15, 45, 225]
+        );
     }
 }

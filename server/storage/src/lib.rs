@@ -74,6 +74,7 @@ pub use request::{Asked, Change, Paged, Question};
 pub use space::FreeSpace;
 pub use steps::PurgedSender;
 pub use storage::{Storage, StoreMessageFuture, StoreOptions};
+pub use sweep::SweepPace;
 #[allow(deprecated, reason = "the earlier names stay available")]
 pub use {deprecated::*, space::Room};
 

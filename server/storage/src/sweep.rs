@@ -22,14 +22,33 @@ const LATE_STEP_MESSAGES: u32 = 8 * STEP_MESSAGES;
 /// The limit of the first change of an account, and the factor for each further one. Most accounts have only a few expired messages.
 const LIMIT_FACTOR: u32 = 4;
 
-/// Maximum pause between two steps.
+/// Maximum pause between two steps of a sweep that is behind its schedule.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
+/// A schedule stretches a step to at most this time per deleted message, so small sweeps finish early.
+const MAX_TIME_PER_MESSAGE: Duration = Duration::from_millis(1);
+
+/// The schedule of a sweep.
+#[derive(Debug, Clone, Copy)]
+pub struct SweepPace {
+    /// The time over which the accounts are spread.
+    pub period: Duration,
+    /// From this time on, steps are larger and have no pauses, so that messages are deleted as fast as they can arrive.
+    pub deadline: Option<Instant>,
+    /// The number of nodes whose sweeps share one writer. Together they load it about as much as a single sweep.
+    pub sweepers: u32,
+}
+
+impl SweepPace {
+    /// The pause after a step that `took` this long, when the sweep is `ahead` of its schedule.
+    fn pause(&self, took: Duration, deleted: u32, ahead: Duration) -> Duration {
+        let longest = (MAX_TIME_PER_MESSAGE * deleted * self.sweepers).saturating_sub(took);
+        ahead.min(longest).max(took.min(MAX_PAUSE) * self.sweepers)
+    }
+}
+
 impl Storage {
-    /// Deletes the expired messages of these accounts. `on_step` gets the result of each step, and returns whether to continue.
-    ///
-    /// A pause as long as the step follows it, so the sweep takes at most half of the writer's time. After `deadline` the steps are larger
-    /// and have no pauses, so that messages are deleted as fast as they can arrive.
+    /// As [`sweep_paced`](Self::sweep_paced), with only a [deadline](SweepPace::deadline).
     ///
     /// # Errors
     /// The same as for every write.
@@ -38,14 +57,33 @@ impl Storage {
         users: Vec<BareJid>,
         rules: SweepRules,
         deadline: Option<Instant>,
+        on_step: impl FnMut(Swept) -> bool,
+    ) -> Result<(), StorageError> {
+        self.sweep_paced(users, rules, SweepPace { period: Duration::ZERO, deadline, sweepers: 1 }, on_step)
+            .await
+    }
+
+    /// Deletes the expired messages of these accounts. `on_step` gets the result of each step, and returns whether to continue.
+    ///
+    /// A pause follows each step. It is longer while the sweep is ahead of its schedule, because a burst of deletions delays messages.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn sweep_paced(
+        &self,
+        users: Vec<BareJid>,
+        rules: SweepRules,
+        pace: SweepPace,
         mut on_step: impl FnMut(Swept) -> bool,
     ) -> Result<(), StorageError> {
+        let (start, accounts) = (Instant::now(), users.len());
+        let late_messages = (LATE_STEP_MESSAGES / pace.sweepers.max(1)).max(STEP_MESSAGES);
         let mut waiting: VecDeque<_> =
             users.into_iter().map(|user| SweepMessages { user, rules, limit: LIMIT_FACTOR }).collect();
         while !waiting.is_empty() {
             let began = Instant::now();
-            let is_late = deadline.is_some_and(|deadline| began >= deadline);
-            let step = take_step(&mut waiting, if is_late { LATE_STEP_MESSAGES } else { STEP_MESSAGES });
+            let is_late = pace.deadline.is_some_and(|deadline| began >= deadline);
+            let step = take_step(&mut waiting, if is_late { late_messages } else { STEP_MESSAGES });
             let results = try_join_all(step.iter().map(|change| self.run(change.clone()))).await?;
             let (mut inbox, mut archive) = (0, 0);
             for (change, swept) in step.into_iter().zip(results) {
@@ -53,14 +91,18 @@ impl Storage {
                 archive += swept.archive;
                 if swept.more {
                     let limit = (change.limit * LIMIT_FACTOR).min(STEP_MESSAGES);
-                    waiting.push_back(SweepMessages { limit, ..change });
+                    // Accounts finish one after another, so their number measures the progress.
+                    waiting.push_front(SweepMessages { limit, ..change });
                 }
             }
             if !on_step(Swept { inbox, archive, more: !waiting.is_empty() }) {
                 break;
             }
             if !is_late {
-                sleep(began.elapsed().min(MAX_PAUSE)).await;
+                // The account in progress counts as finished, or the first one would never be paced.
+                let progress = (accounts - waiting.len() + 1).min(accounts) as f64 / accounts as f64;
+                let ahead = pace.period.mul_f64(progress).saturating_sub(start.elapsed());
+                sleep(pace.pause(began.elapsed(), inbox + archive, ahead)).await;
             }
         }
         Ok(())
@@ -101,6 +143,10 @@ mod tests {
 
     /// Sweeps accounts that each have `expired` messages and a newer one. Returns what each step has deleted.
     async fn steps(accounts: u64, expired: u64, deadline: Option<Instant>) -> Vec<u32> {
+        paced_steps(accounts, expired, SweepPace { period: Duration::ZERO, deadline, sweepers: 1 }).await
+    }
+
+    async fn paced_steps(accounts: u64, expired: u64, pace: SweepPace) -> Vec<u32> {
         let (storage, expiry) = (Storage::memory(), Timestamp::from_millis(expired));
         let users: Vec<_> = (0..accounts).map(|number| jid(&format!("user{number}@example.com"))).collect();
         for (index, user) in (0..).zip(&users) {
@@ -118,7 +164,7 @@ mod tests {
             steps.push(step.archive);
             true
         };
-        storage.sweep_accounts(users.clone(), rules, deadline, record).await.unwrap();
+        storage.sweep_paced(users.clone(), rules, pace, record).await.unwrap();
         for user in users {
             assert_eq!(archived(&storage, user.as_str()).await.len(), 1, "{user} keeps the newer message");
         }
@@ -134,5 +180,21 @@ mod tests {
     async fn steps_are_small_until_the_sweep_is_late() {
         assert_eq!(steps(10, 300, None).await.into_iter().max(), Some(STEP_MESSAGES));
         assert_eq!(steps(10, 300, Some(Instant::now())).await.into_iter().max(), Some(LATE_STEP_MESSAGES));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_sweep_fills_its_period_and_a_small_one_finishes_early() {
+        let pace = SweepPace { period: Duration::from_millis(500), deadline: None, sweepers: 1 };
+        for (expired, millis) in [(100, 450..550), (1, 10..50)] {
+            let began = Instant::now();
+            paced_steps(10, expired, pace).await;
+            assert!(millis.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+        }
+    }
+
+    #[tokio::test]
+    async fn nodes_that_share_a_writer_share_a_late_step() {
+        let pace = SweepPace { period: Duration::ZERO, deadline: Some(Instant::now()), sweepers: 4 };
+        assert_eq!(paced_steps(3, 300, pace).await.into_iter().max(), Some(LATE_STEP_MESSAGES / 4));
     }
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::archive::{ArchiveRow, FIRST_IMPORTED};
 use super::inbox::{InboxCursor, InboxRow, waiting_after};
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
 use crate::outcomes::Swept;
 
@@ -64,23 +65,83 @@ impl Lookup for FindDue {
             Ok((MAILBOXES.user(&key)?, decode::<MailboxTotals>(&key, &value)?))
         })?;
         let next = heads.last().filter(|_| heads.len() == look).map(|(user, _)| user.clone());
-        let limits_archives = self.rules.archive_before.is_some() || self.rules.archive_bytes.is_some();
         let mut users = Vec::new();
         for (user, head) in heads {
-            // One scan for each user, so that the writer waits for one at most.
-            let limit = usize::from(limits_archives && head.archived > 0);
-            let first = |after: u64| {
-                let after = ARCHIVES.numbered(&user, after);
-                rows.scan(&ARCHIVES.of(&user), Some(&after), limit, |key, value| {
-                    decode::<ArchiveRow>(&key, &value)
-                })
-            };
-            let oldest = first(0)?.into_iter().chain(first(FIRST_IMPORTED - 1)?).map(|row| row.stamp).min();
-            if head.is_due(&self.rules, oldest) {
+            if has_expired_messages(rows, &user, &head, &self.rules)? {
                 users.push(user);
             }
         }
         Ok(Due { users, next })
+    }
+}
+
+fn has_expired_messages(
+    rows: &Rows,
+    user: &BareJid,
+    head: &MailboxTotals,
+    rules: &SweepRules,
+) -> Result<bool, Fault> {
+    let limits_archives = rules.archive_before.is_some() || rules.archive_bytes.is_some();
+    // One scan for each user, so that the writer waits for one at most.
+    let limit = usize::from(limits_archives && head.archived > 0);
+    let first = |after: u64| {
+        let after = ARCHIVES.numbered(user, after);
+        rows.scan(&ARCHIVES.of(user), Some(&after), limit, |key, value| decode::<ArchiveRow>(&key, &value))
+    };
+    let oldest = first(0)?.into_iter().chain(first(FIRST_IMPORTED - 1)?).map(|row| row.stamp).min();
+    Ok(head.is_due(rules, oldest))
+}
+
+/// The next users of a domain that have ever had a message. Unlike [`FindDue`], it reads a single range.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListMailboxes {
+    /// The domain.
+    pub domain: String,
+    /// The last user of the previous page; `None` for the first page.
+    pub after: Option<BareJid>,
+    /// The page size. It is capped at 1,000.
+    pub limit: u32,
+}
+
+impl Lookup for ListMailboxes {
+    type Answer = Page<BareJid>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let after = self.after.as_ref().map(|after| MAILBOXES.of(after));
+        Page::read(u64::MAX, self.limit.min(MAX_LOOK) as usize, |limit| {
+            rows.scan(&MAILBOXES.of_domain(&self.domain), after.as_deref(), limit, |key, _| {
+                MAILBOXES.user(&key)
+            })
+        })
+    }
+}
+
+/// Selects the users that have expired messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindDueAmong {
+    /// At most one page of [`ListMailboxes`].
+    pub users: Vec<BareJid>,
+    /// The limits after which messages are deleted.
+    pub rules: SweepRules,
+}
+
+impl Lookup for FindDueAmong {
+    type Answer = Vec<BareJid>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.users.len(), MAX_LOOK as usize)
+    }
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let mut due = Vec::new();
+        for user in &self.users {
+            if let Some(head) = rows.read::<MailboxTotals>(&MAILBOXES.of(user))?
+                && has_expired_messages(rows, user, &head, &self.rules)?
+            {
+                due.push(user.clone());
+            }
+        }
+        Ok(due)
     }
 }
 
@@ -175,4 +236,41 @@ pub(crate) fn take_messages(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<boo
         }
         Ok(left == 0)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::messages::{JULIET, ROMEO, message};
+    use crate::conformance::{jid, on_every_backend, with_users};
+    use crate::tagged::assert_golden;
+    use crate::{Query, Storage};
+
+    fn rules(archive_bytes: Option<u64>) -> SweepRules {
+        SweepRules { now: Timestamp::from_millis(0), archive_before: None, archive_bytes }
+    }
+
+    on_every_backend!(mailboxes_are_listed_and_examined_separately,);
+
+    async fn mailboxes_are_listed_and_examined_separately(storage: Storage) {
+        with_users(&storage).await;
+        storage.store_message(message(1, 0)).await.unwrap();
+        let list =
+            |after, limit| storage.ask(ListMailboxes { domain: "example.com".to_owned(), after, limit });
+        assert_eq!(list(None, 1).await, Ok(Page { rows: vec![jid(JULIET)], more: true }));
+        assert_eq!(list(Some(jid(JULIET)), 9).await, Ok(Page { rows: vec![jid(ROMEO)], more: false }));
+        for (limit, due) in [(None, Vec::new()), (Some(1), vec![jid(ROMEO)])] {
+            let users = vec![jid("nobody@example.com"), jid(ROMEO)];
+            assert_eq!(storage.ask(FindDueAmong { users, rules: rules(limit) }).await, Ok(due));
+        }
+    }
+
+    #[test]
+    fn encodings_stay() {
+        let queries: [(&str, Query); 2] = [
+            ("003a01640009", ListMailboxes { domain: "d".to_owned(), after: None, limit: 9 }.into()),
+            ("003b01036a4064000000", FindDueAmong { users: vec![jid("j@d")], rules: rules(None) }.into()),
+        ];
+        assert_golden!(Query, queries);
+    }
 }

@@ -64,8 +64,11 @@ pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     );
 }
 
-/// `accounts` carries the number of accounts from one round to the next.
-async fn delete_messages(node: &NodeContext, now: Timestamp, accounts: &mut u32) -> anyhow::Result<Next> {
+/// Runs one round of message expiry for this node's share. `accounts` carries the number of accounts from one round to the next.
+///
+/// # Errors
+/// The error of the store.
+pub async fn delete_messages(node: &NodeContext, now: Timestamp, accounts: &mut u32) -> anyhow::Result<Next> {
     if !is_sweeper(node) {
         return Ok(Next::NotReady);
     }

@@ -1,7 +1,6 @@
 """A server on PostgreSQL, as its operator sees it. The Rust tests have the engine, the wire scripts and the nemesis."""
 
 import asyncio
-import hashlib
 import itertools
 import json
 import pathlib
@@ -15,15 +14,16 @@ import pytest
 
 from harness import pgbouncer
 from harness.certificates import Authority
-from harness.client import Client, register, session
+from harness.client import session
 from harness.endpoint import Account
 from harness.node import Cluster, Node, free_address
+from harness.pep import BUNDLE, PUBSUB, add_contacts, log_in_with_pep
 from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
 from harness.round_trips import CountingProxy
 from harness.slix import SlixClient
 from harness.sources import available, begin_plain
 from harness.wait import TIMEOUT_S, until
-from harness.xmpp import b64, bind2, iq, outcome, scram_keys
+from harness.xmpp import b64, bind2, outcome, scram_keys
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
 PASSWORD = "nobody may read this"
@@ -396,48 +396,6 @@ def test_clients_are_not_misled_after_a_restore_of_the_database(postgres, nodes,
     for archive, position in lost.items():
         after = f"<set xmlns='http://jabber.org/protocol/rsm'><after>{position}</after></set>"
         assert outcome(client.ask("set", f"<query xmlns='urn:xmpp:mam:2'>{after}</query>", archive)) == "item-not-found"
-
-
-PUBSUB = "http://jabber.org/protocol/pubsub"
-NOTIFIED = ["eu.siacs.conversations.axolotl.devicelist", "urn:xmpp:avatar:metadata"]
-BUNDLE = "eu.siacs.conversations.axolotl.bundles:1"
-
-
-def add_contacts(node, account, count):
-    """Gives an account contacts who have published an item in each node, and returns their addresses."""
-    own, contacts = session(node, account, bind2()), []
-    for _ in range(count):
-        contact = register(stream := Client(node).open())
-        client = stream.log_in(contact)
-        own.send(f"<presence type='subscribe' to='{contact.jid}'/>")
-        own.sync()
-        client.send(f"<presence type='subscribed' to='{account.jid}'/>")
-        for name in [*NOTIFIED, BUNDLE]:
-            publish = f"<pubsub xmlns='{PUBSUB}'><publish node='{name}'><item><x xmlns='x'/></item></publish></pubsub>"
-            assert outcome(client.ask("set", publish)) == "result"
-        client.close()
-        contacts.append(contact.jid)
-    own.close()
-    return contacts
-
-
-def log_in_with_pep(node, account, contacts):
-    """Logs in, fetches the roster, and waits for the last items of the contacts."""
-    client = session(node, account, bind2())
-    client.ask("get", "<query xmlns='jabber:iq:roster'/>")
-    digest = hashlib.sha1(("client/phone//<" + "".join(f"{name}+notify<" for name in NOTIFIED)).encode()).digest()
-    caps = f"<c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='test' ver='{b64(digest)}'/>"
-    client.send(f"<presence>{caps}</presence>")
-    info = "<identity category='client' type='phone'/>" + "".join(f"<feature var='{it}+notify'/>" for it in NOTIFIED)
-    missing = set(itertools.product(contacts, NOTIFIED))
-    while missing:
-        stanza = client.next("message", "iq", skip=("presence",))
-        if (items := stanza.find("{*}event/{*}items")) is not None:
-            missing.remove((stanza.get("from"), items.get("node")))
-        else:
-            query = f"<query xmlns='http://jabber.org/protocol/disco#info'>{info}</query>"
-            client.send(iq("result", query, stanza.get("from"), stanza.get("id")))
-    return client
 
 
 def test_logins_and_bundles_need_few_round_trips(postgres, nodes):

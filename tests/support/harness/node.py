@@ -201,11 +201,11 @@ class Node(Endpoint):
 
 
 class Cluster:
-    """Three nodes that are one server, below `directory`. They run inside of a `with` block."""
+    """One server below `directory`, whose first three nodes are the replicas. It runs inside of a `with` block."""
 
-    def __init__(self, directory: str | pathlib.Path, config: str = "") -> None:
+    def __init__(self, directory: str | pathlib.Path, config: str = "", size: int = 3) -> None:
         directory = pathlib.Path(directory)
-        addresses, peers = {f"node-{number}": free_address() for number in range(3)}, directory / "peers"
+        addresses, peers = {f"node-{number}": free_address() for number in range(size)}, directory / "peers"
         command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *addresses]
         subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
         self.nodes = [Node(directory / name, config, address=address) for name, address in addresses.items()]
@@ -214,11 +214,13 @@ class Cluster:
             node.settings["cluster"] = {
                 "enabled": True,
                 "listen": f"{node.address}:{CLUSTER_PORT}",
-                "initial": [f"{founder}={address}:{CLUSTER_PORT}" for founder, address in addresses.items()],
+                "initial": [f"{founder}={address}:{CLUSTER_PORT}" for founder, address in addresses.items()][:3],
                 "ca": f"{peers}/ca.pem",
                 "certificate": f"{peers / name}.pem",
                 "key": f"{peers / name}.key",
             }
+            if node in self.nodes[3:]:
+                node.settings["cluster"]["advertise"] = f"{node.address}:{CLUSTER_PORT}"
             node.configure()
 
     def start(self) -> None:

@@ -128,7 +128,7 @@ fn list_event(list: Option<Element>) -> Event {
     Event::Published { id: CURRENT.to_owned(), payload: list, publisher: None }
 }
 
-/// The notification with the list, for a client that has come online and wants it (XEP-0163 §4.3.4). `position` is read before.
+/// The notification with the list, for a client that has come online and wants it (XEP-0163 §4.3.4).
 pub(super) async fn last_list(node: &NodeContext, client: &FullJid) -> Result<Option<Stanza>, StorageError> {
     let owner = client.to_bare();
     let position = store::position(node, &owner).await?;

@@ -4,6 +4,7 @@ mod component;
 mod contacts;
 mod cut_off;
 mod devices;
+mod expiry;
 mod gaps;
 mod handled;
 mod lease;

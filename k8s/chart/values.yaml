@@ -121,6 +121,7 @@ podDisruptionBudget:
 # A HorizontalPodAutoscaler. It needs the metrics server.
 autoscaling:
   enabled: false
+  # At least the replica count, which is 3 unless you raise it with `althing cluster replicas`.
   minPods: 3
   maxPods: 9
   # In percent of the requested CPU.

@@ -1,5 +1,7 @@
 {{- if and .Values.autoscaling.enabled .Values.autoscaling.external }}
 {{- fail "set either autoscaling.enabled or autoscaling.external" }}
+{{- else if and .Values.autoscaling.enabled (lt (int .Values.autoscaling.maxPods) (int .Values.autoscaling.minPods)) }}
+{{- fail "autoscaling.maxPods must be at least autoscaling.minPods" }}
 {{- else if or .Values.autoscaling.enabled (include "althing.omitsReplicas" .) }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler

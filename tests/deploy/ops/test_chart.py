@@ -153,6 +153,7 @@ def test_schemas_hold(to_volume, upgraded, everything, with_components, version)
         ({"replicas": 5}, "replicas"),
         ({"initialPods": 1}, "initialPods"),
         ({"autoscaling": {"minPods": 2}}, "minPods"),
+        ({"autoscaling": {"enabled": True, "minPods": 5, "maxPods": 4}}, "at least autoscaling.minPods"),
         ({"autoscaling": {"enabled": True, "external": True}}, "either"),
         ({"serviceAccount": {"create": False}}, "needs serviceAccount.name"),
         ({"singleNode": True, "service": {"loadBalancerIP": "192.0.2.7"}}, "needs service.type=LoadBalancer"),

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-events bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients directory-test moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-events bench-postgres bench-peers bench-day bench-pods bench-age bench-floods bench-sleepers bench-soak tidy clients directory-test moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -239,6 +239,11 @@ bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest ho
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
+
+bench-pods: $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, SECONDS, USERS, CACHE
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/pods.py \
+		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
 bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, with a webhook and with filters (root); SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing

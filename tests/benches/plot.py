@@ -44,12 +44,14 @@ def line(points: list[tuple[int, int]], style: str) -> str:
     return f'<polyline points="{" ".join(f"{x},{y}" for x, y in points)}" fill="none" {style}/>'
 
 
-def panel(title: str, series: dict[str, dict[int, float]], styles: dict[str, str]) -> list[str]:
+def panel(
+    title: str, series: dict[str, dict[int, float]], styles: dict[str, str], x_title: str = "stored messages a second"
+) -> list[str]:
     rates = sorted({rate for points in series.values() for rate in points})
     levels = ticks([value for points in series.values() for value in points.values()])
     x, y = Axis(rates[0] / 1.2, rates[-1] * 1.2, LEFT, RIGHT), Axis(levels[0], levels[-1], BOTTOM, TOP)
     middle, grid = (LEFT + RIGHT) / 2, f'stroke="{GREY}" opacity=".3"'
-    parts = [text(middle, TOP - 14, title), text(middle, BOTTOM + 38, "stored messages a second")]
+    parts = [text(middle, TOP - 14, title), text(middle, BOTTOM + 38, x_title)]
     for rate in rates:
         at = x.pixel(rate)
         parts += [line([(at, TOP), (at, BOTTOM)], grid), text(at, BOTTOM + 18, f"{rate:,}")]

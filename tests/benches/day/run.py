@@ -24,20 +24,30 @@ SHOWN_ERRORS = 10
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--servers", nargs="+", choices=SETUPS, default=list(SETUPS), help="the servers")
+    parser.add_argument("--prepare", action="store_true", help="only fill the stores")
+    return parse_with_load(parser, users=10_000)
+
+
+def parse_with_load(parser: argparse.ArgumentParser, users: int) -> argparse.Namespace:
+    """Adds the options for the load and the directories, and parses the command line."""
     add = parser.add_argument
-    add("--servers", nargs="+", choices=SETUPS, default=list(SETUPS), help="the servers")
-    add("--users", type=int, default=10_000, help="active users")
+    add("--users", type=int, default=users, help="active users")
     add("--seconds", type=float, default=45, help="the measured time")
     add("--seed", type=int, default=1, help="selects who does what when")
     add("--cache", type=pathlib.Path, default=ROOT / "target/bench/day", help="the directory for the filled stores")
-    add("--output", type=pathlib.Path, default=ROOT / "target/bench", help="that for day.md, day.json and day.svg")
-    add("--prepare", action="store_true", help="only fill the stores")
+    add("--output", type=pathlib.Path, default=ROOT / "target/bench", help="the directory for the results")
     options = parser.parse_args()
     if options.users <= CONTACTS or options.users % ROOM_MEMBERS:
         parser.error(f"the users must be more than {CONTACTS}, and a multiple of {ROOM_MEMBERS}")
     if not 1 <= options.seconds <= EXPIRING_DAYS:
         parser.error(f"the seconds must be from 1 to {EXPIRING_DAYS}")
     return options
+
+
+def load_of(options: argparse.Namespace) -> Load:
+    rates = {action.name.lower(): rate for action, rate in PER_HOUR.items()}
+    return Load(options.users, options.seconds, options.seed, len(os.sched_getaffinity(0)), rates)
 
 
 def save(directory: pathlib.Path, name: str, result: Result) -> None:
@@ -59,8 +69,7 @@ def main() -> None:
     enter_lab(DATABASE_PACKAGES if any(SETUPS[name].has_database for name in options.servers) else {})
     # A collection would count as latency.
     gc.disable()
-    rates = {action.name.lower(): rate for action, rate in PER_HOUR.items()}
-    load = Load(options.users, options.seconds, options.seed, len(os.sched_getaffinity(0)), rates)
+    load = load_of(options)
     population, has_failed = Population(options.users), False
     for name in options.servers:
         report(SETUPS[name].title)

@@ -81,6 +81,14 @@ class Store:
                 print(lab.log_ends(), file=sys.stderr)
                 raise
 
+    def prepare_backup(self) -> pathlib.Path:
+        """The backup that fills each store of Althing."""
+        if not self._backup.exists():
+            self._backup.parent.mkdir(parents=True, exist_ok=True)
+            with BenchLab.open("certs") as lab, phase(f"writing {self._backup}"):
+                Althing(lab, None, self._population, 1, self._backup).write_backup()
+        return self._backup
+
     def prepare(self) -> None:
         """The folder gets its name when it is complete."""
         if self._folder.exists():
@@ -89,9 +97,8 @@ class Store:
         if partial.exists():
             shutil.rmtree(partial)
         partial.mkdir(parents=True)
-        if self._name != EJABBERD and not self._backup.exists():
-            with BenchLab.open("certs") as lab, phase(f"writing {self._backup}"):
-                Althing(lab, None, self._population, 1, self._backup).write_backup()
+        if self._name != EJABBERD:
+            self.prepare_backup()
         if SETUPS[self._name].nodes > 1:
             Store(self._cache, SINGLE, self._population).prepare()
         with BenchLab.open("certs") as lab, self.serve(lab) as subject, phase(f"filling {self._folder}"):

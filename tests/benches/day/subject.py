@@ -14,7 +14,7 @@ from sessions import PASSWORD
 from usage import cpu_s
 
 # A prepared cluster knows the addresses of its nodes, so they are fixed.
-ADDRESSES = ["127.0.2.1", "127.0.2.2", "127.0.2.3"]
+ADDRESSES = [f"127.0.2.{number}" for number in range(1, 10)]
 SALT, ITERATIONS = b"the same for all", 4096
 KEYS = scram_keys("sha1", PASSWORD, SALT, ITERATIONS)
 # A server is quiet if each node uses less than this share of a core.

@@ -414,6 +414,43 @@ cluster_tasks! {
         session: Bytes,
     } -> bool, since 1, Aside;
 
+    /// Attaches a connection of the sending node to a session, whose client resumes its stream (XEP-0198). The reply is the number
+    /// of the client's stanzas that are handled, or `None` if the sender has to use [`TakeStream`].
+    230 AttachStream {
+        /// The full JID of the session.
+        jid: FullJid,
+        /// Its bind index.
+        owner: BindIndex,
+        /// Identifies the relayed connection on both nodes.
+        id: u64,
+        /// The client's claim and its connection, in the server's own encoding.
+        request: Bytes,
+    } -> Option<u32>, since 6, InOrder;
+
+    /// Carries bytes of a relayed connection, in either direction. The reply is `false` if the connection has ended.
+    231 RelayBytes {
+        /// The connection.
+        id: u64,
+        /// The number of earlier bytes in this direction.
+        offset: u64,
+        /// The bytes, without TLS.
+        bytes: Bytes,
+    } -> bool, since 6, InOrder;
+
+    /// Grants credit for more [`RelayBytes`].
+    232 ConfirmRelay {
+        /// The connection.
+        id: u64,
+        /// The total of the bytes that the sending node has passed on.
+        offset: u64,
+    } -> (), since 6, InOrder;
+
+    /// Follows the sending node's last [`RelayBytes`].
+    233 EndRelay {
+        /// The connection.
+        id: u64,
+    } -> (), since 6, InOrder;
+
     /// Reads a piece of an uploaded file on the node's disk. The reply is `None` if the file is not there,
     /// and shorter than requested at its end.
     90 ReadUpload {

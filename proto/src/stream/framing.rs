@@ -1,13 +1,15 @@
 //! The ways to write a stream: as one XML document (RFC 6120 §4), as a WebSocket message for each element (RFC 7395 §3.3), or as
 //! elements for a BOSH session.
 
+use serde::{Deserialize, Serialize};
+
 use super::error::StreamError;
 use super::frames;
 use crate::ns;
 use crate::xml::writer::{write_attribute, write_element};
 
-/// The transport-specific form of a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The transport-specific form of a stream. Nodes exchange the positions of the variants, which therefore never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Framing {
     /// TCP, with or without TLS: all elements belong to one document.
     Tcp,

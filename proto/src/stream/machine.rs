@@ -32,6 +32,9 @@ pub const MAX_WAITING_BYTES: usize = 64 * 1024;
 /// wait, but defines no time.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A stream with a longer header cannot continue in another machine.
+pub(super) const MAX_OPENING_BYTES: usize = 4096;
+
 /// Number of random octets in a stream id. It must be unpredictable (RFC 6120 §4.7.3).
 const STREAM_ID_BYTES: usize = 16;
 
@@ -63,13 +66,15 @@ pub struct StreamMachine {
     /// Additional state for a WebSocket.
     pub(super) websocket: Option<Box<WebSocket>>,
     /// Bytes that have arrived while the machine waits for an answer.
-    waiting: Vec<u8>,
+    pub(super) waiting: Vec<u8>,
+    /// The bytes of the client's last header, until a resource is bound. Incomplete if longer than [`MAX_OPENING_BYTES`].
+    pub(super) opening: Vec<u8>,
     /// Whether the server's header was sent on the current stream. A restart begins a new stream.
-    header_sent: bool,
+    pub(super) header_sent: bool,
     /// Whether to skip whitespace before the next header. It belongs to the stream before the restart.
     padding: bool,
     pub(super) login_deadline: Timestamp,
-    lang: Option<String>,
+    pub(super) lang: Option<String>,
 }
 
 impl StreamMachine {
@@ -97,6 +102,7 @@ impl StreamMachine {
             framing,
             websocket: (framing == Framing::WebSocket).then(Box::default),
             waiting: Vec::new(),
+            opening: Vec::new(),
             header_sent: false,
             padding: false,
             login_deadline: now.after(config.login_timeout),
@@ -137,6 +143,9 @@ impl StreamMachine {
             Input::End => self.end(now, out),
         }
         self.read_waiting(out);
+        if self.is_established() {
+            self.opening = Vec::new();
+        }
         out.flush();
     }
 
@@ -264,7 +273,12 @@ impl StreamMachine {
                 input = input.get(blank..).unwrap_or_default();
                 self.padding = input.is_empty();
             }
-            match self.reader.next(&mut input) {
+            let offered = input;
+            let event = self.reader.next(&mut input);
+            if matches!(self.state, State::Header { .. }) && self.opening.len() <= MAX_OPENING_BYTES {
+                self.opening.extend_from_slice(&offered[..offered.len() - input.len()]);
+            }
+            match event {
                 Ok(None) => return,
                 Ok(Some(XmlEvent::Element(element))) if self.framing == Framing::Bosh => {
                     self.framed_element(element, input, out);
@@ -362,6 +376,7 @@ impl StreamMachine {
         let limits = if user.is_some() { self.config.limits_after } else { self.config.limits_before };
         self.reader = reader(self.framing(), limits);
         self.header_sent = false;
+        self.opening.clear();
         // No whitespace is skipped after the TLS handshake, because the first bytes already belong to the encrypted stream.
         self.padding = user.is_some();
         self.state = State::Header { user };

@@ -31,6 +31,7 @@ mod bind;
 mod bind2;
 pub mod component;
 mod config;
+mod continuation;
 mod deprecated;
 pub mod error;
 mod fast;
@@ -53,6 +54,7 @@ mod websocket;
 pub use action::Action;
 pub use bind::second_bind;
 pub use config::{AccountSource, BearerLogin, StreamConfig};
+pub use continuation::Continuation;
 #[allow(deprecated, reason = "the earlier name stays available")]
 pub use deprecated::Bar;
 pub use framing::Framing;

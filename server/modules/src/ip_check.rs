@@ -41,7 +41,7 @@ impl Module for IpCheck {
         }
         // A component has no session: it gets `service-unavailable`, as for an unknown request.
         let session = view.session.and_then(|session| view.node.sessions.get(session.index()));
-        match session.and_then(|session| session.connection) {
+        match session.and_then(|session| session.client()) {
             Some(connection) => Outcome::reply(packet.stanza.result(Some(address(&connection)))),
             None => Outcome::Pass,
         }

@@ -1,5 +1,6 @@
 //! One client connection from accept to close. This file has the login; `established` reads after it, and `writer` writes.
 
+pub mod attach;
 mod early_responses;
 mod established;
 mod portions;
@@ -15,6 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use minidom::Element;
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -33,7 +35,7 @@ use althing_engine::session::account_rates::AccountRates;
 use althing_engine::session::bans;
 use althing_engine::session::bind::bind;
 use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle};
-use althing_engine::session::outbox::Outbox;
+use althing_engine::session::outbox::{Attachment, Outbox};
 use althing_engine::session::pressure::Pressure;
 use althing_engine::session::resume;
 use althing_engine::session::workload::{LOGIN_WORK, Pace};
@@ -41,8 +43,10 @@ use althing_modules as modules;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, CredentialsReply, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
+    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, StreamMachine, TlsInfo,
+    Transport,
 };
 use althing_proto::time::Timestamp;
 
@@ -53,6 +57,7 @@ use super::socket::{Socket, close, prepare, read_with, skip_whitespace};
 use super::web::request::Client;
 use super::web::{Accepted, WebSocket};
 use super::{login, web};
+use attach::Destination;
 use established::{Established, advance};
 use portions::Portion;
 
@@ -84,12 +89,21 @@ pub(super) async fn serve_bosh(node: Arc<NodeContext>, pipe: Pipe, client: Clien
 }
 
 /// The result of a login: `None` if the stream has ended during it.
-type Opened = io::Result<Option<Box<Established>>>;
+type Opened = io::Result<Option<LoggedIn>>;
+
+/// A connection that has a session.
+enum LoggedIn {
+    /// It has started the session's actor.
+    Started(Box<Established>),
+    /// It is served beside an existing actor, and is open until this future completes.
+    Attached(LocalBoxFuture<'static, ()>),
+}
 
 /// Awaits the login, and then serves the session. The future of a login is large, so it is boxed and freed first.
 async fn serve_after(login: Pin<Box<impl Future<Output = Opened>>>, peer: IpAddr) {
     match login.await {
-        Ok(Some(established)) => established.run().await,
+        Ok(Some(LoggedIn::Started(established))) => established.run().await,
+        Ok(Some(LoggedIn::Attached(forwarding))) => forwarding.await,
         Ok(None) => {}
         Err(error) => debug!(%peer, %error, "connection lost"),
     }
@@ -120,6 +134,9 @@ struct Connection {
     preauth: Option<Box<modules::invitations::Preauth>>,
     began: Instant,
     outbox: Rc<Outbox>,
+    attachment: Attachment,
+    /// Set instead of `session` if a resumption has attached the connection to an existing actor.
+    destination: Option<Destination>,
     /// Set once a resource is bound.
     session: Option<Arc<SessionHandle>>,
     /// Whether the stream ended with its end tag or with an error. Otherwise it is unfinished (XEP-0198 §7).
@@ -135,6 +152,36 @@ struct Connection {
 }
 
 impl Connection {
+    fn new(
+        node: Arc<NodeContext>,
+        machine: StreamMachine,
+        socket: Socket,
+        attachment: Attachment,
+        Start { peer, port, began, by_address, .. }: Start,
+    ) -> Self {
+        Connection {
+            node,
+            machine,
+            socket,
+            peer,
+            port,
+            claimant: LoginUser::default(),
+            token: ConnectionToken::default(),
+            rights: Rights::default(),
+            preauth: None,
+            began,
+            outbox: Rc::clone(attachment.outbox()),
+            attachment,
+            destination: None,
+            session: None,
+            in_order: false,
+            early: VecDeque::new(),
+            early_bytes: 0,
+            kept: Vec::new(),
+            by_address,
+        }
+    }
+
     /// Serves a socket until a resource is bound.
     async fn open(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) -> Opened {
         let (mut began, mut opened) = (Instant::now(), node.now());
@@ -206,11 +253,11 @@ impl Connection {
         node: Arc<NodeContext>,
         socket: Socket,
         transport: Transport,
-        Start { peer, port, began, opened, by_address }: Start,
+        start: Start,
         first: Vec<u8>,
     ) -> Opened {
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
-        let machine = StreamMachine::new(node.login_config(), transport, seed, opened);
+        let machine = StreamMachine::new(node.login_config(), transport, seed, start.opened);
         let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
         let outbox = Rc::new(Outbox::new(
             node.bounds.outbox_bytes.clone(),
@@ -218,28 +265,13 @@ impl Connection {
             machine.framing(),
             node.metrics.presence_waiting(),
         ));
-        let early = VecDeque::new();
-        let mut connection = Connection {
-            node,
-            machine,
-            socket,
-            peer,
-            port,
-            claimant: LoginUser::default(),
-            token: ConnectionToken::default(),
-            rights: Rights::default(),
-            preauth: None,
-            began,
-            outbox,
-            session: None,
-            in_order: false,
-            early,
-            early_bytes: 0,
-            kept: Vec::new(),
-            by_address,
-        };
+        let mut connection = Connection::new(node, machine, socket, Attachment::new(&outbox), start);
         let turns = BurstThrottle::here(&connection.node.metrics.turns);
         let result = turns.each(connection.log_in(&first)).await;
+        if let Some(destination) = connection.destination.take() {
+            // Even after a failed write, so that the session processes the stanzas right behind the resumption.
+            return Ok(Some(LoggedIn::Attached(destination.forward(connection))));
+        }
         match connection.session.take() {
             Some(session) if result.is_ok() && connection.machine.is_established() => {
                 if let Socket::Bosh(pipe) = &connection.socket {
@@ -249,7 +281,7 @@ impl Connection {
                 if connection.node.is_banned(connection.peer) {
                     Box::pin(session.end(bans::end_reason())).await;
                 }
-                Ok(Some(Established::new(connection, session)))
+                Ok(Some(LoggedIn::Started(Established::new(connection, session))))
             }
             Some(session) => {
                 // Elements right after the bind are processed, even if the same read contained the end of the stream.
@@ -434,14 +466,7 @@ impl Connection {
                     login::failed(&self.node, self.peer, condition);
                 }
                 Action::Resume { user, previd, handled } => {
-                    let (claim, connection) = ((previd.as_str(), handled), Some(self.describe()));
-                    let resuming = resume::resume(&self.node, &user, claim, &self.outbox, connection);
-                    let resumed = self.watch_client(resuming).await;
-                    let result = resumed.map(|(session, handled)| {
-                        let jid = session.jid.clone();
-                        self.session = Some(session);
-                        Resumption { jid, handled }
-                    });
+                    let result = Box::pin(self.resume(&user, (previd.as_str(), handled))).await;
                     self.machine.handle(Input::Resumed(result), self.node.now(), &mut more);
                 }
                 Action::PreLogin(element) => {
@@ -465,6 +490,21 @@ impl Connection {
             actions.extend(more);
         }
         Ok(())
+    }
+
+    /// Resumes a stream (XEP-0198 §5): attaches the connection to its session, or else moves the session here.
+    async fn resume(&mut self, user: &BareJid, claim: (&str, Count)) -> Result<Resumption, ResumeError> {
+        let attached = self.watch_client(self.attach(user, claim)).await;
+        if let Some((destination, resumption)) = attached {
+            self.destination = Some(destination);
+            self.kept = self.machine.take_unread();
+            return Ok(resumption);
+        }
+        let moving = resume::resume(&self.node, user, claim, &self.outbox, Some(self.describe()));
+        let (session, handled) = self.watch_client(moving).await?;
+        let jid = session.jid.clone();
+        self.session = Some(session);
+        Ok(Resumption { jid, handled })
     }
 
     /// Runs a bind or a resumption, and lets it know if the client gives up. It cannot be cancelled, because it may have changed

@@ -8,6 +8,7 @@ pub mod listener;
 pub mod login;
 mod proxy65;
 mod proxy_protocol;
+pub mod relay;
 mod sasl2;
 pub mod servers;
 pub mod socket;
@@ -30,6 +31,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(web::proxy_hints::ProxyHints::default());
     context.add_state(web::ApiConnections::default());
     context.add_state(bosh::dispatch::Bosh::default());
+    context.add_state(relay::Relays::default());
     context.add_state(Connector(servers::outgoing::connect));
     Ok(())
 }

@@ -26,6 +26,11 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
+/// A byte stream that can move to another thread.
+pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> ByteStream for T {}
+
 /// A client's socket.
 pub enum Socket {
     /// Before STARTTLS, or if plaintext is allowed.
@@ -34,6 +39,8 @@ pub enum Socket {
     Tls(Box<TlsStream<TcpStream>>),
     /// The requests of a BOSH session.
     Bosh(Pipe),
+    /// A connection that another thread or node has accepted.
+    Attached(Box<dyn ByteStream>),
     /// While the TLS handshake owns the connection: any use is an error.
     Handshaking,
 }
@@ -44,9 +51,19 @@ impl Socket {
         let tcp = match self {
             Socket::Plain(tcp) => tcp,
             Socket::Tls(tls) => tls.get_ref().0,
-            Socket::Bosh(_) | Socket::Handshaking => return false,
+            Socket::Bosh(_) | Socket::Attached(_) | Socket::Handshaking => return false,
         };
         matches!(tcp.ready(Interest::READABLE).now_or_never(), Some(Ok(ready)) if ready.is_read_closed())
+    }
+
+    /// The stream inside, if it can move to another thread.
+    pub(super) fn into_stream(self) -> Option<Box<dyn ByteStream>> {
+        match self {
+            Socket::Plain(tcp) => Some(Box::new(tcp)),
+            Socket::Tls(tls) => Some(tls),
+            Socket::Attached(stream) => Some(stream),
+            Socket::Bosh(_) | Socket::Handshaking => None,
+        }
     }
 
     /// Whether TLS has negotiated HTTP/2 (RFC 9113 §3.2).
@@ -62,6 +79,7 @@ macro_rules! delegate {
             Socket::Plain(tcp) => Pin::new(tcp).$method($($argument),+),
             Socket::Tls(tls) => Pin::new(tls).$method($($argument),+),
             Socket::Bosh(pipe) => Pin::new(pipe).$method($($argument),+),
+            Socket::Attached(stream) => Pin::new(stream).$method($($argument),+),
             Socket::Handshaking => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     };

@@ -177,6 +177,7 @@ impl Node {
                 cluster::follow_standing(lease.clone(), pauses.clone(), move || log_serving(&node))
             });
             tasks.restarting("cluster_log", move |_| cluster::log_changes(changes.clone()));
+            tasks.restarting("relays", althing_net::relay::watch_peers);
             tasks.restarting("balance", move |node| {
                 cluster::balance::run(node, balance.clone(), moves.clone())
             });

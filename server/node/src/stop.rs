@@ -16,6 +16,7 @@ use althing_engine::routing::rooms::backlog;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::{EndReason, SessionHandle};
 use althing_engine::session::handoff::Handoff;
+use althing_net::relay::Relays;
 use althing_proto::stream::error::StreamCondition;
 
 /// A stopping node transfers its sessions in groups of this size, so the time for them grows with their number.
@@ -65,6 +66,7 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
 /// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
 /// `system-shutdown`.
 pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
+    context.state::<Relays>().close_clients(usize::MAX);
     // Those with a connection come first, because their users wait.
     let (mut sessions, sleeping) = context.sessions.connected_and_sleeping();
     sessions.extend(sleeping);
@@ -116,6 +118,9 @@ pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
         group
     });
     groups.for_each_concurrent(GROUPS_AT_ONCE, leave).await;
+    while context.state::<Relays>().close_clients(size) > 0 {
+        tokio::time::sleep(DRAIN_STEP_INTERVAL).await;
+    }
     stream::iter(sleeping.chunks(size)).for_each_concurrent(SLEEPING_GROUPS_AT_ONCE, leave).await;
 }
 
@@ -189,7 +194,7 @@ pub(super) async fn wait_for_sockets(context: &NodeContext) {
     let deadline = Instant::now() + Duration::from_secs(2);
     let servers = &context.state::<IncomingStreams>().connections;
     let open = || context.connections.open() + context.components().connections.open() + servers.open();
-    while open() > 0 && Instant::now() < deadline {
+    while open() + context.state::<Relays>().open() > 0 && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -44,6 +44,8 @@ use althing_engine::session::resume::hand_over;
 use althing_engine::session::{ending, handoff, node_loss, overview};
 use althing_modules::{figures_of_node, proxy65, rooms, upload};
 use althing_net::bosh::dispatch;
+use althing_net::connection::attach;
+use althing_net::relay::Relays;
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -335,6 +337,23 @@ impl NodeExecutor {
                 let to = (source.node, source.incarnation);
                 TaskReply::TakeStream(hand_over(node, to, &task).await)
             }
+            ClusterTask::AttachStream(task) => {
+                let malformed = |error| TaskRefusal::Malformed(format!("a relayed connection: {error}"));
+                let handled = attach::accept_relayed(node, source, task).map_err(malformed)?;
+                let reply = async move { Ok(TaskReply::AttachStream(handled.await.map(|count| count.0))) };
+                return Ok(Begun::Later(Box::pin(reply)));
+            }
+            ClusterTask::RelayBytes(task) => {
+                TaskReply::RelayBytes(node.state::<Relays>().receive(source, &task))
+            }
+            ClusterTask::ConfirmRelay(task) => {
+                node.state::<Relays>().confirm(source, &task);
+                TaskReply::ConfirmRelay(())
+            }
+            ClusterTask::EndRelay(task) => {
+                node.state::<Relays>().end(source, &task);
+                TaskReply::EndRelay(())
+            }
             ClusterTask::GiveStream(task) => TaskReply::GiveStream(handoff::take(node, task).await),
             ClusterTask::DescribeSession(task) => TaskReply::DescribeSession(describe(node, &task).await),
             ClusterTask::DescribeSessions(task) => {
@@ -475,6 +494,7 @@ fn bind_of(task: &ClusterTask) -> BindIndex {
         ClusterTask::EndRevokedSession(task) => task.owner,
         ClusterTask::EndTokenSession(task) => task.owner,
         ClusterTask::TakeStream(task) => task.owner,
+        ClusterTask::AttachStream(task) => task.owner,
         ClusterTask::GiveStream(task) => task.owner,
         ClusterTask::NotifyMessage(task) => task.owed.iter().copied().max().unwrap_or(BindIndex(0)),
         _ => BindIndex(0),
@@ -651,7 +671,7 @@ async fn describe(node: &NodeContext, task: &DescribeSession) -> Option<SessionI
         owner: session.index,
         since: session.since,
         priority: route.priority,
-        address: session.connection.map(|client| client.address.to_string()),
+        address: session.client().map(|client| client.address.to_string()),
         waiting: session.pressure().waiting() as u64,
     })
 }

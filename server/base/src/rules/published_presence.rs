@@ -194,9 +194,15 @@ impl PublishedPresence {
         self.fetches.load(Ordering::Acquire)
     }
 
-    /// The client has lost its connection. If the session is resumed, it gets a new value of this type.
+    /// The client has lost its connection.
     pub fn set_detached(&self) {
         self.detached.store(true, Ordering::Relaxed);
+        self.resuming.store(false, Ordering::Relaxed);
+    }
+
+    /// The client has resumed its stream on a new connection.
+    pub fn set_attached(&self) {
+        self.detached.store(false, Ordering::Relaxed);
     }
 
     /// Whether the session waits to be resumed (XEP-0198).

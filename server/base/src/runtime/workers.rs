@@ -64,6 +64,11 @@ impl Workers {
         self.least_loaded().is_some_and(|worker| worker.arbiter.spawn_fn(run))
     }
 
+    /// As [`spawn`](Self::spawn), on the thread that `key` selects. For lasting work that does not count as a connection.
+    pub fn spawn_by_key(&self, key: usize, run: impl FnOnce() + Send + 'static) -> bool {
+        self.0.get(key % self.0.len().max(1)).is_some_and(|worker| worker.arbiter.spawn_fn(run))
+    }
+
     /// The thread for the next connection.
     pub fn least_loaded(&self) -> Option<&Worker> {
         let counts = |worker: &Worker| {

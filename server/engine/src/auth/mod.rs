@@ -104,7 +104,7 @@ pub async fn set_password(
 /// # Errors
 /// The error of the store.
 pub async fn has_old_password(node: &NodeContext, session: &SessionHandle) -> Result<bool, StorageError> {
-    let Some(at_login) = session.connection.and_then(|connection| connection.grant?.stamp) else {
+    let Some(at_login) = session.client().and_then(|connection| connection.grant?.stamp) else {
         return Ok(false);
     };
     let account = node.storage.ask(GetAccount { user: session.jid.to_bare() }).await?;

@@ -2,6 +2,7 @@
 //!
 //! While a stanza of the session's own client waits for something, the actor continues to process its mailbox.
 
+pub mod attachment;
 pub mod background;
 pub mod client;
 mod filters;
@@ -83,7 +84,7 @@ pub struct Session {
     losses: u64,
     /// The device with tokens (XEP-0484) that the session belongs to.
     device: Option<DeviceId>,
-    /// The grant of the connection that has bound or resumed the session.
+    /// The grant of the connection that has started the actor.
     grant: Option<althing_storage::AccessGrant>,
     /// One permit for each running background job of the session's client. Created for the first job.
     background_jobs: Option<Arc<Semaphore>>,
@@ -211,6 +212,7 @@ impl Session {
         });
         let mut handle = SessionHandle::new(start, actor.clone(), pressure, shown);
         handle.rights = rights;
+        handle.address = Some(Box::new(actor.clone()));
         Arc::new(handle.with_counter(actor.recipient()))
     }
 

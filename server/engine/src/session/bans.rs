@@ -70,7 +70,7 @@ pub async fn reload(node: &NodeContext) -> Result<u64, StorageError> {
     // A session that is registered after this checks its address itself.
     let mut ended = 0;
     for session in node.sessions.all() {
-        if session.connection.is_some_and(|client| node.is_banned(client.address)) {
+        if session.client().is_some_and(|client| node.is_banned(client.address)) {
             ended += 1;
             tokio::spawn(async move { session.end(end_reason()).await });
         }

@@ -1,6 +1,7 @@
 //! The interface of a session for other parts of the node: its handle, the messages that its actor accepts, and the registry of
 //! this node's sessions.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -12,6 +13,7 @@ use actix::{Actor, Addr, Handler, MailboxError, Message, MessageResponse, Recipi
 use futures_util::future::BoxFuture;
 use minidom::Element;
 use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -77,8 +79,8 @@ impl<T> From<SendError<T>> for Refused {
     }
 }
 
-/// The connection of a client.
-#[derive(Debug, Clone, Copy)]
+/// The connection of a client. Nodes exchange this type, so it never changes.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ClientConnection {
     /// The address of the client.
     pub address: IpAddr,
@@ -165,7 +167,7 @@ pub struct SessionHandle {
     pub losses: u64,
     /// When the session began.
     pub since: Timestamp,
-    /// The connection of the client when the session began or was resumed.
+    /// The connection of the client when the actor started. [`client`](Self::client) returns the latest one.
     pub connection: Option<ClientConnection>,
     /// The device of its last connection. The session ends when this device is revoked.
     pub device: Option<DeviceId>,
@@ -176,6 +178,12 @@ pub struct SessionHandle {
     actor: Box<dyn SessionActor>,
     /// The same actor. Other crates implement [`SessionActor`], also through `Handler`s, so it cannot gain messages.
     counter: Option<Recipient<CountReceived>>,
+    /// The same actor, for messages whose types belong to a higher layer.
+    pub(super) address: Option<Box<dyn Any + Send + Sync>>,
+    /// The last connection that was attached to the running actor.
+    pub(super) attached: Mutex<Option<Box<ClientConnection>>>,
+    /// Locked for writing while a connection attaches. A transfer would mistake that for another transfer.
+    pub(super) attaching: tokio::sync::RwLock<()>,
     pressure: Arc<Pressure>,
     shown: Arc<PublishedPresence>,
     /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
@@ -222,6 +230,9 @@ impl SessionHandle {
             own_passwords: Mutex::default(),
             actor: Box::new(actor),
             counter: None,
+            address: None,
+            attached: Mutex::default(),
+            attaching: tokio::sync::RwLock::default(),
             pressure,
             shown,
             gate: RwLock::default(),
@@ -233,6 +244,12 @@ impl SessionHandle {
     pub(super) fn with_counter(mut self, counter: Recipient<CountReceived>) -> Self {
         self.counter = Some(counter);
         self
+    }
+
+    /// The client's latest connection, which may be closed or on another node.
+    #[must_use]
+    pub fn client(&self) -> Option<ClientConnection> {
+        self.attached.lock().as_deref().copied().or(self.connection)
     }
 
     /// The amount of data that waits for the session.
@@ -458,6 +475,7 @@ impl SessionHandle {
         claim: Claim,
         to: (NodeId, Incarnation),
     ) -> Result<TransferredSession, TransferError> {
+        let _turn = self.attaching.read().await;
         self.prepare(Prepare::Resumed(claim), to, None).await
     }
 
@@ -472,6 +490,21 @@ impl SessionHandle {
         given: oneshot::Receiver<()>,
         stored: Instant,
     ) -> Result<TransferredSession, TransferError> {
+        let _turn = self.attaching.read().await;
+        self.prepare(Prepare::Stopping(stored), to, Some(given)).await
+    }
+
+    /// As [`give`](Self::give), unless the client is connected or resuming.
+    pub(super) async fn give_if_away(
+        &self,
+        to: (NodeId, Incarnation),
+        given: oneshot::Receiver<()>,
+        stored: Instant,
+    ) -> Result<TransferredSession, TransferError> {
+        let _turn = self.attaching.read().await;
+        if !self.shown.is_client_away() {
+            return Err(TransferError::Unknown);
+        }
         self.prepare(Prepare::Stopping(stored), to, Some(given)).await
     }
 

@@ -1,4 +1,4 @@
-//! Transfers sessions to other nodes when this node stops (XEP-0198 §5), and ends routes whose session was lost.
+//! Transfers sessions to other nodes when this node stops or has too many (XEP-0198 §5), and ends routes whose session was lost.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info, warn};
 
 use althing_cluster::link::LinkError;
+use althing_cluster::link::hello::VERSION_MAX;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::table::is_session;
 use althing_cluster::routes::{BindIndex, NodeState};
@@ -24,7 +25,7 @@ use althing_proto::stream::error::StreamCondition;
 
 use super::actor::Session;
 use super::ending;
-use super::outbox::Outbox;
+use super::outbox::{Attachment, Outbox};
 use crate::core::context::NodeContext;
 use crate::session::handle::{EndReason, SessionHandle, Work};
 use crate::session::pressure::Pressure;
@@ -96,6 +97,23 @@ impl Handoff {
     }
 }
 
+/// Transfers a disconnected session for balance. If `to` refuses it, it returns to this node. Returns whether it has left.
+pub async fn move_sleeper(node: Arc<NodeContext>, session: Arc<SessionHandle>, to: Target) -> bool {
+    // The transfer is completed even if the caller stops waiting, so that no session is left in between.
+    let moved = tokio::spawn(async move {
+        if !session.can_move().await {
+            return false;
+        }
+        let (_given, closes) = oneshot::channel();
+        let Ok(handed) = session.give_if_away(to, closes, Instant::now() + STORE_TIMEOUT).await else {
+            return false;
+        };
+        let own = (node.node_id, node.links.incarnation());
+        place(&node, &session.jid, handed, to, vec![own].into_iter()).await == Some(to)
+    });
+    moved.await.unwrap_or(false)
+}
+
 async fn give(
     node: Arc<NodeContext>,
     session: Arc<SessionHandle>,
@@ -103,17 +121,31 @@ async fn give(
     stored: Instant,
 ) -> bool {
     let mut targets = targets.into_iter();
-    let Some(mut asked) = targets.next() else { return false };
+    let Some(asked) = targets.next() else { return false };
     let (given, closes) = oneshot::channel();
-    let mut handed = match session.give(asked, closes, stored).await {
+    let handed = match session.give(asked, closes, stored).await {
         Ok(handed) => handed,
         Err(why) => {
             debug!(jid = %session.jid, reason = ?why, "a session stays");
             return false;
         }
     };
+    place(&node, &session.jid, handed, asked, targets).await;
+    // The old connection may already be closed.
+    let _ = given.send(());
+    true
+}
+
+/// Offers a session to `asked`, which its route names, and then to `targets`. Returns the node that has it; without one, it ends.
+async fn place(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    mut handed: TransferredSession,
+    mut asked: Target,
+    mut targets: std::vec::IntoIter<Target>,
+) -> Option<Target> {
     let taken = loop {
-        match send(&node, &session.jid, asked, &handed).await {
+        match send(node, jid, asked, &handed).await {
             Answer::Taken => break true,
             // The other node may have the session. If not, it finds the route without a session and ends it ([`Orphans`]).
             Answer::Unknown => break true,
@@ -121,17 +153,15 @@ async fn give(
             Answer::Refused => {}
         }
         let Some(next) = targets.next() else { break false };
-        match node.routes.move_to(&session.jid, handed.index, next).await {
+        match node.routes.move_to(jid, handed.index, next).await {
             Ok(index) => (handed.index, asked) = (index, next),
             Err(_) => break false,
         }
     };
     if !taken {
-        lost(&node, session.jid.clone(), handed).await;
+        lost(node, jid.clone(), handed).await;
     }
-    // The old connection may already be closed.
-    let _ = given.send(());
-    true
+    taken.then_some(asked)
 }
 
 /// How another node has answered a transfer.
@@ -143,7 +173,8 @@ enum Answer {
 }
 
 async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &TransferredSession) -> Answer {
-    let bytes = match handed.encode(node.links.spoken_by(to.0)) {
+    let version = if to.0 == node.node_id { VERSION_MAX } else { node.links.spoken_by(to.0) };
+    let bytes = match handed.encode(version) {
         Ok(bytes) => bytes,
         Err(error) => {
             warn!(%jid, %error, "a session cannot be sent");
@@ -193,8 +224,10 @@ pub(crate) async fn on_an_arbiter<F: Future<Output = ()> + 'static>(
     run: impl FnOnce() -> F + Send + 'static,
 ) -> bool {
     let (finished, done) = oneshot::channel();
+    // A session stays on its thread, so those that arrive together must not all get the one with the fewest connections.
+    let key = node.random::<2>().map_or(0, u16::from_le_bytes);
     let spawned = node.workers.get().is_some_and(|workers| {
-        workers.spawn(move || {
+        workers.spawn_by_key(usize::from(key), move || {
             actix_rt::spawn(async move {
                 run().await;
                 // The caller may have stopped waiting.
@@ -212,7 +245,7 @@ pub(crate) fn outbox(node: &NodeContext) -> Rc<Outbox> {
     Rc::new(Outbox::new(node.bounds.outbox_bytes.clone(), pressure, Framing::Tcp, waiting))
 }
 
-/// Accepts a session from a node that stops. It waits here until its client resumes it. Returns `false` if this is not possible.
+/// Accepts a session from another node. It waits here until its client resumes it. Returns `false` if this is not possible.
 pub async fn take(node: &Arc<NodeContext>, task: GiveStream) -> bool {
     if *node.stopping.borrow() || !node.lease.holds() {
         return false;
@@ -233,6 +266,8 @@ pub async fn take(node: &Arc<NodeContext>, task: GiveStream) -> bool {
 /// Starts the session without a connection.
 async fn wait(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession) {
     let outbox = outbox(node);
+    // A client must not attach before the `detach` below.
+    let _attachment = Attachment::new(&outbox);
     debug!(%jid, member = node.links.name(handed.from), "session taken");
     let session = Session::resume(node, jid, handed, &outbox, None);
     outbox.detach(Bytes::new());

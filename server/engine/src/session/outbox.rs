@@ -8,6 +8,7 @@
 //! Other stanzas whose senders do not wait for the client, such as responses and those of a gateway, are a *burst*. They raise the
 //! limit until the client has caught up.
 
+mod attachment;
 mod carbon_copies;
 mod queue;
 mod sent_stanzas;
@@ -35,6 +36,7 @@ use crate::core::context::{Bound, NodeContext};
 use crate::routing::messages::inbox_acks::InboxAcks;
 use crate::session::pressure::{BURST_FACTOR, Pressure};
 use crate::session::stream_management::handover::UnacknowledgedStanza;
+pub use attachment::Attachment;
 pub use carbon_copies::MAX_COPIES;
 use carbon_copies::{CarbonCopies, CopyState};
 use queue::Queue;
@@ -127,6 +129,10 @@ pub struct Outbox {
     ended: Notify,
     /// Wakes the task that reads from the socket, when nothing more is written without an acknowledgement.
     stalled: Notify,
+    /// Whether an [`Attachment`] exists.
+    is_attached: Cell<bool>,
+    /// Wakes the next connection when it is dropped.
+    released: Notify,
 }
 
 /// The limit of the queue would be exceeded.
@@ -162,6 +168,8 @@ impl Outbox {
             filled: Arc::default(),
             ended: Notify::new(),
             stalled: Notify::new(),
+            is_attached: Cell::new(false),
+            released: Notify::new(),
         }
     }
 

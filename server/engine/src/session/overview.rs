@@ -147,7 +147,7 @@ fn select(table: &RouteTable, selection: &Selection, most: usize) -> Vec<(FullJi
 pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
     let describe = |index: &BindIndex| {
         let session = node.sessions.get(*index)?;
-        let connection = session.connection.filter(|_| !session.shown().is_detached());
+        let connection = session.client().filter(|_| !session.shown().is_detached());
         Some(SessionDetails {
             owner: session.index,
             since: session.since,
@@ -229,7 +229,7 @@ pub fn presences_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<(BindIn
 #[must_use]
 pub fn find_bosh_here(node: &NodeContext, mut sessions: Vec<BindIndex>) -> Vec<BindIndex> {
     sessions.retain(|index| {
-        let connection = node.sessions.get(*index).and_then(|session| session.connection);
+        let connection = node.sessions.get(*index).and_then(|session| session.client());
         connection.is_some_and(|client| client.framing == Framing::Bosh)
     });
     sessions

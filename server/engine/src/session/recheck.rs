@@ -47,7 +47,7 @@ pub(crate) fn is_revoked<'a>(
 
 /// A new generation ends only the sessions of login tokens, because others can survive a password change.
 fn may_continue(session: &SessionHandle, access: &Access) -> bool {
-    let grant = match session.connection.and_then(|connection| connection.grant) {
+    let grant = match session.client().and_then(|connection| connection.grant) {
         Some(grant) if session.rights.is_of_token() || grant.identity.id != access.identity.id => grant,
         _ => access.grant(),
     };

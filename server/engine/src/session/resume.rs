@@ -1,4 +1,4 @@
-//! Resumption of a stream (XEP-0198 §5): moves the session to the new connection, from this node or another one.
+//! Resumption of a stream (XEP-0198 §5): finds the session to attach the new connection to, or moves the session to it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use althing_base::runtime::wait;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{StreamTaken, TakeStream, TaskReply};
+use althing_cluster::task::{StreamTaken, TakeStream, TaskKind, TaskReply};
 use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
@@ -46,7 +46,48 @@ const MAX_SESSION_BYTES: usize = Lane::Tasks.max_body() - 64;
 
 const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 
-/// Resumes the stream `previd`, for a client that has handled `handled` stanzas. Returns the session, and how many stanzas of the
+/// Whether resumptions leave sessions on their nodes. Older nodes cannot attach, and rely on moves for their balance.
+#[must_use]
+pub fn attaches(node: &NodeContext) -> bool {
+    node.links.spoken() >= TaskKind::AttachStream.since()
+}
+
+/// A session that a connection may try to attach to.
+#[derive(Debug)]
+pub struct Claimed {
+    /// The full JID.
+    pub jid: FullJid,
+    /// Its route.
+    pub route: Route,
+    /// The client's proof, which the session checks.
+    pub claim: Claim,
+}
+
+/// Finds the session of the stream `previd`, and confirms that the login was not revoked. After `None`, [`resume`] decides.
+pub async fn locate(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    (previd, handled): (&str, Count),
+    outbox: &Outbox,
+    connection: ClientConnection,
+) -> Option<Claimed> {
+    if node.config().limits.resume_s == 0 || !attaches(node) || !node.lease.holds() || *node.stopping.borrow()
+    {
+        return None;
+    }
+    let jid = session_of(previd, user).filter(|jid| node.routes.locate(jid).is_some())?;
+    let _permit = node.admission().enter().await.ok()?;
+    if is_futile(node, outbox) || recheck::is_revoked(node, user, Some(connection)).await != Ok(false) {
+        return None;
+    }
+    Some(Claimed {
+        route: node.routes.locate(&jid)?,
+        claim: Claim { hash: hash(previd, &jid), handled },
+        jid,
+    })
+}
+
+/// Resumes the stream `previd` by moving its session, for a client that has handled `handled` stanzas. Returns the session, and how many stanzas of the
 /// client are handled.
 ///
 /// # Errors

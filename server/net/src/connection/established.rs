@@ -26,7 +26,7 @@ use althing_engine::core::pipeline::Effects;
 use althing_engine::routing;
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
-use althing_engine::session::outbox::{MIN_BYTES_PER_TIMEOUT, Outbox};
+use althing_engine::session::outbox::{Attachment, MIN_BYTES_PER_TIMEOUT, Outbox};
 use althing_proto::stream::{Action, Input, StreamMachine};
 
 use super::early_responses::EarlyResponses;
@@ -59,6 +59,7 @@ pub(super) struct Established {
     reader: ReadHalf<Socket>,
     writer: JoinHandle<()>,
     outbox: Rc<Outbox>,
+    attachment: Option<Attachment>,
     peer: IpAddr,
     silence: Silence,
     /// Elements that the session has not got yet.
@@ -82,6 +83,7 @@ impl Established {
             socket,
             peer,
             outbox,
+            attachment,
             early,
             early_bytes,
             in_order,
@@ -104,6 +106,7 @@ impl Established {
             reader,
             writer,
             outbox,
+            attachment: Some(attachment),
             peer,
             silence,
             elements: early,
@@ -386,6 +389,7 @@ impl Established {
         }
         // The writer ends by itself: all its waits are limited.
         let _ = (&mut self.writer).await;
+        drop(self.attachment.take());
         linger(&mut self.reader).await;
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A node cannot choose where a client connects. If it has too many sessions, it closes the connections of idle clients that can
 //! resume their streams (XEP-0198), and the load balancer or DNS chooses again. The route table shows where they went.
+//! Disconnected sessions move first, because no client notices that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,12 @@ use althing_cluster::routes::{BindIndex, NodeState};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::FullJid;
 
+use super::sleeper_balance::{LIMIT_PERCENT, MIN_SESSIONS, SEARCH_INTERVAL, START_DELAY, SleeperMover};
+
 /// Interval between two decisions.
 const DECISION_INTERVAL: Duration = Duration::from_secs(1);
-/// A node closes connections if it has more sessions than this, in percent of the mean.
-const LIMIT_PERCENT: usize = 120;
-/// A node with at most this number of sessions closes none: they cost too little.
-const MIN_SESSIONS: usize = 100;
 /// In each tick, one connection is closed for this number of sessions: 0.5 %.
 const SESSIONS_PER_CLOSE: usize = 200;
-/// How long a node has too many sessions before it begins. The load balancer has to notice a new node first.
-const START_DELAY: Duration = Duration::from_secs(10);
 /// The number of clients by which the success is judged.
 const SAMPLE: usize = 10;
 /// A client that has not resumed its stream after this time counts as one that has stayed.
@@ -34,8 +31,6 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first and the longest pause after clients have stayed. Each pause is twice as long as the one before.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const MAX_PAUSE: Duration = Duration::from_secs(3_600);
-/// Minimum interval between two searches for idle sessions, which read all sessions.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often in a tick further sessions are asked, if some have kept their connections.
 const MAX_ROUNDS: usize = 20;
 
@@ -130,7 +125,7 @@ struct Closed {
 /// Closes connections, and follows their clients.
 struct Closer {
     node: Arc<NodeContext>,
-    /// Idle sessions that were not asked yet. The last one has had its connection longest.
+    /// Idle sessions that were not asked yet. The last one has been on this node longest.
     candidates: Vec<BindIndex>,
     next_search: Instant,
     pending: Vec<Closed>,
@@ -146,7 +141,7 @@ impl Closer {
                 (!session.shown().is_detached() && !session.shown().is_used(time)).then_some(session.index)
             });
             self.candidates = idle.await;
-            // A resumption raises the bind index, so a client that came back is the last to be closed again.
+            // A move raises the bind index, so a client that came back is the last to be closed again.
             self.candidates.reverse();
         }
         let mut count = 0;
@@ -198,6 +193,7 @@ pub(crate) async fn run(node: Arc<NodeContext>, cluster: Arc<Cluster>, metrics: 
     let (mut balance, mut is_closing) = (Balance::default(), false);
     let mut closer =
         Closer { node, candidates: Vec::new(), next_search: Instant::now(), pending: Vec::new() };
+    let mut sleepers = SleeperMover::default();
     let mut ticks = tokio::time::interval(DECISION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -211,6 +207,12 @@ pub(crate) async fn run(node: Arc<NodeContext>, cluster: Arc<Cluster>, metrics: 
         if balance.record(outcomes, now) {
             let reason = "the load balancer sends them to the same node, or they do not resume their streams";
             warn!(reason, "clients do not move to other nodes: balancing pauses");
+        }
+        let resuming = closer.pending.iter().map(|closed| closed.index).collect();
+        let moved = sleepers.move_some(&closer.node, &resuming, now).await;
+        metrics.balance_moved(moved);
+        if moved > 0 {
+            continue;
         }
         let load = load(&cluster);
         let closed = closer.close(balance.decide(load, closer.pending.len(), now), now).await;

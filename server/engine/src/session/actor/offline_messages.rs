@@ -107,6 +107,7 @@ impl Session {
         let takes = self.receives_pending_messages();
         if takes && !self.outbox.is_open() {
             // Pending messages are read when the client is connected again. Newer ones wait behind them until then.
+            self.draining.again = true;
             return;
         }
         if !takes {
@@ -371,6 +372,23 @@ impl Session {
         self.draining.recent = RecentIds::new(recent, Instant::now());
         self.schedule_drain();
         self.request_drain();
+    }
+
+    /// Whether a pass over the pending messages has begun and not ended. It cannot end without a connection.
+    pub(super) fn is_paging(&self) -> bool {
+        self.draining.under_way
+    }
+
+    /// Continues on a new connection. Usually all messages are in the outbox, and the store is not asked.
+    pub(super) fn resume_draining(&mut self, ctx: &mut Context<Self>) {
+        self.draining.alone = true;
+        self.draining.room = InboxQuota::default();
+        // A pass also records that the device is still in use.
+        if self.draining.due || self.draining.again || self.device().is_some() {
+            self.schedule_drain();
+            self.drain(ctx);
+        }
+        self.send_ready(ctx);
     }
 
     /// Whether the session has received this message before.

@@ -197,7 +197,7 @@ impl Session {
     }
 
     /// Whether new messages stay in the store until the client reconnects.
-    fn leaves_messages_in_store(&self) -> bool {
+    pub(super) fn leaves_messages_in_store(&self) -> bool {
         !self.outbox.is_open() && (self.is_draining() || self.outbox.is_crowded())
     }
 

@@ -1,4 +1,4 @@
-//! Sessions without a connection, and their transfer to the connection that resumes the stream (XEP-0198 §5).
+//! Sessions without a connection, and their transfer: in a drain, for balance, or if a resumption (XEP-0198 §5) cannot attach.
 //!
 //! The session continues in a new actor. The old actor first processes its mailbox up to [`HandOver`]. Then it transfers the
 //! route and its state, and forwards all stanzas that arrive later.
@@ -48,15 +48,16 @@ use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
 use crate::session::state::SessionState;
 use crate::session::state::occupants::KnownOccupants;
+use crate::session::stream_management::acknowledgements::ReceivedStanzas;
 use crate::session::stream_management::handover::{
-    Carried, SleepFields, Ticket, TransferError, TransferredSession,
+    Carried, Claim, SleepFields, Ticket, TransferError, TransferredSession,
 };
 use crate::session::stream_management::stream_records;
 use crate::session::stream_management::stream_records::Records;
 
 /// How long a transfer waits until all stanzas of the client are handled and stored. After that, the client gets a lower number
 /// and sends the others again.
-const HANDLED_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDLED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same, if the node stops and the common deadline of all its sessions has passed: then the store does not answer.
 const HANDLED_TIMEOUT_AT_STOP: Duration = Duration::from_millis(100);
@@ -79,10 +80,12 @@ pub(super) struct Resumption {
     pub(super) ticket: Option<Ticket>,
     /// Set while the session has no connection, to count it.
     waiting: Option<Detached>,
-    /// Whether a transfer has begun. Stanzas from the old connection are no longer counted.
+    /// Whether a transfer or an attachment has begun. Stanzas from the old connection are no longer counted.
     pub(super) handing: bool,
     /// Whether the route and the state were given away. The session continues in another actor, unless the transfer fails.
     pub(super) moved: bool,
+    /// Whether the connection was closed for balance, so the session follows its client to another node.
+    pub(super) follows_client: bool,
     /// The state of the session's previous actor, until this one has loaded the account's data.
     carried: Option<Box<TransferredSession>>,
     /// When the session started, if that was in another actor.
@@ -264,6 +267,13 @@ impl Session {
         self.shown.set_detached();
         self.resumption.waiting = Some(Detached::new(self.node.metrics.streams.detached()));
         self.sleep.begin(waited_elsewhere);
+    }
+
+    pub(super) fn mark_attached(&mut self, ctx: &mut Context<Self>) {
+        self.shown.set_attached();
+        self.resumption.waiting = None;
+        self.sleep.end(ctx);
+        self.node.sleepers().set_held(self.outbox.pressure(), 0, 0);
     }
 
     fn announce_waiting(&self, message: Option<&Stanza>) {
@@ -486,6 +496,7 @@ impl Handler<CloseIfIdle> for Session {
         if ticket.is_some() {
             // Without a stream error or a closing tag: after these, many clients do not try to resume.
             self.detach(ctx);
+            self.resumption.follows_client = true;
             self.wait_for_client(ctx);
         }
         ticket.is_some()
@@ -500,40 +511,30 @@ impl Handler<CanMove> for Session {
     }
 }
 
-impl Handler<Prepare> for Session {
-    type Result = ResponseActFuture<Self, Result<(), TransferError>>;
-
-    fn handle(&mut self, prepare: Prepare, ctx: &mut Self::Context) -> Self::Result {
-        let claim = match prepare {
-            Prepare::Resumed(claim) => Some(claim),
-            Prepare::Stopping(_) => None,
-        };
-        let refuse = |why| Box::pin(std::future::ready(Err(why)).into_actor(self)) as Self::Result;
+impl Session {
+    /// Stops counting the stanzas of the current connection, and closes it if a client claims the stream. Returns the counter.
+    pub(super) fn interrupt_stream(
+        &mut self,
+        claim: Option<Claim>,
+        ctx: &mut Context<Self>,
+    ) -> Result<Arc<ReceivedStanzas>, TransferError> {
         if !self.node.lease.holds() {
-            return refuse(TransferError::Unavailable);
+            return Err(TransferError::Unavailable);
         }
         let is_over = self.over().is_some();
-        let refuse = |why| Box::pin(std::future::ready(Err(why)).into_actor(self)) as Self::Result;
         let known = self.resumption.ticket;
         let known = known.filter(|ticket| claim.is_none_or(|claim| claim.hash == ticket.hash));
         let (Some(ticket), Some(received)) = (known, self.received.clone()) else {
-            return refuse(TransferError::Unknown);
+            return Err(TransferError::Unknown);
         };
         match (self.resumption.handing, is_over && !self.resumption.moved) {
-            (_, true) => return refuse(TransferError::Unknown),
-            (true, false) => return refuse(TransferError::Moving),
+            (_, true) => return Err(TransferError::Unknown),
+            (true, false) => return Err(TransferError::Moving),
             (false, false) => {}
-        }
-        let (mut handled_timeout, mut delivery_timeout) = (HANDLED_TIMEOUT, DELIVERED_TIMEOUT);
-        if let Prepare::Stopping(stored) = prepare {
-            handled_timeout = stored.saturating_duration_since(Instant::now()).max(HANDLED_TIMEOUT_AT_STOP);
         }
         if let Some(claim) = claim {
             // §5: `h` counts like an `<a/>`.
-            if let Err(too_high) = self.outbox.acknowledged(claim.handled) {
-                return refuse(TransferError::TooHigh(too_high));
-            }
-            self.shown.set_resuming();
+            self.outbox.acknowledged(claim.handled).map_err(TransferError::TooHigh)?;
             if self.outbox.is_open() {
                 // §5: the old stream is closed if it still seems to be open.
                 let error = StreamError::new(StreamCondition::Conflict, "the stream is resumed elsewhere");
@@ -545,18 +546,39 @@ impl Handler<Prepare> for Session {
                 self.outbox.detach(Bytes::new());
                 self.mark_detached(Duration::ZERO);
             }
+            self.shown.set_resuming();
             if !self.outbox.can_resend() {
                 info!(jid = %self.state.jid(), "resumption refused: the client's count is behind the resend buffer");
                 // The client will bind again, and its new session needs the pending messages of this one.
                 self.resumption.handing = true;
                 self.expire_after(Duration::ZERO, ctx);
-                return Box::pin(std::future::ready(Err(TransferError::Moving)).into_actor(self));
+                return Err(TransferError::Moving);
             }
             // Ends the session if the client does not complete the resumption.
             self.expire_after(Duration::from_secs(ticket.seconds).max(HANDLED_TIMEOUT * 2), ctx);
-            delivery_timeout = self.node.config().cluster.close() + DELIVERED_TIMEOUT;
         }
         self.resumption.handing = true;
+        Ok(received)
+    }
+}
+
+impl Handler<Prepare> for Session {
+    type Result = ResponseActFuture<Self, Result<(), TransferError>>;
+
+    fn handle(&mut self, prepare: Prepare, ctx: &mut Self::Context) -> Self::Result {
+        let (claim, handled_timeout, delivery_timeout) = match prepare {
+            Prepare::Resumed(claim) => {
+                (Some(claim), HANDLED_TIMEOUT, self.node.config().cluster.close() + DELIVERED_TIMEOUT)
+            }
+            Prepare::Stopping(stored) => {
+                let left = stored.saturating_duration_since(Instant::now());
+                (None, left.max(HANDLED_TIMEOUT_AT_STOP), DELIVERED_TIMEOUT)
+            }
+        };
+        let received = match self.interrupt_stream(claim, ctx) {
+            Ok(received) => received,
+            Err(why) => return Box::pin(std::future::ready(Err(why)).into_actor(self)),
+        };
         let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
         let safe = async move {
             if timeout(handled_timeout, received.all_recorded()).await.is_err() {

@@ -43,7 +43,8 @@ impl Session {
         if has_others && !std::mem::replace(&mut self.sleep.is_share_due, true) {
             ctx.run_later(SHARE_DELAY, |session, _| {
                 session.sleep.is_share_due = false;
-                if session.over().is_none() && !session.resumption.handing {
+                if session.over().is_none() && session.resumption.is_detached() && !session.resumption.handing
+                {
                     waiting_messages::notify_available_now(&session.node, session.state.account());
                 }
             });

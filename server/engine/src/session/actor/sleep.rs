@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -24,6 +24,7 @@ pub(super) struct Sleep {
     since: Option<(Instant, Duration)>,
     /// The number of the current timer. An older one has no effect.
     timer: u64,
+    alarm: Option<SpawnHandle>,
     /// Whether the device was woken before its time.
     is_woken: bool,
     /// Whether a timer is running that offers pending chats to the other sessions.
@@ -34,6 +35,20 @@ impl Sleep {
     /// Begins the wait, unless it has begun. It has lasted for `elsewhere` on other nodes.
     pub(super) fn begin(&mut self, elsewhere: Duration) {
         self.since.get_or_insert_with(|| (Instant::now(), elsewhere));
+    }
+
+    /// Ends the wait, because the client is back.
+    pub(super) fn end(&mut self, ctx: &mut Context<Session>) {
+        (self.since, self.is_woken) = (None, false);
+        self.cancel_timer(ctx);
+    }
+
+    /// Without this, each resumption would leave timers in the actor.
+    fn cancel_timer(&mut self, ctx: &mut Context<Session>) {
+        self.timer += 1;
+        if let Some(alarm) = self.alarm.take() {
+            ctx.cancel_future(alarm);
+        }
     }
 
     /// How long the session has been without a connection. `None` if it has one.
@@ -67,13 +82,14 @@ impl Session {
         ctx: &mut Context<Self>,
         then: fn(&mut Self, &mut Context<Self>),
     ) {
-        self.sleep.timer += 1;
+        self.sleep.cancel_timer(ctx);
         let timer = self.sleep.timer;
-        ctx.run_later(delay, move |session, ctx| {
+        self.sleep.alarm = Some(ctx.run_later(delay, move |session, ctx| {
             if session.is_current(timer) {
+                session.sleep.alarm = None;
                 then(session, ctx);
             }
-        });
+        }));
     }
 
     fn is_current(&self, timer: u64) -> bool {

@@ -141,7 +141,7 @@ impl Outbox {
     pub fn resume(
         &self,
         (handled, acknowledged): (Count, Count),
-        (mut waiting, already): (Vec<UnacknowledgedStanza>, usize),
+        (waiting, already): (Vec<UnacknowledgedStanza>, usize),
         most: (Bound, Bound),
         unacknowledged: Waiting,
     ) -> Arc<ReceivedStanzas> {
@@ -150,6 +150,24 @@ impl Outbox {
         let managed = Managed::new(&received, acknowledged, most, unacknowledged);
         *self.managed.borrow_mut() = Some(managed);
         self.add_stored(&waiting);
+        self.requeue(waiting, already, most_bytes);
+        received
+    }
+
+    /// Continues a detached stream on a new connection. All unacknowledged stanzas pass `amend` and are sent again (§5).
+    pub(crate) fn reopen(&self, amend: impl FnMut(&mut UnacknowledgedStanza)) {
+        let mut stanzas = self.hand_over().stanzas;
+        stanzas.iter_mut().for_each(amend);
+        self.state.set(State::Open);
+        self.final_bytes.take();
+        self.freeze_backlog(false);
+        let most_bytes = self.managed.borrow().as_ref().map_or(0, |managed| managed.most.1.get());
+        self.requeue(stanzas, 0, most_bytes);
+        self.allow_burst(self.held_bytes().saturating_sub(self.limit.get()));
+    }
+
+    /// Fills the empty outbox with the stanzas of an interrupted stream, of which the first `already` count as sent.
+    fn requeue(&self, mut waiting: Vec<UnacknowledgedStanza>, already: usize, most_bytes: usize) {
         let now = Instant::now();
         let largest = waiting.iter().map(|stanza| stanza.bytes.len()).max().unwrap_or(0);
         for stanza in waiting.drain(..already.min(waiting.len())) {
@@ -177,7 +195,6 @@ impl Outbox {
             self.pressure.set_congested(true);
         }
         self.filled.notify_one();
-        received
     }
 
     /// Removes all stanzas that the client has not acknowledged or was not sent, for the session that continues the stream.

@@ -38,8 +38,8 @@ pub struct Ticket {
     pub seconds: u64,
 }
 
-/// A client's request to resume a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A client's request to resume a stream. Nodes exchange this type, so it never changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The hash of the SM-ID.
     pub hash: [u8; 32],

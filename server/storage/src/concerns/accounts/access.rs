@@ -35,8 +35,8 @@ pub struct Identity {
     pub generation: u64,
 }
 
-/// The state of an account that a credential records when it is issued.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The state of an account that a credential records when it is issued. Nodes exchange this type, so it never changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessGrant {
     /// The account and the generation.
     pub identity: Identity,

@@ -1,0 +1,172 @@
+//! Brings a connection that resumes a stream to its session's thread: the socket itself within a node, otherwise its bytes
+//! through a [relay](crate::relay). From there on it is served like any other connection.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{BoxFuture, LocalBoxFuture};
+use tokio::io::duplex;
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use althing_base::metrics::Resumed;
+use althing_cluster::executor::TaskSource;
+use althing_cluster::link::LinkError;
+use althing_cluster::task::{AttachStream, TaskReply};
+use althing_cluster::wire::{self, WireError};
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::actor::attachment::{self, AttachRequest, Serve};
+use althing_engine::session::bans;
+use althing_engine::session::handle::{EndReason, SessionHandle};
+use althing_engine::session::outbox::Attachment;
+use althing_engine::session::resume::{self, Claimed};
+use althing_proto::jid::BareJid;
+use althing_proto::stream::management::Count;
+use althing_proto::stream::{Resumption, StreamMachine};
+
+use super::established::Established;
+use super::{Connection, Start};
+use crate::relay::{Role, Tunnel};
+use crate::socket::{ByteStream, Socket};
+
+/// How long the session's node has to respond. Its actor waits 6 s at most.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The buffer between a session and its tunnel, in each direction.
+const PIPE_BYTES: usize = 16 * 1024;
+
+/// The way to the session of an attached connection. Dropping it detaches the session.
+pub(super) enum Destination {
+    Local(oneshot::Sender<MovedSocket>),
+    Remote(Tunnel),
+}
+
+/// A socket on its way to the session's thread.
+pub(super) struct MovedSocket {
+    socket: Box<dyn ByteStream>,
+    unread: Vec<u8>,
+    /// Dropped when the connection has ended.
+    open: oneshot::Sender<()>,
+}
+
+impl Connection {
+    /// Returns `None` if the session has to be moved instead.
+    pub(super) async fn attach(
+        &self,
+        user: &BareJid,
+        claim: (&str, Count),
+    ) -> Option<(Destination, Resumption)> {
+        let (node, connection, stream) = (&self.node, self.describe(), self.machine.continuation()?);
+        let Claimed { jid, route, claim } =
+            resume::locate(node, user, claim, &self.outbox, connection).await?;
+        let request = AttachRequest { claim, connection, stream };
+        let (destination, handled) = if route.node == node.node_id {
+            let (sender, socket) = oneshot::channel();
+            let serve = serve_local(Arc::clone(node), socket);
+            let handled =
+                attachment::attach(Arc::clone(node), jid.clone(), route.index, request, serve).await?;
+            node.metrics.streams.resumed(Resumed::Here);
+            (Destination::Local(sender), handled)
+        } else {
+            let id = u64::from_le_bytes(node.random::<8>()?);
+            // Opened first, because the session's bytes can overtake the reply.
+            let tunnel = Tunnel::open(node, (route.node, route.incarnation), id, Role::Relay);
+            let reply: Result<TaskReply, LinkError> = async {
+                let request = wire::encode(&request)?.into();
+                let task = AttachStream { jid: jid.clone(), owner: route.index, id, request };
+                node.links.ask(route.node, task.into(), ATTACH_TIMEOUT).await
+            }
+            .await;
+            let reply = reply.inspect_err(|error| debug!(%jid, %error, "a connection cannot be relayed"));
+            let Ok(TaskReply::AttachStream(Some(handled))) = reply else { return None };
+            node.metrics.streams.resumed(Resumed::Elsewhere);
+            (Destination::Remote(tunnel), Count(handled))
+        };
+        debug!(%jid, member = node.links.name(route.node), "stream resumed");
+        Some((destination, Resumption { jid, handled }))
+    }
+}
+
+impl Destination {
+    /// Passes the connection on. The future completes when it has ended, so it counts against this node's limits until then.
+    pub(super) fn forward(self, connection: Connection) -> LocalBoxFuture<'static, ()> {
+        let Connection { socket, kept: unread, by_address, .. } = connection;
+        let socket = socket.into_stream();
+        Box::pin(async move {
+            let Some(socket) = socket else { return };
+            match self {
+                Destination::Local(session) => {
+                    let (open, closed) = oneshot::channel();
+                    // If the session's thread has stopped, this closes the socket.
+                    drop(session.send(MovedSocket { socket, unread, open }));
+                    let _ = closed.await;
+                }
+                Destination::Remote(tunnel) => Box::pin(tunnel.carry(socket, unread)).await,
+            }
+            drop(by_address);
+        })
+    }
+}
+
+fn serve_local(node: Arc<NodeContext>, socket: oneshot::Receiver<MovedSocket>) -> Serve {
+    Box::new(move |session: Arc<SessionHandle>, attachment, request| {
+        actix_rt::spawn(async move {
+            if let Ok(MovedSocket { socket, unread, open }) = socket.await {
+                establish(node, session, attachment, request, socket, unread).run().await;
+                drop(open);
+            } else if !session.detach().await {
+                session.end(EndReason::ClientGone).await;
+            }
+        });
+    })
+}
+
+/// Attaches a connection of another node to a session of this one. The future returns the reply.
+///
+/// # Errors
+/// The request cannot be decoded.
+pub fn accept_relayed(
+    node: &Arc<NodeContext>,
+    source: TaskSource,
+    task: AttachStream,
+) -> Result<BoxFuture<'static, Option<Count>>, WireError> {
+    let request: AttachRequest = wire::decode(&task.request)?;
+    // Opened before the relay's next task runs, which may end it.
+    let tunnel = Tunnel::open(node, (source.node, source.incarnation), task.id, Role::Owner);
+    let own = Arc::clone(node);
+    let serve: Serve = Box::new(move |session, attachment, request| {
+        let (near, far) = duplex(PIPE_BYTES);
+        let established = establish(own, session, attachment, request, Box::new(near), Vec::new());
+        actix_rt::spawn(async move {
+            let served = async {
+                established.run().await;
+                tunnel.begin_closing();
+            };
+            tokio::join!(served, tunnel.carry(Box::new(far), Vec::new()));
+        });
+    });
+    Ok(attachment::attach(Arc::clone(node), task.jid, task.owner, request, serve))
+}
+
+/// Continues the stream on the session's thread. `unread` precedes the bytes of `socket`.
+fn establish(
+    node: Arc<NodeContext>,
+    session: Arc<SessionHandle>,
+    attachment: Attachment,
+    AttachRequest { connection: client, stream, .. }: AttachRequest,
+    socket: Box<dyn ByteStream>,
+    unread: Vec<u8>,
+) -> Box<Established> {
+    // The ban may have begun during the login.
+    if node.is_banned(client.address) {
+        let session = Arc::clone(&session);
+        actix_rt::spawn(async move { session.end(bans::end_reason()).await });
+    }
+    let opened = node.now();
+    let machine = StreamMachine::continued(node.stream_config(), stream, session.jid.clone(), opened);
+    let start =
+        Start { peer: client.address, port: client.port, began: Instant::now(), opened, by_address: None };
+    let mut connection = Connection::new(node, machine, Socket::Attached(socket), attachment, start);
+    connection.kept = unread;
+    Established::new(connection, session)
+}

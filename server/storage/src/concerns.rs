@@ -221,7 +221,7 @@ concerns! {
     receipts since 6 { 680 StoreReceipt } { 680 GetInboxUsage }
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages } { 57 FindDue, 58 ListMailboxes since 6, 59 FindDueAmong since 6 }
-    streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }
+    streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams, 82 IsStreamClosed since 6 }
     tokens since 2 {
         140 IssueToken, 141 UseToken, 142 DropTokens, 360 GrantToken since 4, 361 RecordTokenLogin since 4,
         362 RevokeDevices since 4,

@@ -18,6 +18,7 @@ use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
+use althing_storage::IsStreamClosed;
 
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
@@ -77,18 +78,21 @@ pub async fn locate(
     }
     let jid = session_of(previd, user).filter(|jid| node.routes.locate(jid).is_some())?;
     let _permit = node.admission().enter().await.ok()?;
-    if is_futile(node, outbox) || recheck::is_revoked(node, user, Some(connection)).await != Ok(false) {
+    if is_futile(node, outbox) {
         return None;
     }
-    Some(Claimed {
-        route: node.routes.locate(&jid)?,
-        claim: Claim { hash: hash(previd, &jid), handled },
-        jid,
-    })
+    let claim = Claim { hash: hash(previd, &jid), handled };
+    // A node that could not reach the session may have closed the record. Only a move opens it again.
+    let is_closed = Box::pin(node.storage.ask(IsStreamClosed { key: stream_records::key(&jid, claim.hash) }));
+    let (Ok(false), Ok(false)) = tokio::join!(recheck::is_revoked(node, user, Some(connection)), is_closed)
+    else {
+        return None;
+    };
+    Some(Claimed { route: node.routes.locate(&jid)?, claim, jid })
 }
 
-/// Resumes the stream `previd` by moving its session, for a client that has handled `handled` stanzas. Returns the session, and how many stanzas of the
-/// client are handled.
+/// Resumes the stream `previd` by moving its session, for a client that has handled `handled` stanzas. Returns the session, and
+/// how many stanzas of the client are handled.
 ///
 /// # Errors
 /// [`ResumeError`] for the client, which can bind a resource instead.
@@ -126,6 +130,8 @@ pub async fn resume(
         Err(_) => Resumed::Failed,
     });
     let handed = match fetched {
+        // The client may have resumed the stream by another attempt, so its record must stay open.
+        Err(UNKNOWN) if outbox.pressure().is_abandoned() => return Err(ResumeError::Unavailable),
         Err(UNKNOWN) => {
             // §5: the answer contains the number of handled stanzas from the store. Then the client can bind a resource.
             let closed = stream_records::close(node, &jid, &claim.hash).await;

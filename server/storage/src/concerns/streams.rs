@@ -275,6 +275,13 @@ pub struct GetStream {
     pub jid: FullJid,
 }
 
+/// Whether a stream was [closed](StreamChange::Closed) and has not begun again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IsStreamClosed {
+    /// The stream.
+    pub key: StreamKey,
+}
+
 /// The records of all streams, sorted by key; at most [`MAX_CHANGES`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListStreams {
@@ -372,6 +379,15 @@ impl Lookup for GetStream {
     fn read(&self, rows: &Rows) -> Result<Option<StreamRecord>, Fault> {
         let row: Option<StreamRow> = rows.read(&stream_key(&self.jid))?;
         Ok(row.map(|row| row.record))
+    }
+}
+
+impl Lookup for IsStreamClosed {
+    type Answer = bool;
+
+    fn read(&self, rows: &Rows) -> Result<bool, Fault> {
+        let row: Option<StreamRow> = rows.read(&stream_key(&self.key.jid))?;
+        Ok(row.is_some_and(|row| row.is_closed(&self.key.hash)))
     }
 }
 
@@ -478,6 +494,7 @@ pub(crate) mod tests {
         assert_golden!(Reply, [(golden(&format!("0050{}", "02".repeat(32))), Reply::Secret([2; 32]))]);
         let jid = || FullJid::new("j@d/r").unwrap();
         let queries = [
+            (golden("0052KEY"), Query::IsStreamClosed(IsStreamClosed { key: record.key.clone() })),
             (golden("0050056a40642f72"), Query::GetStream(GetStream { jid: jid() })),
             (
                 golden("005101056a40642f7203"),
@@ -486,6 +503,7 @@ pub(crate) mod tests {
         ];
         assert_golden!(Query, queries);
         let answers = [
+            (golden("005201"), Answer::IsStreamClosed(true)),
             (golden("005001KEYfb2c010709"), Answer::GetStream(Some(record.clone()))),
             (golden("005101KEYfb2c010709"), Answer::ListStreams(vec![record.clone()])),
         ];

@@ -74,6 +74,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetSend(_)
         | Query::GetStanding(_)
         | Query::GetStream(_)
+        | Query::IsStreamClosed(_)
         | Query::GetTokenDevice(_)
         | Query::ListPrivate(_)
         | Query::LoadOwnRoster(_)

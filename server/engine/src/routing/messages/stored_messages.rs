@@ -511,6 +511,13 @@ impl PreparedMessage {
             // The client continued on another stream, was told there that this message was not handled, and sends it again.
             Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => {
                 debug!(stop = "delivery.keep", "the stream of a message is closed");
+                // A failed resumption can also close the record after a later one has attached. That stream would be stuck.
+                let sender = ack_guard.as_ref().and_then(AckGuard::resumable_session);
+                if let Some(session) = sender.and_then(|sender| node.sessions.get(sender)) {
+                    let text = "the stream was closed on another connection: connect again";
+                    let reason = EndReason::Error(StreamError::new(StreamCondition::Reset, text));
+                    node.runtime.spawn(async move { session.end(reason).await });
+                }
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.never_acknowledge();
                 }

@@ -64,3 +64,18 @@ async fn idle_clients_of_a_crowded_node_resume_elsewhere_and_others_keep_their_c
     let others = idle[SURPLUS..].iter_mut().map(|(client, _)| client);
     try_join_all(others.chain([&mut active, &mut without_resumption]).map(Client::ping)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disconnected_sessions_move_without_their_clients() {
+    let cluster = TestCluster::start(3, "").await.unwrap();
+    let mut tickets = Vec::new();
+    for _ in 0..KEPT + SURPLUS {
+        tickets.extend(log_in(&cluster.endpoint(0), true, false).await.1);
+    }
+    let moved = "althing_cluster_balance_moved_total";
+    cluster.node(0).until_metric(moved, |sessions| sessions == SURPLUS as f64).await.unwrap();
+    cluster.node(0).until_metric("althing_sessions", |sessions| sessions == KEPT as f64).await.unwrap();
+    for ticket in tickets {
+        ticket.resume(&cluster.endpoint(0), 0).await.unwrap().ping().await.unwrap();
+    }
+}

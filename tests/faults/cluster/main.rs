@@ -18,6 +18,7 @@ mod partition;
 mod pause;
 mod power_cut;
 mod recover;
+mod relays;
 mod rooms;
 mod sleepers;
 mod start;

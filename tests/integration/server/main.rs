@@ -13,6 +13,7 @@ mod cluster_log;
 mod cluster_metrics;
 mod cluster_overload;
 mod cluster_rebind;
+mod cluster_resume;
 mod cluster_stop;
 mod cluster_version;
 mod component;

@@ -39,7 +39,7 @@ section! {
         certificate: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.pem\"";
         /// PEM file with the private key of `certificate`. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.key\"";
-        /// Whether a node with more than 1.2 times the mean number of sessions closes connections of idle clients, so that
+        /// Whether a node with too many sessions moves disconnected ones, and closes connections of idle clients so that
         /// they resume their streams (XEP-0198) on other nodes. Turn it off if clients always reach the same node, or if
         /// the nodes are of different size.
         balance: bool = true;

@@ -184,7 +184,7 @@ Refused = "refused",
     pub Resumed {
         /// The session was on the same node.
         Here = "here",
-        /// The session was transferred from another node.
+        /// The session was on another node.
         Elsewhere = "elsewhere",
         /// The stream was not resumed.
         Failed = "failed",

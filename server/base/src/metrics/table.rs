@@ -552,11 +552,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         &[],
         "Idle client connections that this node closed to rebalance sessions.",
     ),
-    counter(
-        "althing_cluster_balance_moved_total",
-        &[],
-        "Clients that resumed on another node after rebalancing.",
-    ),
+    counter("althing_cluster_balance_moved_total", &[], "Sessions that rebalancing moved to another node."),
     gauge(
         "althing_cluster_certificate_expiry_timestamp_seconds",
         &[],

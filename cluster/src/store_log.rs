@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,6 +11,9 @@ use tokio::time::Instant;
 use crate::disk::Disk;
 use crate::link::hello::VERSION_MAX;
 use crate::node_id::NodeId;
+
+/// The longest time for which an unhurried command waits to share the commit of one that a client is waiting for.
+pub const UNHURRIED_WAIT: Duration = Duration::from_millis(200);
 
 /// Why the group `store` has not executed a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +50,7 @@ pub trait StoreLog: Send + Sync {
     /// [`StoreLogError`].
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError>;
 
-    /// As [`StoreLog::write`], for a command that can wait some milliseconds to share a commit with the next one.
+    /// As [`StoreLog::write`], for a command that can wait for [`UNHURRIED_WAIT`] to share a commit with the next one.
     ///
     /// # Errors
     /// [`StoreLogError`].

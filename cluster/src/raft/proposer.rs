@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::answers::OwnAnswers;
 use super::leader::Leader;
 use super::types::Group;
+use crate::store_log::UNHURRIED_WAIT;
 
 /// Maximum number of commands that wait for their batch.
 pub const QUEUE: usize = 16_384;
@@ -39,15 +40,12 @@ const BUSY_BATCH_COMMANDS: usize = 4;
 /// Time for which a batch then collects commands.
 const GATHER_DELAY: Duration = Duration::from_millis(4);
 
-/// The longest time for which an unhurried command waits for another one.
-pub(super) const UNHURRIED_WAIT: Duration = Duration::from_millis(30);
-
 /// Whether a command starts a batch at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
     /// A client waits for the command.
     Now,
-    /// The command waits a moment for another one, so that both share the writes to the disks of all nodes.
+    /// The command waits a moment for an urgent one, so that both share the writes to the disks of all nodes.
     Unhurried,
 }
 
@@ -254,18 +252,8 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     None => return,
                 },
             };
-            let mut second = match first.urgency {
-                Urgency::Now => None,
-                Urgency::Unhurried => {
-                    tokio::time::timeout(UNHURRIED_WAIT, queue.recv()).await.unwrap_or(None)
-                }
-            };
-            let pause = gathers_for(previous, queue.len() + 1 + usize::from(second.is_some()));
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
-            }
-            let (mut gathered, now) = (Gathered::new(), Instant::now());
-            let mut bytes = 0;
+            let (mut gathered, mut now) = (Gathered::new(), Instant::now());
+            let (mut bytes, mut urgent, due) = (0, 0, now + UNHURRIED_WAIT);
             let mut next = Some(first);
             while let Some(job) = next.take() {
                 bytes += C::size(&job.command);
@@ -273,12 +261,26 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     held = Some(job);
                     break;
                 }
+                if job.urgency == Urgency::Now {
+                    if urgent == 0 {
+                        let pause = gathers_for(previous, queue.len() + 1);
+                        if !pause.is_zero() {
+                            tokio::time::sleep(pause).await;
+                        }
+                        now = Instant::now();
+                    }
+                    urgent += 1;
+                }
                 gathered.take(job, now);
                 if gathered.commands.len() < C::MAX_COMMANDS {
-                    next = second.take().or_else(|| queue.try_recv().ok());
+                    next = match urgent {
+                        0 => tokio::time::timeout_at(due, queue.recv()).await.unwrap_or(None),
+                        _ => queue.try_recv().ok(),
+                    };
                 }
             }
-            previous = gathered.commands.len();
+            // Unhurried commands say nothing about clients that will write again.
+            previous = urgent;
             if !gathered.commands.is_empty() {
                 self.submit(gathered, &own).await;
             }

@@ -496,7 +496,7 @@ async fn an_unhurried_command_waits_for_the_next_one_and_stays_before_it() {
     let propose = |urgency, row| proposer.propose_with(urgency, Bytes::from_static(row), TIMEOUT);
     let began = tokio::time::Instant::now();
     propose(Urgency::Unhurried, b"alone").await.unwrap();
-    assert!(began.elapsed() >= super::proposer::UNHURRIED_WAIT);
+    assert!(began.elapsed() >= crate::store_log::UNHURRIED_WAIT);
     let replies = join_all([propose(Urgency::Unhurried, b"first"), propose(Urgency::Now, b"second")]).await;
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     for node in &nodes {

@@ -24,6 +24,14 @@ pub trait StorageBackend: Send + Sync {
         self.run(command).await
     }
 
+    /// As [`run`](Self::run), but may wait for the next commit: see [`Storage::run_unhurried`](crate::Storage::run_unhurried).
+    ///
+    /// # Errors
+    /// As [`Storage::run`](crate::Storage::run).
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        self.run(command).await
+    }
+
     /// Answers a query.
     ///
     /// # Errors

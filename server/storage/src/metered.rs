@@ -43,7 +43,7 @@ pub(crate) async fn measure<T>(
 }
 
 /// Reports the error to `meter`, unless the request caused it.
-fn record_error(meter: &dyn Meter, error: &StorageError) {
+pub(crate) fn record_error(meter: &dyn Meter, error: &StorageError) {
     match error {
         StorageError::TooLarge { .. } | StorageError::Full { .. } | StorageError::UnknownUser { .. } => {}
         // The metric for free space reports these.

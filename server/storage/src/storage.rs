@@ -13,7 +13,7 @@ use tokio::task::unconstrained;
 
 use crate::backend::StorageBackend;
 use crate::concerns::{Command, LIFE_CYCLE_VERSION, Query, WithLifeCycle};
-use crate::metered::{Meter, Work, measure};
+use crate::metered::{Meter, Work, measure, record_error};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
@@ -111,6 +111,26 @@ impl Storage {
     pub async fn run<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
         let made = self.backend.run(self.wrap(change.into()));
         C::Outcome::of_reply(measure(self.meter.as_deref(), Work::Write, made).await?)
+    }
+
+    /// As [`run`](Self::run), for bookkeeping that no client is waiting for. The change keeps its position, but starts no commit
+    /// of its own for [`UNHURRIED_WAIT`](althing_cluster::store_log::UNHURRIED_WAIT): it shares the next one of this node.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub async fn run_unhurried<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
+        // The intended wait would look like a slow disk, so it is not timed.
+        let made = self.backend.run_unhurried(self.wrap(change.into())).await;
+        if let (Some(meter), Err(error)) = (self.meter.as_deref(), &made) {
+            record_error(meter, error);
+        }
+        C::Outcome::of_reply(made?)
+    }
+
+    /// Starts a commit with the unhurried changes that are waiting. Their callers learn the result.
+    pub async fn hurry(&self) {
+        let nothing = crate::AcknowledgeMessages { messages: Vec::new() };
+        let _result = self.backend.run(nothing.into()).await;
     }
 
     /// Adds the current cause to a command, and the rules of the life cycle once all nodes know them.

@@ -41,7 +41,7 @@ pub async fn run(node: Arc<NodeContext>) {
         let pending = Vec::from_iter(std::mem::take(&mut *logins.pending.lock()));
         if node.storage.engine.has_version(version) {
             for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
-                if let Err(error) = node.storage.run(NoteLogins { logins: some.to_vec() }).await {
+                if let Err(error) = node.storage.run_unhurried(NoteLogins { logins: some.to_vec() }).await {
                     warn!(%error, "the time of logins could not be stored");
                     break;
                 }

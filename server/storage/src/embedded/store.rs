@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::store_log::UNHURRIED_WAIT;
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
@@ -17,6 +18,14 @@ use super::writer::{self, Caller, Write};
 use super::{recovery, upkeep};
 use crate::space::DiskSpace;
 use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
+
+/// The variants of [`StorageBackend::run`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Commit {
+    Durable,
+    Unflushed,
+    Unhurried,
+}
 
 /// The embedded store. If it is dropped without being closed, its threads complete the queued requests and end.
 pub struct Embedded {
@@ -102,12 +111,20 @@ impl Embedded {
         self.on_writer(|rows| rows.switch_format().map_err(|fault| rows.fail(fault))).await
     }
 
-    async fn write(&self, command: Command, is_durable: bool) -> Result<Reply, StorageError> {
+    async fn write(&self, command: Command, commit: Commit) -> Result<Reply, StorageError> {
         command.check()?;
         // Checked before the change is queued, because a store cannot be used after the system has refused a write.
         self.space.admit(command.needed_space())?;
-        let (reply, answer) = oneshot::channel();
-        self.queue(Write::Command(Box::new(command), Caller { reply, is_durable }))?;
+        let (reply, mut answer) = oneshot::channel();
+        let (is_durable, is_unhurried) = (commit != Commit::Unflushed, commit == Commit::Unhurried);
+        self.queue(Write::Command(Box::new(command), Caller { reply, is_durable, is_unhurried }))?;
+        if is_unhurried {
+            if let Ok(answered) = tokio::time::timeout(UNHURRIED_WAIT, &mut answer).await {
+                return answered.unwrap_or_else(|_| Err(self.gone()));
+            }
+            // A closed queue ends the wait too, and so do the callers of a full one.
+            let _queued = self.queue(Write::Alone(Box::new(|_: &Rows| {})));
+        }
         answer.await.unwrap_or_else(|_| Err(self.gone()))
     }
 
@@ -167,11 +184,15 @@ impl Embedded {
 #[async_trait]
 impl StorageBackend for Embedded {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        self.write(command, true).await
+        self.write(command, Commit::Durable).await
     }
 
     async fn run_unflushed(&self, command: Command) -> Result<Reply, StorageError> {
-        self.write(command, false).await
+        self.write(command, Commit::Unflushed).await
+    }
+
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        self.write(command, Commit::Unhurried).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {

@@ -34,6 +34,8 @@ pub(crate) struct Caller {
     /// Whether the answer means that the change and all earlier ones are on disk. Otherwise the change is answered
     /// before the flush.
     pub(crate) is_durable: bool,
+    /// Whether the change waits for the next entry of the queue that does not. Its caller adds one after a timeout.
+    pub(crate) is_unhurried: bool,
 }
 
 impl Caller {
@@ -49,7 +51,14 @@ type Group = (Vec<Command>, Vec<Caller>);
 /// Runs until all senders are dropped and the queue is empty. The database is closed afterwards.
 pub(crate) fn run(rows: &Arc<Rows>, mut queue: mpsc::Receiver<Write>) {
     let mut taken = Vec::with_capacity(GROUP);
-    while queue.blocking_recv_many(&mut taken, GROUP) > 0 {
+    let can_wait = |write: &Write| matches!(write, Write::Command(_, caller) if caller.is_unhurried);
+    let mut is_open = true;
+    while is_open {
+        let held = taken.len();
+        is_open = queue.blocking_recv_many(&mut taken, GROUP - held) > 0;
+        if is_open && taken.len() < GROUP && taken[held..].iter().all(can_wait) {
+            continue;
+        }
         if catch_unwind(AssertUnwindSafe(|| work(rows, &mut taken))).is_err() {
             // Waiting callers learn of the failure because the sender of their answer is dropped.
             let _remembered = rows.fail_panicked();

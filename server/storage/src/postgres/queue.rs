@@ -22,6 +22,8 @@ pub(super) struct Queue<T> {
 
 struct State<T> {
     requests: VecDeque<T>,
+    /// The time until which all these requests may wait for further ones.
+    due: Instant,
     is_closed: bool,
     /// Whether the next wait ends at once.
     is_woken: bool,
@@ -29,12 +31,23 @@ struct State<T> {
 
 impl<T> Queue<T> {
     pub(super) fn new(limit: usize) -> Self {
-        let state = State { requests: VecDeque::new(), is_closed: false, is_woken: false };
+        let state =
+            State { requests: VecDeque::new(), due: Instant::now(), is_closed: false, is_woken: false };
         Queue { state: Mutex::new(state), changed: Condvar::new(), limit: limit.max(1) }
     }
 
     /// Adds all parts of a request, or none.
     pub(super) fn push(&self, parts: impl IntoIterator<Item = T>) -> Result<(), StorageError> {
+        self.push_within(Duration::ZERO, parts)
+    }
+
+    /// As [`push`](Self::push), for a request that may wait this long to be taken together with later ones.
+    pub(super) fn push_within(
+        &self,
+        delay: Duration,
+        parts: impl IntoIterator<Item = T>,
+    ) -> Result<(), StorageError> {
+        let due = Instant::now() + delay;
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(StorageError::Closed);
@@ -42,18 +55,23 @@ impl<T> Queue<T> {
         if state.requests.len() >= self.limit {
             return Err(StorageError::Busy);
         }
+        state.due = if state.requests.is_empty() { due } else { state.due.min(due) };
         state.requests.extend(parts);
         self.changed.notify_one();
         Ok(())
     }
 
-    /// Moves the oldest requests to `taken`, until it has `most`. If it stays empty, waits until `deadline` for a request.
+    /// Moves the oldest requests to `taken`, until it has `most`. If it stays empty, waits until `deadline` for a request that is due.
     pub(super) fn take(&self, taken: &mut Vec<T>, most: usize, deadline: Instant) {
         let mut state = self.state.lock();
-        if taken.is_empty() {
-            let is_idle =
-                |state: &mut State<T>| state.requests.is_empty() && !state.is_closed && !state.is_woken;
-            self.changed.wait_while_until(&mut state, is_idle, deadline);
+        // Requests that can wait must not fill the queue.
+        let enough = most.min(self.limit / 2).max(1);
+        while taken.is_empty() && state.requests.len() < enough && !state.is_closed && !state.is_woken {
+            let until = if state.requests.is_empty() { deadline } else { state.due.min(deadline) };
+            if Instant::now() >= until {
+                break;
+            }
+            self.changed.wait_until(&mut state, until);
         }
         state.is_woken = false;
         let count = most.saturating_sub(taken.len()).min(state.requests.len());
@@ -97,5 +115,26 @@ impl<T> Queue<T> {
 
     pub(super) fn len(&self) -> usize {
         self.state.lock().requests.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_waits_until_it_or_a_later_one_is_due() {
+        let (queue, mut taken, began) = (Queue::new(100), Vec::new(), Instant::now());
+        let (short, long) = (Duration::from_millis(20), Duration::from_secs(60));
+        queue.push_within(short, [1]).unwrap();
+        queue.take(&mut taken, 10, began + long);
+        assert!(began.elapsed() >= short);
+        assert_eq!(std::mem::take(&mut taken), [1]);
+        queue.push_within(long, [2]).unwrap();
+        queue.push([3]).unwrap();
+        queue.push_within(long, [4]).unwrap();
+        queue.take(&mut taken, 10, began + long);
+        assert!(began.elapsed() < long);
+        assert_eq!(taken, [2, 3, 4]);
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::store_log::RowReader;
+use althing_cluster::store_log::UNHURRIED_WAIT;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -297,9 +298,9 @@ impl Drop for Postgres {
     }
 }
 
-#[async_trait]
-impl StorageBackend for Postgres {
-    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+impl Postgres {
+    /// Makes a change, which may wait for `delay` to share a transaction.
+    async fn submit(&self, command: Command, delay: Duration) -> Result<Reply, StorageError> {
         command.check()?;
         if command.needed_space() == SpaceLevel::Enough && self.is_full() {
             return Err(StorageError::DatabaseFull);
@@ -313,16 +314,30 @@ impl StorageBackend for Postgres {
         let incarnation = Incarnation(self.incarnation.load(Ordering::SeqCst));
         let (commands, parts) = split::split(command);
         let mut answers = Vec::with_capacity(commands.len());
-        self.shared.changes.push(commands.into_iter().map(|command| {
-            let (reply, answer) = oneshot::channel();
-            answers.push(answer);
-            Waiting::new(command, incarnation, deadline, reply)
-        }))?;
+        self.shared.changes.push_within(
+            delay,
+            commands.into_iter().map(|command| {
+                let (reply, answer) = oneshot::channel();
+                answers.push(answer);
+                Waiting::new(command, incarnation, deadline, reply)
+            }),
+        )?;
         let mut results = Vec::with_capacity(answers.len());
         for answer in answers {
             results.push(answer.await.unwrap_or(Err(StorageError::Unknown)));
         }
         parts.join(results)
+    }
+}
+
+#[async_trait]
+impl StorageBackend for Postgres {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        self.submit(command, Duration::ZERO).await
+    }
+
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        self.submit(command, UNHURRIED_WAIT).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
@@ -343,14 +358,24 @@ pub(crate) struct InCluster {
     pub(crate) group: Arc<Replicated>,
 }
 
-#[async_trait]
-impl StorageBackend for InCluster {
-    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+impl InCluster {
+    async fn submit(&self, command: Command, delay: Duration) -> Result<Reply, StorageError> {
         // Older nodes would not keep the rows of this change right.
         if command.since() > self.group.log.version() {
             return Err(unknown_elsewhere(command.name()));
         }
-        self.database.run(command).await
+        self.database.submit(command, delay).await
+    }
+}
+
+#[async_trait]
+impl StorageBackend for InCluster {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        self.submit(command, Duration::ZERO).await
+    }
+
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        self.submit(command, UNHURRIED_WAIT).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {

@@ -244,15 +244,33 @@ impl Replicated {
         }
     }
 
+    /// Checks and makes a change of this node.
+    async fn submit(&self, command: Command, is_unhurried: bool) -> Result<Reply, StorageError> {
+        self.check_open()?;
+        command.check()?;
+        if command.since() > self.log.version() {
+            return Err(unknown_elsewhere(command.name()));
+        }
+        self.admit(&command)?;
+        let deadline =
+            if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
+        self.write_until(command, is_unhurried, Instant::now() + deadline).await
+    }
+
     /// Makes a change. Repeats it until `deadline` while it is certain that nothing was written.
-    async fn write_until(&self, command: Command, deadline: Instant) -> Result<Reply, StorageError> {
+    async fn write_until(
+        &self,
+        command: Command,
+        is_unhurried: bool,
+        deadline: Instant,
+    ) -> Result<Reply, StorageError> {
         let bytes = command.encode().map_err(|error| unsendable(&error))?;
         let (began, in_order) = (Instant::now(), is_in_order(&command));
         let mut attempts = Attempts::until(deadline);
         loop {
             let written = match in_order {
                 true => self.log.write_in_order(bytes.clone(), deadline - ANSWERING),
-                false if is_unhurried(&command) => self.log.write_unhurried(bytes.clone()),
+                false if is_unhurried => self.log.write_unhurried(bytes.clone()),
                 false => self.log.write(bytes.clone()),
             };
             let why = match timeout_at(deadline, written).await {
@@ -274,15 +292,11 @@ impl Replicated {
 #[async_trait]
 impl StorageBackend for Replicated {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        self.check_open()?;
-        command.check()?;
-        if command.since() > self.log.version() {
-            return Err(unknown_elsewhere(command.name()));
-        }
-        self.admit(&command)?;
-        let deadline =
-            if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
-        self.write_until(command, Instant::now() + deadline).await
+        self.submit(command, false).await
+    }
+
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        self.submit(command, true).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
@@ -327,15 +341,6 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
             | Command::StoreOutbound(_)
             | Command::StoreMessageOnce(_)
             | Command::ChangeStreams(_)
-    )
-}
-
-/// Whether the change waits a moment for the commit of another one. Otherwise, under light load, each message would need a second
-/// commit for its acknowledgement.
-fn is_unhurried(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::AcknowledgeEarlyMessages(_) | Command::SettlePushes(_) | Command::RecordRoomNotified(_)
     )
 }
 

@@ -32,7 +32,7 @@ impl Replicated {
         let command =
             Command::decode(&command).map_err(|error| format!("the change cannot be read: {error}"))?;
         let written = match command.check() {
-            Ok(()) => self.write_until(command, Instant::now() + self.deadlines.serving).await,
+            Ok(()) => self.write_until(command, false, Instant::now() + self.deadlines.serving).await,
             Err(error) => Err(error),
         };
         let reply = match written {

@@ -259,7 +259,8 @@ concerns! {
         { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5, 790 LoadUngroupedRoster since 6 }
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
-    push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks, 402 GetPushStatus since 6 }
+    push since 5 { 400 SettlePushes, 401 OweRoomPush, 402 RecordPushResults since 6, 403 AcknowledgeAndSettle since 6 }
+        { 400 GetPushLedger, 401 ListPushMarks, 402 GetPushStatus since 6, 403 ListPushBuckets since 6 }
     api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse, 423 RetireApiKey since 6 }
         { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {} { 425 ListConversations, 426 CountUnread }

@@ -23,6 +23,8 @@ pub(crate) enum LockScope {
     Fields(usize),
     /// The rows of any kind whose keys go on with the same bytes.
     Key,
+    /// As `Key`, after one byte for a hash bucket. If a user follows, this is the lock of that account.
+    Bucketed,
     /// Rows that all changes read, and that are written only while the whole store is locked.
     Store,
     /// No lock: a row is added once, and deleted once under the lock of another row (`postgres/events.rs`).

@@ -298,6 +298,12 @@ impl Storage {
         self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
     }
 
+    /// Whether all nodes sort push marks into buckets, and settle them by acknowledgements.
+    #[must_use]
+    pub fn has_push_buckets(&self) -> bool {
+        self.engine.has_version(Query::from(crate::ListPushBuckets::share(0, 1)).since())
+    }
+
     /// Whether all nodes know isolated domains and event cutoffs.
     #[must_use]
     pub fn has_isolation(&self) -> bool {

@@ -155,7 +155,7 @@ pub struct InboxAck {
 
 impl InboxAck {
     /// The rows that an acknowledgement reads first.
-    fn keys(&self) -> [Vec<u8>; 2] {
+    pub(crate) fn keys(&self) -> [Vec<u8>; 2] {
         [text_key(self.id), MAILBOXES.of(&self.user)]
     }
 }

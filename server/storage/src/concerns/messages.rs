@@ -305,7 +305,7 @@ impl Scope<'_, '_, '_> {
                     events::watch_inbox(self, *id, owner, seq)?;
                 }
             }
-            if is_notified {
+            if is_notified && self.owes_push {
                 super::push::owe_message(self, user, seq, *stamp)?;
             }
             body.owners.push((user.clone(), seq));

@@ -4,12 +4,19 @@
 //! [`SettlePushes`] records the results. An account that is owed anything also has a mark, by which any node finds it.
 //!
 //! Only changes that all nodes know create a ledger. So until then, replicas of all releases store a message alike.
+//!
+//! Marks are sorted into hash buckets, so that each node reads only its share. Earlier releases sort them by account, so each ledger
+//! says which layout it uses, and the first [`RecordPushResults`] or [`AcknowledgeAndSettle`] switches it. Every mark is settled
+//! eventually, so the earlier layout empties without a separate migration.
 
+mod acknowledgements;
+mod buckets;
 mod registrations;
 
 use std::ops::Bound::Excluded;
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -20,14 +27,17 @@ use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Holds, Keyspace};
 
+pub use acknowledgements::{AcknowledgeAndSettle, SessionAck};
+pub use buckets::ListPushBuckets;
+pub(crate) use buckets::bucketed_mark_key;
 pub(crate) use registrations::revoke_registrations;
 pub use registrations::{GetPushStatus, PushOrigin, PushRegistration, PushSelection, PushStatus};
 
-/// `5` user: the [`PushLedger`].
+/// `5` user: the [`PushLedger`], and one more byte if its mark is in a bucket.
 pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5', Holds::CheckedAccess);
-/// `Z` user: the [`PushMark`].
+/// `Z` user: the [`PushMark`], in the earlier layout.
 const MARKS: Keyspace = Keyspace::of_users(b'Z', Holds::CheckedAccess);
-pub(crate) const ROWS: &[Keyspace] = &[LEDGERS, MARKS];
+pub(crate) const ROWS: &[Keyspace] = &[LEDGERS, MARKS, buckets::BUCKETED_MARKS];
 
 /// The namespace of the private rows that are registrations.
 pub const PUSH_REGISTRATIONS: &str = "urn:xmpp:push:0";
@@ -141,35 +151,79 @@ impl PushLedger {
         }
     }
 
-    /// Writes the ledger, and its mark if that differs from `old_mark`.
-    fn write(&self, rows: &mut Tx<'_, '_>, user: &BareJid, old_mark: PushMark) -> Result<(), Fault> {
-        match self.mark() {
-            mark if mark == old_mark => {}
-            mark if mark == PushMark::default() => rows.remove(MARKS.of(user)),
-            mark => rows.put(MARKS.of(user), &mark)?,
-        }
-        match self.services.is_empty() {
-            true => rows.take(LEDGERS.of(user)).map(drop),
-            false => rows.put(LEDGERS.of(user), self),
+    fn settle(&mut self, result: &PushResult) {
+        if let Some(record) = self.services.iter_mut().find(|it| it.service == result.service) {
+            record.settle(result, self.position, self.stamp);
         }
     }
 }
 
-/// Changes the ledger of `user`, after giving it one record for each present registration.
-fn change_ledger<T>(
-    rows: &mut Tx<'_, '_>,
-    user: &BareJid,
-    change: impl FnOnce(&mut PushLedger) -> T,
-) -> Result<T, Refusal> {
+/// A ledger that is being changed.
+struct LedgerRow {
+    ledger: PushLedger,
+    is_bucketed: bool,
+    /// The mark in the store; the default value if there is none.
+    stored_mark: PushMark,
+}
+
+impl LedgerRow {
+    fn decode(key: &[u8], value: &[u8]) -> Result<Self, Fault> {
+        let (ledger, rest) =
+            wire::decode_first::<PushLedger>(value).map_err(|error| Fault::row(key, &error))?;
+        Ok(LedgerRow { stored_mark: ledger.mark(), ledger, is_bucketed: !rest.is_empty() })
+    }
+
+    fn read(rows: &Tx<'_, '_>, user: &BareJid) -> Result<Option<Self>, Fault> {
+        let key = LEDGERS.of(user);
+        rows.get(&key)?.map(|value| Self::decode(&key, &value)).transpose()
+    }
+
+    fn query(rows: &Rows, user: &BareJid) -> Result<Option<PushLedger>, Fault> {
+        let key = LEDGERS.of(user);
+        rows.get(&key)?.map(|value| Self::decode(&key, &value).map(|row| row.ledger)).transpose()
+    }
+
+    /// Switches to the layout that earlier releases cannot read.
+    fn move_to_bucket(&mut self, rows: &mut Tx<'_, '_>, user: &BareJid) {
+        if !self.is_bucketed && self.stored_mark != PushMark::default() {
+            rows.remove(MARKS.of(user));
+            self.stored_mark = PushMark::default();
+        }
+        self.is_bucketed = true;
+    }
+
+    /// Writes the ledger, and its mark if that has changed.
+    fn write(self, rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<(), Fault> {
+        let mark_key = || if self.is_bucketed { bucketed_mark_key(user) } else { MARKS.of(user) };
+        match self.ledger.mark() {
+            mark if mark == self.stored_mark => {}
+            mark if mark == PushMark::default() => rows.remove(mark_key()),
+            mark => rows.put(mark_key(), &mark)?,
+        }
+        match self.ledger.services.is_empty() {
+            true => rows.take(LEDGERS.of(user)).map(drop),
+            false if self.is_bucketed => rows.put(LEDGERS.of(user), &(&self.ledger, true)),
+            false => rows.put(LEDGERS.of(user), &self.ledger),
+        }
+    }
+}
+
+/// The ledger of `user`, with one record for each present registration.
+fn current_ledger(rows: &Tx<'_, '_>, user: &BareJid) -> Result<LedgerRow, Refusal> {
+    let prefix = namespace_key(user, PUSH_REGISTRATIONS);
+    // All rows are read before the first refusal, so that PostgreSQL sends them in one round trip.
+    let (stored, registrations) = (LedgerRow::read(rows, user)?, rows.rows(&prefix)?);
     rows.need_account(user)?;
-    let mut ledger = rows.read(&LEDGERS.of(user))?.unwrap_or(PushLedger {
+    let ledger = PushLedger {
         position: PushPosition::default(),
         stamp: Timestamp::from_millis(0),
         services: Vec::new(),
-    });
-    let (old_mark, old_records) = (ledger.mark(), std::mem::take(&mut ledger.services));
-    let prefix = namespace_key(user, PUSH_REGISTRATIONS);
-    for (key, _) in rows.rows(&prefix)? {
+    };
+    let mut row =
+        stored.unwrap_or(LedgerRow { ledger, is_bucketed: false, stored_mark: PushMark::default() });
+    let ledger = &mut row.ledger;
+    let old_records = std::mem::take(&mut ledger.services);
+    for (key, _) in registrations {
         let service = PushServiceId::of(user, &String::from_utf8_lossy(&key[prefix.len()..]));
         let new = PushRecord {
             service,
@@ -180,9 +234,7 @@ fn change_ledger<T>(
         };
         ledger.services.push(old_records.iter().find(|old| old.service == service).cloned().unwrap_or(new));
     }
-    let result = change(&mut ledger);
-    ledger.write(rows, user, old_mark)?;
-    Ok(result)
+    Ok(row)
 }
 
 /// Records that `user` has received the message with this number. It costs an account without registrations one lookup.
@@ -192,14 +244,14 @@ pub(crate) fn owe_message(
     number: u64,
     stamp: Timestamp,
 ) -> Result<(), Fault> {
-    let Some(mut ledger) = rows.read::<PushLedger>(&LEDGERS.of(user))? else { return Ok(()) };
-    let old_mark = ledger.mark();
+    let Some(mut row) = LedgerRow::read(rows, user)? else { return Ok(()) };
+    let ledger = &mut row.ledger;
     (ledger.position.message, ledger.stamp) = (number, stamp);
     for record in &mut ledger.services {
         record.first_message.get_or_insert(number);
         record.owed_since.get_or_insert(stamp);
     }
-    ledger.write(rows, user, old_mark)
+    row.write(rows, user)
 }
 
 /// Records that services are owed a notification of a text in a room. Returns the new [`PushPosition::room_text`].
@@ -223,15 +275,15 @@ impl Apply for OweRoomPush {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
-        change_ledger(rows, &self.user, |ledger| {
-            ledger.position.room_text += 1;
-            ledger.stamp = self.now;
-            for record in ledger.services.iter_mut().filter(|it| self.services.contains(&it.service)) {
-                record.last_room_text = Some(ledger.position.room_text);
-                record.owed_since.get_or_insert(self.now);
-            }
-            Some(ledger.position.room_text)
-        })
+        let mut row = current_ledger(rows, &self.user)?;
+        let number = row.ledger.position.room_text + 1;
+        (row.ledger.position.room_text, row.ledger.stamp) = (number, self.now);
+        for record in row.ledger.services.iter_mut().filter(|it| self.services.contains(&it.service)) {
+            record.last_room_text = Some(number);
+            record.owed_since.get_or_insert(self.now);
+        }
+        row.write(rows, &self.user)?;
+        Ok(Some(number))
     }
 }
 
@@ -275,13 +327,41 @@ impl Apply for SettlePushes {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
-        change_ledger(rows, &self.user, |ledger| {
-            for result in &self.results {
-                if let Some(record) = ledger.services.iter_mut().find(|it| it.service == result.service) {
-                    record.settle(result, ledger.position, ledger.stamp);
-                }
+        let mut row = current_ledger(rows, &self.user)?;
+        for result in &self.results {
+            row.ledger.settle(result);
+        }
+        Ok(row.write(rows, &self.user)?)
+    }
+}
+
+/// As [`SettlePushes`], for results that may be committed late: a success does not cancel the retry of an alert that could be
+/// about a later message. It also moves the account's mark to its bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordPushResults(pub SettlePushes);
+
+impl Apply for RecordPushResults {
+    type Outcome = ();
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.0.check()
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        let SettlePushes { user, results } = self.0;
+        let mut row = current_ledger(rows, &user)?;
+        let last = row.ledger.position;
+        for mut result in results {
+            let is_behind =
+                result.through.is_some_and(|it| it.message < last.message || it.room_text < last.room_text);
+            if is_behind && result.outcome == PushOutcome::Done {
+                result.outcome = PushOutcome::DoneSilently;
             }
-        })
+            row.ledger.settle(&result);
+        }
+        row.move_to_bucket(rows, &user);
+        Ok(row.write(rows, &user)?)
     }
 }
 
@@ -296,11 +376,11 @@ impl Lookup for GetPushLedger {
     type Answer = Option<PushLedger>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        rows.read(&LEDGERS.of(&self.user))
+        LedgerRow::query(rows, &self.user)
     }
 }
 
-/// A page of the accounts that are owed a notification.
+/// A page of the accounts that are owed a notification, and whose marks are not [in buckets](ListPushBuckets) yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPushMarks {
     /// The last account of the previous page.
@@ -325,12 +405,21 @@ impl Lookup for ListPushMarks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::messages::{JULIET, ROMEO, keep};
+    use crate::conformance::messages::{JULIET, ROMEO, id, keep, message};
     use crate::conformance::{account, jid, on_every_backend};
     use crate::tagged::assert_golden;
-    use crate::{Answer, Command, CreateAccount, DeletePrivate, PutPrivate, Storage};
+    use crate::{
+        Answer, Command, CreateAccount, DeleteAccount, DeletePrivate, InboxAck, InboxShares, PutPrivate,
+        Query, Storage, StoreReceipt,
+    };
 
-    on_every_backend!(a_mark_stays_until_each_service_has_all, a_silent_push_replaces_no_alert);
+    on_every_backend!(
+        a_mark_stays_until_each_service_has_all,
+        a_silent_push_replaces_no_alert,
+        an_acknowledgement_settles_only_its_own_messages,
+        a_late_success_keeps_the_retry_of_a_later_alert,
+        each_mark_moves_to_exactly_one_share
+    );
 
     fn at(millis: u64) -> Timestamp {
         Timestamp::from_millis(millis)
@@ -346,7 +435,10 @@ mod tests {
         }
         for key in keys {
             let (namespace, key) = (PUSH_REGISTRATIONS.to_owned(), (*key).to_owned());
-            storage.run(PutPrivate { user: jid(JULIET), namespace, key, value: vec![1] }).await.unwrap();
+            let registration =
+                PushRegistration { resource: Some(key.clone()), ..PushRegistration::default() };
+            let value = registration.encode().unwrap();
+            storage.run(PutPrivate { user: jid(JULIET), namespace, key, value }).await.unwrap();
         }
     }
 
@@ -411,6 +503,91 @@ mod tests {
         ] {
             assert_eq!(settle(&storage, "a", (0, 0), outcome).await, expected, "{outcome:?}");
         }
+    }
+
+    async fn record(storage: &Storage, user: &BareJid, results: Vec<PushResult>) {
+        storage.run(RecordPushResults(SettlePushes { user: user.clone(), results })).await.unwrap();
+    }
+
+    async fn marked(storage: &Storage, share: ListPushBuckets) -> Vec<BareJid> {
+        storage.ask(share).await.unwrap().rows.into_iter().map(|(user, _)| user).collect()
+    }
+
+    async fn an_acknowledgement_settles_only_its_own_messages(storage: Storage) {
+        register(&storage, &["a", "b"]).await;
+        record(&storage, &jid(JULIET), Vec::new()).await;
+        keep(&storage, [1, 2]).await;
+        storage
+            .run(OweRoomPush { user: jid(JULIET), services: vec![service("a")], now: at(3) })
+            .await
+            .unwrap();
+        let shares = InboxShares::UNLIMITED;
+        storage.run(StoreReceipt { message: message(3, 0), handled: None, key: None, shares }).await.unwrap();
+        for (number, resource, first) in
+            [(1, None, Some(1)), (1, Some("desk"), Some(1)), (1, Some("a"), Some(2)), (2, Some("a"), None)]
+        {
+            let message = InboxAck { user: jid(JULIET), id: id(number), device: None };
+            let acks = vec![SessionAck { message, resource: resource.map(str::to_owned) }];
+            assert_eq!(storage.run_unhurried(AcknowledgeAndSettle { acks }).await, Ok(vec![]));
+            let records = storage.ask(GetPushLedger { user: jid(JULIET) }).await.unwrap().unwrap().services;
+            let owed = Vec::from_iter(records.iter().map(|it| (it.first_message, it.last_room_text)));
+            assert_eq!(owed, [(first, Some(1)), (Some(1), None)]);
+        }
+    }
+
+    async fn a_late_success_keeps_the_retry_of_a_later_alert(storage: Storage) {
+        register(&storage, &["a"]).await;
+        record(&storage, &jid(JULIET), Vec::new()).await;
+        keep(&storage, [1, 2]).await;
+        let failed =
+            PushOutcome::Failed(PushFailure { since: at(1), attempts: 1, retry_at: at(9), is_urgent: true });
+        for (message, outcome, marks) in
+            [(2, failed, 1), (1, PushOutcome::Done, 1), (2, PushOutcome::Done, 0)]
+        {
+            let through = Some(PushPosition { message, room_text: 0 });
+            record(&storage, &jid(JULIET), vec![PushResult { service: service("a"), through, outcome }])
+                .await;
+            assert_eq!(marked(&storage, ListPushBuckets::share(0, 1)).await.len(), marks);
+        }
+    }
+
+    async fn each_mark_moves_to_exactly_one_share(storage: Storage) {
+        for number in 0..16 {
+            let (user, namespace) = (jid(&format!("u{number}@d")), PUSH_REGISTRATIONS.to_owned());
+            storage.run(CreateAccount { user: user.clone(), account: account(1) }).await.unwrap();
+            storage
+                .run(PutPrivate { user: user.clone(), namespace, key: "a".to_owned(), value: vec![1] })
+                .await
+                .unwrap();
+            let services = vec![PushServiceId::of(&user, "a")];
+            storage.run(OweRoomPush { user: user.clone(), services, now: at(1) }).await.unwrap();
+            assert_eq!(storage.ask(ListPushMarks { after: None }).await.unwrap().rows.len(), 1);
+            record(&storage, &user, Vec::new()).await;
+        }
+        let (all, mut joined) = (marked(&storage, ListPushBuckets::share(0, 1)).await, Vec::new());
+        for rank in 0..3 {
+            let share = marked(&storage, ListPushBuckets::share(rank, 3)).await;
+            assert!((2..=9).contains(&share.len()), "{share:?}");
+            joined.extend(share);
+        }
+        assert_eq!((all.len(), &joined), (16, &all));
+        storage.run(DeleteAccount { user: all[1].clone() }).await.unwrap();
+        let rest = ListPushBuckets { after: Some(all[0].clone()), ..ListPushBuckets::share(0, 1) };
+        assert_eq!(marked(&storage, rest).await, all[2..]);
+    }
+
+    #[test]
+    fn golden_bytes_of_version_6() {
+        let message = InboxAck { user: jid("j@d"), id: id(1), device: None };
+        let acks = vec![SessionAck { message, resource: Some("r".to_owned()) }];
+        let results = RecordPushResults(SettlePushes { user: jid("j@d"), results: Vec::new() });
+        let commands: [(String, Command); 2] = [
+            ("0192036a406400".to_owned(), results.into()),
+            (format!("019301036a4064{}00010172", id(1)), AcknowledgeAndSettle { acks }.into()),
+        ];
+        assert_golden!(Command, commands);
+        assert_golden!(Query, [("0193408000", Query::from(ListPushBuckets::share(1, 4)))]);
+        assert_eq!(bucketed_mark_key(&jid("j@d")), b"\x7f\xb6d\0j\0");
     }
 
     #[test]

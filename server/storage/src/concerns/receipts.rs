@@ -58,6 +58,7 @@ impl Apply for StoreReceipt {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
         let StoreReceipt { mut message, handled, key, shares } = self;
+        rows.owes_push = false;
         for owner in &mut message.owners {
             Scope::of(rows, |scope| scope.apply_receipt_quota(owner, shares))?;
         }

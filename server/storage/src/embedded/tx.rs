@@ -28,6 +28,8 @@ pub struct Tx<'a, 'v> {
     pub(crate) cause: Option<String>,
     /// Whether the change writes no events.
     pub(crate) is_silent: bool,
+    /// Whether a message that the change stores is worth a late push notification.
+    pub(crate) owes_push: bool,
     /// Whether the change is wrapped in [`WithLifeCycle`](crate::WithLifeCycle). If not, it must write what 0.4.0 writes.
     pub(crate) has_life_cycle: bool,
     /// See [`note_change`](Self::note_change).
@@ -42,6 +44,7 @@ impl<'a, 'v> Tx<'a, 'v> {
             replaced: Vec::with_capacity(12),
             cause: None,
             is_silent: false,
+            owes_push: true,
             has_life_cycle: false,
             noted: Vec::new(),
         }

@@ -124,6 +124,7 @@ impl Lock {
             LockScope::Queue => return Lock::Nothing,
             LockScope::Kind => &key[..1],
             LockScope::Key => &key[1..],
+            LockScope::Bucketed => key.get(2..).unwrap_or_default(),
             LockScope::Fields(count) => &key[1..fields_end(key, count).unwrap_or(key.len())],
         }))
     }
@@ -132,7 +133,7 @@ impl Lock {
     pub(super) fn of_range(range: &KeyRange) -> Lock {
         let scope_end = kind_of(&range.start).and_then(|kind| match kind.scope {
             LockScope::Store | LockScope::Kind => Some(1),
-            LockScope::Key | LockScope::Queue => None,
+            LockScope::Key | LockScope::Bucketed | LockScope::Queue => None,
             LockScope::Fields(count) => fields_end(&range.start, count),
         });
         match scope_end {
@@ -166,6 +167,8 @@ mod tests {
         assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users), "068ADEFGHLMOPW");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Bucketed), "\x7f");
+        assert_eq!(Lock::of_key(b"\x7f\0d\0a\0"), Lock::of_key(b"ud\0a\0"));
         assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m{");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Queue), "}");
         assert_eq!(kinds(|kind| kind.kind() == u8::MAX), "");

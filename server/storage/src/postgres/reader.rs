@@ -77,6 +77,8 @@ fn is_shallow(query: &Query) -> bool {
         | Query::IsStreamClosed(_)
         | Query::GetTokenDevice(_)
         | Query::ListPrivate(_)
+        | Query::ListPushBuckets(_)
+        | Query::ListPushMarks(_)
         | Query::LoadOwnRoster(_)
         | Query::LoadPrivacy(_)
         | Query::LoadRoster(_)

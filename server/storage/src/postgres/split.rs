@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use althing_proto::jid::BareJid;
 
 use crate::{
-    AcknowledgeEarlyMessages, AcknowledgeMessages, ChangeStreams, Command, NoteLogins, NoteLogouts, Reply,
-    StorageError,
+    AcknowledgeAndSettle, AcknowledgeEarlyMessages, AcknowledgeMessages, ChangeStreams, Command, NoteLogins,
+    NoteLogouts, Reply, StorageError,
 };
 
 /// For each part, the indexes that its elements have in the whole change.
@@ -27,6 +27,9 @@ pub(super) fn split(command: Command) -> (Vec<Command>, Parts) {
             |ack| ack.user.clone(),
             |messages| AcknowledgeEarlyMessages { messages }.into(),
         ),
+        Command::AcknowledgeAndSettle(AcknowledgeAndSettle { acks }) => {
+            by_account(acks, |ack| ack.message.user.clone(), |acks| AcknowledgeAndSettle { acks }.into())
+        }
         Command::ChangeStreams(ChangeStreams { changes }) => by_account(
             changes,
             |change| change.key().jid.to_bare(),

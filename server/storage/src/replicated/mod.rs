@@ -49,7 +49,7 @@
 //! - `ClaimInbox` with the same `pass` returns the same messages again, except those that were received since.
 //! - `ReleaseMessages` also releases messages that a session has read since, so a message may be delivered twice.
 //! - `AcknowledgeMessages` finds no messages, so the returned number is lower.
-//! - `AcknowledgeEarlyMessages` returns more messages as unknown.
+//! - `AcknowledgeEarlyMessages` and `AcknowledgeAndSettle` return more messages as unknown.
 //! - `MoveToInbox` puts the message into the inbox again, even if it was received since.
 //! - `PurgeInbox` also removes messages that arrived since.
 //! - `RecordDevice` and `SetArchivePreferences` write the same data again.
@@ -68,7 +68,7 @@
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.
 //! - `Import`, `UpdateImport` and `ExtendedImport` find their marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` and `RevokeDevices` find no tokens.
-//! - `SettlePushes` and `RecordRoomNotified` lead to the same rows. `OweRoomPush` may cause one more notification.
+//! - `SettlePushes`, `RecordPushResults` and `RecordRoomNotified` lead to the same rows. `OweRoomPush` may cause one more notification.
 //! - `SwapAcmeRow` finds its own version and returns `true`.
 //! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!

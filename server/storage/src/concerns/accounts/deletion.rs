@@ -17,6 +17,7 @@ use crate::concerns::groups;
 use crate::concerns::invitations::end_invitation;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
+use crate::concerns::push::bucketed_mark_key;
 use crate::concerns::reset_links::end_reset_link;
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
@@ -153,6 +154,7 @@ fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault> {
         return Ok(false);
     }
     documents::leave_directory(rows, &user)?;
+    rows.take(bucketed_mark_key(&user))?;
     events::record(rows, || Fact::AccountDeleted(user.clone()))?;
     if rows.is_remote() {
         // Other nodes could change the user's rows between two transactions.

@@ -6,7 +6,7 @@ use althing_proto::sasl::DeviceId;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::{LEDGERS, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePushes};
+use super::{LedgerRow, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePushes};
 use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx};
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::private::namespace_key;
@@ -120,10 +120,9 @@ pub(crate) fn revoke_registrations(
             rows.remove(key);
         }
     }
-    let Some(mut ledger) = rows.read::<PushLedger>(&LEDGERS.of(user))? else { return Ok(()) };
-    let old_mark = ledger.mark();
-    ledger.services.retain(|record| !removed.contains(&record.service));
-    ledger.write(rows, user, old_mark)
+    let Some(mut row) = LedgerRow::read(rows, user)? else { return Ok(()) };
+    row.ledger.services.retain(|record| !removed.contains(&record.service));
+    row.write(rows, user)
 }
 
 impl Storage {
@@ -186,7 +185,7 @@ impl Lookup for GetPushStatus {
             revoked_keys.extend(key.is_none().then_some(id));
         }
         let is_disabled = rows.get(&DISABLED.of(&self.user))?.is_some();
-        Ok(PushStatus { ledger: rows.read(&LEDGERS.of(&self.user))?, is_disabled, revoked_keys })
+        Ok(PushStatus { ledger: LedgerRow::query(rows, &self.user)?, is_disabled, revoked_keys })
     }
 }
 

@@ -596,9 +596,17 @@ pub struct Acknowledger {
     pub user: BareJid,
     /// The device of the session, if messages are pending for each device.
     pub device: Option<DeviceId>,
+    /// The resource of the session.
+    pub resource: String,
 }
 
 impl Acknowledger {
+    /// Records that the client has received a message and all earlier ones, so that its push service need not hear of them.
+    pub fn mark_received_through(&self, id: StanzaId) {
+        let ack = InboxAck { user: self.user.clone(), id, device: self.device };
+        InboxAcks::queue_from(&self.node, ack, Some(self.resource.clone()));
+    }
+
     /// Records that the client has received a message.
     pub fn mark_received(&self, id: StanzaId) {
         InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
@@ -690,7 +698,7 @@ impl StoredInFlight {
         };
         let Some(acknowledger) = &*self.acknowledger.borrow() else { return };
         self.unreceived.borrow_mut().remove(&id);
-        acknowledger.mark_received(id);
+        acknowledger.mark_received_through(id);
     }
 }
 

@@ -20,11 +20,12 @@ use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::own_xml;
 use althing_engine::core::background::Job;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::effect::{Effect, Later};
+use althing_engine::core::effect::Effect;
 use althing_engine::core::module::WaitingMessage;
 use althing_engine::core::own_requests::NoAnswer;
 use althing_engine::core::pipeline::{Effects, Packet, Pass};
 use althing_engine::routing::background;
+use althing_engine::routing::messages::waiting_messages::is_stored_offline;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
@@ -38,7 +39,7 @@ use althing_storage::{
 
 use super::failures::{add_failure, is_unknown_node};
 use super::recent::RecentKeys;
-use super::registrations::{Registered, Registrations, settle};
+use super::registrations::{Registered, Registrations, settle, settle_unhurried};
 use super::room_texts::Sleeper;
 use super::{PUSH, PushService, Registration};
 use crate::truncate_to_bytes;
@@ -88,7 +89,10 @@ pub(super) enum Services {
     /// Those that this resource has registered.
     Of(String),
     /// Those of resources that have no session. Nothing is owed any more to those that are connected.
-    Absent,
+    Absent {
+        /// A resource whose acknowledgement will settle its registrations, which are therefore left alone.
+        recipient: Option<String>,
+    },
     /// This one, unless its device has connected meanwhile.
     One(PushServiceId),
 }
@@ -162,8 +166,19 @@ pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message:
         && node.state::<Pushes>().unregistered.insert(account, Instant::now())
     {
         let news = MessageSummary { message: Some(message.clone()), is_urgent: true };
-        notify_at(node, (account.clone(), Services::Absent), news);
+        let recipient = acknowledging_resource(node, account, message);
+        notify_at(node, (account.clone(), Services::Absent { recipient }), news);
     }
+}
+
+/// The account's only session, if the store will learn of its acknowledgement. Of several sessions, some get a carbon copy or
+/// nothing, and acknowledge no pending message.
+fn acknowledging_resource(node: &NodeContext, account: &BareJid, message: &Stanza) -> Option<String> {
+    let mut resources = Vec::new();
+    if node.storage.has_push_buckets() && is_stored_offline(node, message) {
+        node.routes.visit_account(account, &mut |jid, _| resources.push(jid.resource().as_str().to_owned()));
+    }
+    if resources.len() == 1 { resources.pop() } else { None }
 }
 
 /// Queues a notification. If a service does not accept it, it is repeated.
@@ -217,7 +232,8 @@ impl Drop for Waiting {
 async fn publish(mut waiting: Waiting) -> Effects {
     let news = waiting.take();
     let (node, (account, services)) = (Arc::clone(&waiting.node), &waiting.who);
-    let mut found = match Registrations::read(&node, account).await {
+    let recipient = if let Services::Absent { recipient } = services { recipient.as_deref() } else { None };
+    let mut found = match Registrations::read_unless_all_of(&node, account, recipient).await {
         Ok(found) => found,
         Err(error) => {
             warn!(jid = %account, %error, "the push registrations of an account cannot be read");
@@ -232,7 +248,10 @@ async fn publish(mut waiting: Waiting) -> Effects {
         Services::Of(resource) => {
             found.services.retain(|it| it.registration.resource.as_ref() == Some(resource))
         }
-        Services::Absent => {
+        Services::Absent { .. } => {
+            found
+                .services
+                .retain(|it| recipient.is_none() || it.registration.resource.as_deref() != recipient);
             connected = found.take_connected(&node).await;
             // A session without a connection asks for its notification itself.
             found.services.retain(|it| it.route(&node, account).is_none());
@@ -243,18 +262,28 @@ async fn publish(mut waiting: Waiting) -> Effects {
         }
     }
     connected.retain(|it| it.record.as_ref().is_none_or(|record| record.mark() != PushMark::default()));
-    let results: Vec<_> = connected.iter().map(|it| found.unneeded(it.id)).collect();
+    // Before this is committed, the device may disconnect and its alert may fail. That retry has to stay.
+    let mut results = Vec::new();
+    for registered in connected {
+        let has_failed = registered.record.is_some_and(|record| record.failure.is_some());
+        let outcome = if has_failed { PushOutcome::Done } else { PushOutcome::DoneSilently };
+        results.push(PushResult { outcome, ..found.unneeded(registered.id) });
+    }
     // A notification without an alert leaves the messages owed, because the node that was to alert of one may have failed.
     let through = news.is_urgent.then_some(found.position);
-    let mut effects = send(&node, account, found.services, &news, through).await;
+    let effects = send(&node, account, found.services, &news, through).await;
     if !results.is_empty() {
         let account = account.clone();
-        effects.push(Effect::Later(Later(Box::pin(async move {
-            if let Err(error) = settle(&node, &account, results).await {
+        // The wait must not occupy the module's queue. The store's queue bounds these tasks.
+        tokio::spawn(async move {
+            let settled = match results.iter().any(|result| result.outcome == PushOutcome::Done) {
+                true => settle(&node, &account, results).await,
+                false => settle_unhurried(&node, &account, results).await,
+            };
+            if let Err(error) = settled {
                 debug!(jid = %account, %error, "a needless push notification stays owed");
             }
-            Effects::new()
-        }))));
+        });
     }
     effects
 }
@@ -268,11 +297,24 @@ pub(super) async fn send(
     news: &MessageSummary,
     through: Option<PushPosition>,
 ) -> Effects {
-    let mut effects = Effects::new();
-    let Some(server) = Jid::new(account.domain().as_str()).ok().filter(|_| !services.is_empty()) else {
-        return effects;
-    };
+    if services.is_empty() {
+        return Effects::new();
+    }
     let waits = node.storage.ask(GetInboxSummary { user: account.clone() }).await.ok().map(|it| it.messages);
+    send_with_count(node, account, services, news, through, waits)
+}
+
+/// As [`send`], with the number of pending messages.
+pub(super) fn send_with_count(
+    node: &Arc<NodeContext>,
+    account: &BareJid,
+    services: Vec<Registered>,
+    news: &MessageSummary,
+    through: Option<PushPosition>,
+    waits: Option<u32>,
+) -> Effects {
+    let mut effects = Effects::new();
+    let Ok(server) = Jid::new(account.domain().as_str()) else { return effects };
     let (form, pushes) = (summary(&node.config().push, waits, news), node.state::<Pushes>());
     for registered in services {
         if !pushes.begin(account, registered.id, news) {
@@ -372,7 +414,7 @@ impl Attempt {
             }
         };
         let result = PushResult { service: self.registered.id, through: self.through, outcome };
-        settle(node, &self.account, vec![result]).await
+        settle_unhurried(node, &self.account, vec![result]).await
     }
 
     async fn end_registration(&self, node: &NodeContext) -> Result<(), StorageError> {

@@ -1,7 +1,7 @@
 //! Sends the notifications that the store still has as owed: those that have failed, and those of a node that has.
 //!
-//! The node that learns of a message notifies at once (`notify.rs`). What is left belongs to one node for each account, which is
-//! chosen like the node of a room.
+//! The node that learns of a message notifies at once (`notify.rs`). The remaining marks are divided among the nodes
+//! by hash bucket. Those in the earlier layout are read by all nodes, and assigned like rooms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use althing_engine::routing::drive;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageError};
+use althing_storage::{ListPushBuckets, ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageError};
 
 use super::notify::{MessageSummary, Pushes, SERVICE_ANSWER_TIMEOUT, send};
 use super::registrations::{Registrations, settle};
@@ -64,11 +64,31 @@ pub async fn supervise(node: Arc<NodeContext>) {
 }
 
 pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), StorageError> {
+    scan_marks(node, clock, None).await?;
+    if node.storage.has_push_buckets() {
+        let nodes = node.nodes_up();
+        let rank = nodes.iter().filter(|other| **other < node.node_id).count();
+        scan_marks(node, clock, Some(ListPushBuckets::share(rank, nodes.len()))).await?;
+    }
+    Ok(())
+}
+
+/// Scans these buckets, or else the earlier layout.
+async fn scan_marks(
+    node: &Arc<NodeContext>,
+    clock: Clock,
+    share: Option<ListPushBuckets>,
+) -> Result<(), StorageError> {
     let mut after = None;
     loop {
-        let mut page = node.storage.ask(ListPushMarks { after }).await?;
+        let mut page = match &share {
+            Some(share) => node.storage.ask(ListPushBuckets { after, ..*share }).await?,
+            None => node.storage.ask(ListPushMarks { after }).await?,
+        };
         after = page.rows.last().map(|(account, _)| account.clone());
-        page.rows.retain(|(account, mark)| clock.is_due(*mark) && host_of(node, account) == node.node_id);
+        page.rows.retain(|(account, mark)| {
+            clock.is_due(*mark) && (share.is_some() || host_of(node, account) == node.node_id)
+        });
         let send_one = |(account, _)| async move {
             if let Err(error) = send_due(node, &account, clock).await {
                 debug!(jid = %account, %error, "a push notification stays owed");

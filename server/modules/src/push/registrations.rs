@@ -1,20 +1,22 @@
 //! Reads the registrations of an account together with what is owed to them, and finds the devices that are connected.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tracing::warn;
 
-use althing_cluster::routes::Route;
-use althing_cluster::task::{DescribeSessions, TaskReply};
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::{BindIndex, Route};
+use althing_cluster::task::{DescribeSessions, SessionDetails, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_storage::{
     GetPushLedger, GetPushStatus, ListPrivate, PushOrigin, PushOutcome, PushPosition, PushRecord, PushResult,
-    PushSelection, PushServiceId, PushStatus, SettlePushes, StorageError,
+    PushSelection, PushServiceId, PushStatus, RecordPushResults, SettlePushes, StorageError,
 };
 
 use super::notify::Pushes;
@@ -40,26 +42,26 @@ impl Registered {
     pub(super) fn route(&self, node: &NodeContext, account: &BareJid) -> Option<Route> {
         node.routes.locate(&account.with_resource_str(self.registration.resource.as_deref()?).ok()?)
     }
-
-    /// Whether the device has a connection. If it loses it, its session asks for a notification of what is not acknowledged.
-    async fn is_connected(&self, node: &NodeContext, account: &BareJid) -> bool {
-        let Some(route) = self.route(node, account) else { return false };
-        is_connected(node, route).await
-    }
 }
 
-async fn is_connected(node: &NodeContext, route: Route) -> bool {
-    let sessions = vec![route.index];
-    let details = match route.node == node.node_id {
-        true => describe_here(node, &sessions),
-        false => {
-            match node.links.ask(route.node, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
-                Ok(TaskReply::DescribeSessions(details)) => details,
-                _ => Vec::new(),
-            }
-        }
-    };
-    details.iter().any(|session| session.address.is_some())
+/// The sessions that have a connection. It takes one task for each other node.
+async fn find_connected(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
+    let mut owned = HashMap::<NodeId, Vec<BindIndex>>::new();
+    for route in routes {
+        owned.entry(route.node).or_default().push(route.index);
+    }
+    let asked: Vec<_> = owned.into_iter().map(|(owner, sessions)| describe(node, owner, sessions)).collect();
+    join_all(asked).await.into_iter().flatten().filter(|it| it.address.is_some()).map(|it| it.owner).collect()
+}
+
+async fn describe(node: &NodeContext, owner: NodeId, sessions: Vec<BindIndex>) -> Vec<SessionDetails> {
+    if owner == node.node_id {
+        return describe_here(node, &sessions);
+    }
+    match node.links.ask(owner, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
+        Ok(TaskReply::DescribeSessions(details)) => details,
+        _ => Vec::new(),
+    }
 }
 
 /// Whether this resource has registered a service.
@@ -95,13 +97,14 @@ pub async fn states(node: &NodeContext, account: &BareJid) -> Result<Vec<PushSta
         resource: it.registration.resource,
         record: it.record,
     };
-    Ok(Registrations::read_all(node, account).await?.services.into_iter().map(state).collect())
+    let found = Registrations::read(node, account).await?;
+    Ok(found.services.into_iter().chain(found.suspended).map(state).collect())
 }
 
 /// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.
 pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid) {
     if let Some(route) = node.routes.locate(&session)
-        && !is_connected(&node, route).await
+        && find_connected(&node, vec![route]).await.is_empty()
     {
         end_session(&node, &session, Ending::Administrator, Some("the device has a new session")).await;
     }
@@ -115,8 +118,10 @@ pub(super) struct Registrations {
     pub(super) services: Vec<Registered>,
     /// The services that the ledger has, but whose registrations are deleted, damaged, revoked or suspended.
     pub(super) lost: Vec<PushServiceId>,
-    /// Whether the account is disabled, or its domain is removed.
-    is_suspended: bool,
+    /// The registrations, if the account is disabled or its domain is removed.
+    suspended: Vec<Registered>,
+    /// Whether the account has registrations, including damaged ones.
+    has_rows: bool,
     /// Revoked API keys whose registrations are still stored.
     revoked_keys: Vec<u64>,
 }
@@ -124,16 +129,46 @@ pub(super) struct Registrations {
 impl Registrations {
     /// The registrations of `account` that may be notified. It costs two queries, or one for an account without registrations.
     pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
-        let mut found = Self::read_all(node, account).await?;
-        if found.is_suspended {
-            found.lost.extend(found.services.drain(..).map(|it| it.id));
+        Self::read_unless_all_of(node, account, None).await
+    }
+
+    /// As [`read`](Self::read), but finds none, and saves the second query, if `resource` has made all of them.
+    pub(super) async fn read_unless_all_of(
+        node: &NodeContext,
+        account: &BareJid,
+        resource: Option<&str>,
+    ) -> Result<Self, StorageError> {
+        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
+        let mut found = Self::of_rows(node, account, rows);
+        if resource.is_some()
+            && found.services.iter().all(|it| it.registration.resource.as_deref() == resource)
+        {
+            found.services.clear();
+        } else if found.has_rows {
+            Self::read_statuses(node, std::slice::from_mut(&mut found)).await?;
         }
         Ok(found)
     }
 
-    /// Like [`read`](Self::read), but also for a suspended account.
-    async fn read_all(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
-        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
+    /// As [`read`](Self::read), with two requests for all `accounts`. Those without registrations are left out.
+    pub(super) async fn read_each(
+        node: &NodeContext,
+        accounts: &[&BareJid],
+    ) -> Result<Vec<Self>, StorageError> {
+        let lists: Vec<_> = accounts.iter().map(|account| ListPrivate::of(account, PUSH, MOST)).collect();
+        let (pages, mut found) = (node.storage.ask(lists.clone()).await?, Vec::new());
+        for (list, page) in lists.into_iter().zip(pages) {
+            let rows = if page.more { node.storage.list(list.clone()).await? } else { page.rows };
+            if !rows.is_empty() {
+                found.push(Self::of_rows(node, &list.user, rows));
+            }
+        }
+        Self::read_statuses(node, &mut found).await?;
+        Ok(found)
+    }
+
+    /// Decodes registrations. They must not be notified before [`read_statuses`](Self::read_statuses) has checked their access.
+    fn of_rows(node: &NodeContext, account: &BareJid, rows: Vec<(String, Vec<u8>)>) -> Self {
         let (has_rows, mut services) = (!rows.is_empty(), Vec::new());
         for (key, row) in rows {
             let (Some(service), Ok(registration)) = (PushService::of_key(&key), Registration::decode(&row))
@@ -149,26 +184,61 @@ impl Registrations {
                 record: None,
             });
         }
-        let mut status = PushStatus::default();
         if has_rows {
             node.state::<Pushes>().unregistered.forget(account);
-            if node.storage.has_push_origins(account) {
-                let keys = services.iter().filter_map(|it| it.registration.origin.key).collect();
-                status = node.storage.ask(GetPushStatus { user: account.clone(), keys }).await?;
-            } else if node.storage.has_push_ledgers() {
-                status.ledger = node.storage.ask(GetPushLedger { user: account.clone() }).await?;
-            }
         }
-        let PushStatus { ledger, is_disabled, revoked_keys } = status;
+        let (position, lost, suspended, revoked_keys) = Default::default();
+        Registrations {
+            account: account.clone(),
+            position,
+            services,
+            lost,
+            suspended,
+            has_rows,
+            revoked_keys,
+        }
+    }
+
+    async fn read_statuses(node: &NodeContext, all: &mut [Self]) -> Result<(), StorageError> {
+        let Some(first) = all.first() else { return Ok(()) };
+        let statuses: Vec<PushStatus> = if node.storage.has_push_origins(&first.account) {
+            let queries: Vec<_> = all.iter().map(Self::status_query).collect();
+            node.storage.ask(queries).await?
+        } else if node.storage.has_push_ledgers() {
+            let queries: Vec<_> = all.iter().map(|it| GetPushLedger { user: it.account.clone() }).collect();
+            let ledgers = node.storage.ask(queries).await?;
+            ledgers.into_iter().map(|ledger| PushStatus { ledger, ..PushStatus::default() }).collect()
+        } else {
+            vec![PushStatus::default(); all.len()]
+        };
+        for (found, status) in all.iter_mut().zip(statuses) {
+            found.set_status(node, status);
+        }
+        Ok(())
+    }
+
+    fn status_query(&self) -> GetPushStatus {
+        let keys = self.services.iter().filter_map(|it| it.registration.origin.key).collect();
+        GetPushStatus { user: self.account.clone(), keys }
+    }
+
+    fn set_status(
+        &mut self,
+        node: &NodeContext,
+        PushStatus { ledger, is_disabled, revoked_keys }: PushStatus,
+    ) {
         let (position, mut records) = ledger.map(|it| (it.position, it.services)).unwrap_or_default();
-        services.retain(|it| it.registration.origin.key.is_none_or(|key| !revoked_keys.contains(&key)));
-        for registered in &mut services {
+        self.services.retain(|it| it.registration.origin.key.is_none_or(|key| !revoked_keys.contains(&key)));
+        for registered in &mut self.services {
             let id = registered.id;
             registered.record = records.extract_if(.., |record| record.service == id).next();
         }
-        let lost = records.iter().map(|record| record.service).collect();
-        let is_suspended = is_disabled || !node.serves(account.domain().as_str());
-        Ok(Registrations { account: account.clone(), position, services, lost, is_suspended, revoked_keys })
+        if is_disabled || !node.serves(self.account.domain().as_str()) {
+            self.suspended = std::mem::take(&mut self.services);
+        }
+        self.lost =
+            records.iter().map(|it| it.service).chain(self.suspended.iter().map(|it| it.id)).collect();
+        (self.position, self.revoked_keys) = (position, revoked_keys);
     }
 
     /// Deletes the rows that revoked API keys have left behind, which would count towards `push.registrations`.
@@ -180,11 +250,25 @@ impl Registrations {
         Ok(())
     }
 
-    /// Removes the services of the devices that are connected, and returns them.
+    /// Removes the services of the devices that are connected, and returns them. If such a device loses its connection, its session
+    /// asks for a notification of the unacknowledged messages.
     pub(super) async fn take_connected(&mut self, node: &NodeContext) -> Vec<Registered> {
-        let states = join_all(self.services.iter().map(|it| it.is_connected(node, &self.account))).await;
-        let mut states = states.into_iter();
-        self.services.extract_if(.., |_| states.next() == Some(true)).collect()
+        Self::take_connected_of(node, std::slice::from_mut(self)).await
+    }
+
+    /// As [`take_connected`](Self::take_connected), for several accounts.
+    pub(super) async fn take_connected_of(node: &NodeContext, all: &mut [Self]) -> Vec<Registered> {
+        let mut routes = Vec::new();
+        for found in &*all {
+            routes.extend(found.services.iter().filter_map(|it| it.route(node, &found.account)));
+        }
+        let (connected, mut taken) = (find_connected(node, routes).await, Vec::new());
+        for Registrations { account, services, .. } in all {
+            taken.extend(services.extract_if(.., |it| {
+                it.route(node, account).is_some_and(|route| connected.contains(&route.index))
+            }));
+        }
+        taken
     }
 
     /// The result for a service that needs no notification.
@@ -199,8 +283,24 @@ pub(super) async fn settle(
     account: &BareJid,
     results: Vec<PushResult>,
 ) -> Result<(), StorageError> {
-    match node.storage.has_push_ledgers() {
-        true => node.storage.run(SettlePushes { user: account.clone(), results }).await,
-        false => Ok(()),
+    let change = SettlePushes { user: account.clone(), results };
+    if node.storage.has_push_buckets() {
+        node.storage.run(RecordPushResults(change)).await
+    } else if node.storage.has_push_ledgers() {
+        node.storage.run(change).await
+    } else {
+        Ok(())
     }
+}
+
+/// As [`settle`], in the node's next commit. If the node fails before, a notification is sent twice.
+pub(super) async fn settle_unhurried(
+    node: &NodeContext,
+    account: &BareJid,
+    results: Vec<PushResult>,
+) -> Result<(), StorageError> {
+    if !node.storage.has_push_buckets() {
+        return settle(node, account, results).await;
+    }
+    node.storage.run_unhurried(RecordPushResults(SettlePushes { user: account.clone(), results })).await
 }

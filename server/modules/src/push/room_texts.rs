@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use percent_encoding::percent_decode_str;
 
 use althing_base::rules::alerts::{is_alert, is_encrypted};
@@ -20,9 +21,9 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
-use althing_storage::{ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
+use althing_storage::{GetInboxSummary, ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
 
-use super::notify::{MessageSummary, Pushes, Services, notify_at, send, submit};
+use super::notify::{MessageSummary, Pushes, Services, notify_at, send_with_count, submit};
 use super::registrations::Registrations;
 use crate::pubsub::bookmarks::NODE as BOOKMARKS;
 
@@ -45,13 +46,25 @@ impl Setting {
         account: &BareJid,
         room: &BareJid,
     ) -> Result<Option<Setting>, StorageError> {
-        let choice = ItemChoice::Ids(vec![room.as_str().to_owned()]);
-        let items = node
-            .storage
-            .ask(ReadItems { owner: account.clone(), node: BOOKMARKS.to_owned(), choice })
-            .await?;
-        let item = items.first().filter(|item| !item.payload.is_empty());
-        Ok(item.and_then(|item| Setting::of_bookmark(&own_xml::read_element(&item.payload).ok()?)))
+        Ok(Self::read_each(node, &[account], room).await?.pop().flatten())
+    }
+
+    /// As [`read`](Self::read), with one request for all `accounts`.
+    pub(crate) async fn read_each(
+        node: &NodeContext,
+        accounts: &[&BareJid],
+        room: &BareJid,
+    ) -> Result<Vec<Option<Setting>>, StorageError> {
+        let mut queries = Vec::with_capacity(accounts.len());
+        for &account in accounts {
+            let choice = ItemChoice::Ids(vec![room.as_str().to_owned()]);
+            queries.push(ReadItems { owner: account.clone(), node: BOOKMARKS.to_owned(), choice });
+        }
+        let settings = node.storage.ask(queries).await?.into_iter().map(|items| {
+            let item = items.first().filter(|item| !item.payload.is_empty())?;
+            Setting::of_bookmark(&own_xml::read_element(&item.payload).ok()?)
+        });
+        Ok(settings.collect())
     }
 
     /// PURE: XEP-0492 §3: the setting that is most specific to a phone.
@@ -171,27 +184,50 @@ async fn setting_of(node: &NodeContext, Sleeper { account, room, .. }: &Sleeper)
 pub(crate) struct AbsentDevices(Registrations);
 
 impl AbsentDevices {
-    /// Returns `None` if there are none.
-    pub(crate) async fn find(node: &NodeContext, account: &BareJid) -> Result<Option<Self>, StorageError> {
-        let mut registrations = Registrations::read(node, account).await?;
-        registrations.take_connected(node).await;
-        Ok((!registrations.services.is_empty()).then_some(AbsentDevices(registrations)))
+    /// Accounts without such devices are left out.
+    pub(crate) async fn find(node: &NodeContext, accounts: &[&BareJid]) -> Result<Vec<Self>, StorageError> {
+        let mut found = Registrations::read_each(node, accounts).await?;
+        Registrations::take_connected_of(node, &mut found).await;
+        Ok(found.into_iter().filter(|it| !it.services.is_empty()).map(AbsentDevices).collect())
     }
 
-    /// Stores that the devices are owed an alert, and sends it. `text` is `None` if the services must not learn anything of it.
+    pub(crate) fn account(&self) -> &BareJid {
+        &self.0.account
+    }
+
+    /// Stores in one commit that these devices are owed an alert, and sends the alerts. A text is `None` if the services must not
+    /// learn anything of it. After an error nothing is sent, so the call can be retried.
     pub(crate) async fn alert(
-        self,
         node: &Arc<NodeContext>,
-        text: Option<&Stanza>,
+        alerts: Vec<(Self, Option<Stanza>)>,
     ) -> Result<(), StorageError> {
-        let Registrations { account, position, services, .. } = self.0;
-        let ids = services.iter().map(|it| it.id).collect();
-        let number =
-            node.storage.run(OweRoomPush { user: account.clone(), services: ids, now: node.now() }).await?;
-        let through = number.map(|room_text| PushPosition { room_text, ..position });
-        let news = MessageSummary { message: text.cloned(), is_urgent: true };
-        drive(node, send(node, &account, services, &news, through).await).await;
+        let Some(last) = alerts.len().checked_sub(1) else { return Ok(()) };
+        let queries: Vec<_> =
+            alerts.iter().map(|(it, _)| GetInboxSummary { user: it.account().clone() }).collect();
+        // The number of pending messages is optional (XEP-0357 §8).
+        let inboxes = node.storage.ask(queries).await.unwrap_or_default();
+        let owing: Vec<_> =
+            alerts.iter().enumerate().map(|(index, (it, _))| it.owe(node, index == last)).collect();
+        let numbers: Vec<_> = join_all(owing).await.into_iter().collect::<Result<_, _>>()?;
+        for (index, (devices, message)) in alerts.into_iter().enumerate() {
+            let Some(room_text) = numbers[index] else { continue };
+            let Registrations { account, position, services, .. } = devices.0;
+            let through = Some(PushPosition { room_text, ..position });
+            let news = MessageSummary { message, is_urgent: true };
+            let waits = inboxes.get(index).map(|inbox| inbox.messages);
+            drive(node, send_with_count(node, &account, services, &news, through, waits)).await;
+        }
         Ok(())
+    }
+
+    /// The changes of a page wait for its last one. They stay separate, because one change for many accounts would rarely get all
+    /// its locks in PostgreSQL. Returns `None` if the account has been deleted.
+    async fn owe(&self, node: &NodeContext, is_last: bool) -> Result<Option<u64>, StorageError> {
+        let services = self.0.services.iter().map(|it| it.id).collect();
+        let change = OweRoomPush { user: self.account().clone(), services, now: node.now() };
+        let owed =
+            if is_last { node.storage.run(change).await } else { node.storage.run_unhurried(change).await };
+        if matches!(owed, Err(StorageError::UnknownUser { .. })) { Ok(None) } else { owed }
     }
 }
 

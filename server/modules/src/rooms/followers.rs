@@ -10,10 +10,9 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 
 use althing_base::metrics::Pushed;
@@ -25,7 +24,7 @@ use althing_storage::{
     ArchiveQuery, GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower, StorageError,
 };
 
-use super::mentions::is_accepted;
+use super::mentions::{Addressed, are_accepted};
 use super::room::Text;
 use super::stored;
 use crate::push::{self, AbsentDevices, Setting};
@@ -34,9 +33,10 @@ use crate::push::{self, AbsentDevices, Setting};
 const MAX_TEXTS: usize = 64;
 /// After a takeover, they are searched for in this many pages of the archive.
 const MAX_ARCHIVE_PAGES: usize = 40;
-/// How many followers are examined at the same time: of one room, and of all rooms of the node.
-const CONCURRENT_PER_ROOM: usize = 16;
-const CONCURRENT_PER_NODE: usize = 64;
+/// How many followers of a room share their store requests, tasks and commit.
+const PAGE_FOLLOWERS: usize = 32;
+/// How many followers of all rooms of the node are examined concurrently.
+const CONCURRENT_PER_NODE: usize = 128;
 /// The pause after a round is as long as the round, within these limits.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
@@ -104,10 +104,21 @@ fn take_round(node: &NodeContext, room: &BareJid) -> Option<Round> {
 async fn run(node: Arc<NodeContext>, room: BareJid) {
     while let Some(round) = take_round(&node, &room) {
         let began = Instant::now();
-        if let Err(error) = Box::pin(play(&node, &room, round)).await {
+        let played = Box::pin(play(&node, &room, round)).await;
+        let next = Instant::now() + began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
+        let recorded = match played {
+            Ok(Some(through)) => {
+                retry(&node, &room, || {
+                    node.storage.run_unhurried(RecordRoomNotified { room: room.clone(), through })
+                })
+                .await
+            }
+            other => other.map(drop),
+        };
+        if let Err(error) = recorded {
             debug!(jid = %room, %error, "the next node of a room has to notify its members");
         }
-        sleep(began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE)).await;
+        sleep_until(next).await;
     }
 }
 
@@ -127,7 +138,8 @@ async fn retry<T, F: Future<Output = Result<T, StorageError>>>(
     }
 }
 
-async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<(), StorageError> {
+/// Returns the number of the last text whose alerts are all stored as owed.
+async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<Option<u64>, StorageError> {
     let Round { mut texts, mut through, is_taken_over } = round;
     if is_taken_over
         && let Some(numbers) =
@@ -143,16 +155,16 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<(
         let question = ListRoomFollowers { room: room.clone(), after };
         let page = retry(node, room, || node.storage.ask(question.clone())).await?;
         (after, has_more) = (page.rows.last().map(|follower| follower.user.clone()), page.more);
-        let texts = texts.as_slice();
-        let alert_one = |follower: RoomFollower| async move {
-            let _permit = node.state::<Rounds>().permits.acquire().await;
-            retry(node, room, || alert(node, room, &follower, texts)).await
-        };
-        let mut results = stream::iter(page.rows).map(alert_one).buffer_unordered(CONCURRENT_PER_ROOM);
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(()) | Err(StorageError::UnknownUser { .. }) => {}
+        let mut followers = page.rows;
+        followers.retain(|follower| texts.iter().any(|text| text.author != follower.user));
+        let mut pages: Vec<_> = followers.chunks(PAGE_FOLLOWERS).rev().collect();
+        while let Some(page) = pages.pop() {
+            let _permits = node.state::<Rounds>().permits.acquire_many(page.len() as u32).await;
+            match retry(node, room, || alert(node, room, page, &texts)).await {
+                Ok(()) => {}
                 Err(error) if error.is_transient() || error == StorageError::Closed => return Err(error),
+                // A damaged row of one member must not silence the others.
+                Err(_) if page.len() > 1 => pages.extend(page.chunks(1)),
                 Err(error) => {
                     warn!(jid = %room, %error, "a member is not notified of a text");
                     node.metrics.pushed(Pushed::Dropped);
@@ -160,8 +172,7 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<(
             }
         }
     }
-    let Some(through) = through else { return Ok(()) };
-    retry(node, room, || node.storage.run(RecordRoomNotified { room: room.clone(), through })).await
+    Ok(through)
 }
 
 /// The latest texts with these numbers, oldest first.
@@ -191,26 +202,75 @@ async fn read_texts(
     Ok(texts)
 }
 
-/// Alerts the absent devices of a follower of the latest text that is not its own, not muted and not blocked.
+/// Alerts the absent devices of each follower of the latest text that is not its own, not muted and not blocked.
 async fn alert(
     node: &Arc<NodeContext>,
     room: &BareJid,
-    RoomFollower { user, nick }: &RoomFollower,
+    followers: &[RoomFollower],
     texts: &[Text],
 ) -> Result<(), StorageError> {
-    if texts.iter().all(|text| text.author == *user) {
+    let users: Vec<_> = followers.iter().map(|follower| &follower.user).collect();
+    let absent = AbsentDevices::find(node, &users).await?;
+    if absent.is_empty() {
         return Ok(());
     }
-    let Some(devices) = AbsentDevices::find(node, user).await? else { return Ok(()) };
-    let setting = Setting::read(node, user, room).await?.unwrap_or(Setting::Always);
-    let mut authors = HashSet::from([user]);
-    for text in texts.iter().rev() {
-        if setting.admits(&text.message, user, nick)
-            && authors.insert(&text.author)
-            && is_accepted(node, user, &text.author.clone().into(), &text.message).await?
-        {
-            return devices.alert(node, text.is_shown.then_some(&text.message)).await;
+    let users: Vec<_> = absent.iter().map(AbsentDevices::account).collect();
+    let settings = Setting::read_each(node, &users, room).await?;
+    let (mut undecided, mut alerts) = (Vec::new(), Vec::new());
+    for (devices, setting) in absent.into_iter().zip(settings) {
+        let Some(follower) = followers.iter().find(|it| it.user == *devices.account()) else { continue };
+        let mut earlier = unmuted(follower, setting.unwrap_or(Setting::Always), texts).into_iter();
+        if let Some(text) = earlier.next() {
+            undecided.push(Candidate { devices, text, earlier });
         }
     }
-    Ok(())
+    // Only members who block an author need a further request.
+    while !undecided.is_empty() {
+        let messages: Vec<_> = undecided.iter().map(Candidate::addressed).collect();
+        let accepted = are_accepted(node, &messages).await?;
+        drop(messages);
+        for (Candidate { devices, text, mut earlier }, is_accepted) in
+            std::mem::take(&mut undecided).into_iter().zip(accepted)
+        {
+            if is_accepted {
+                alerts.push((devices, text.is_shown.then(|| text.message.clone())));
+            } else if let Some(text) = earlier.next() {
+                undecided.push(Candidate { devices, text, earlier });
+            }
+        }
+    }
+    AbsentDevices::alert(node, alerts).await
+}
+
+/// PURE: the latest text of each other author that the setting admits, newest first.
+fn unmuted<'a>(
+    RoomFollower { user, nick }: &RoomFollower,
+    setting: Setting,
+    texts: &'a [Text],
+) -> Vec<&'a Text> {
+    let (mut authors, mut found) = (HashSet::from([user]), Vec::new());
+    for text in texts.iter().rev() {
+        if !authors.contains(&text.author) && setting.admits(&text.message, user, nick) {
+            authors.insert(&text.author);
+            found.push(text);
+        }
+    }
+    found
+}
+
+/// Devices that are alerted of `text` unless their user blocks its author.
+struct Candidate<'a> {
+    devices: AbsentDevices,
+    text: &'a Text,
+    earlier: std::vec::IntoIter<&'a Text>,
+}
+
+impl Candidate<'_> {
+    fn addressed(&self) -> Addressed<'_> {
+        Addressed {
+            member: self.devices.account(),
+            author: self.text.author.clone().into(),
+            message: &self.text.message,
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, try_join};
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -81,17 +81,43 @@ async fn is_wanted(node: &NodeContext, Mention { member, author, message }: &Men
     setting != Ok(Some(Setting::Never)) && accepted == Ok(true)
 }
 
-/// Whether a member of this server blocks neither the author of a message nor the room, and is not isolated from the room.
-pub(super) async fn is_accepted(
+/// A room message for a member of this server.
+pub(super) struct Addressed<'a> {
+    pub(super) member: &'a BareJid,
+    pub(super) author: Jid,
+    pub(super) message: &'a Stanza,
+}
+
+impl Addressed<'_> {
+    fn sender(&self) -> &Jid {
+        self.message.from().unwrap_or(&self.author)
+    }
+}
+
+async fn is_accepted(
     node: &NodeContext,
     member: &BareJid,
     author: &Jid,
     message: &Stanza,
 ) -> Result<bool, StorageError> {
-    if node.separates(member, message.from().unwrap_or(author)) {
-        return Ok(false);
+    Ok(are_accepted(node, &[Addressed { member, author: author.clone(), message }]).await? == [true])
+}
+
+/// For each message, whether its member blocks neither the author nor the room, and is not isolated from the room.
+pub(super) async fn are_accepted(
+    node: &NodeContext,
+    messages: &[Addressed<'_>],
+) -> Result<Vec<bool>, StorageError> {
+    let mut queries = Vec::with_capacity(2 * messages.len());
+    for it in messages {
+        queries.extend(
+            [&it.author, it.sender()].map(|peer| CheckPeer { owner: it.member.clone(), peer: peer.clone() }),
+        );
     }
-    let policy = |peer: &Jid| node.storage.ask(CheckPeer { owner: member.clone(), peer: peer.clone() });
-    let (author, room) = try_join(policy(author), policy(message.from().unwrap_or(author))).await?;
-    Ok(!author.denied.or(room.denied).meets(Kinds::inbound(message.kind())))
+    let policies = node.storage.ask(queries).await?;
+    let accepted = messages.iter().zip(policies.chunks(2)).map(|(it, policies)| {
+        !node.separates(it.member, it.sender())
+            && !policies.iter().any(|policy| policy.denied.meets(Kinds::inbound(it.message.kind())))
+    });
+    Ok(accepted.collect())
 }

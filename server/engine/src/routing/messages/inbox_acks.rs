@@ -1,6 +1,6 @@
 //! Acknowledgements of stored messages: when a client has received a message, it is removed from the pending messages.
 //!
-//! All acknowledgements that arrive within a short time are stored in one change.
+//! All acknowledgements that arrive within a short time are stored in one change, which shares the node's next commit.
 //!
 //! If an acknowledgement is dropped, or lost with the node, the message stays pending for a session that has ended, and is
 //! delivered again.
@@ -20,7 +20,9 @@ use althing_base::metrics::Dropped;
 use althing_base::runtime::wait;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::{AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE};
+use althing_storage::{
+    AcknowledgeAndSettle, AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE, SessionAck,
+};
 
 use crate::core::context::NodeContext;
 
@@ -32,6 +34,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// This many acknowledgements are written at once. Messages wait while the store applies a change, so it should be short.
 const ENOUGH: usize = 16;
+
+/// This many acknowledgements start a commit of their own, since their messages still count towards inbox quotas.
+const MAX_UNHURRIED: usize = 128;
 
 /// How many changes are submitted together. One alone would fall behind the messages with which it shares a busy store.
 const CHANGES_AT_ONCE: usize = 8;
@@ -47,7 +52,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct InboxAcks {
     state: Mutex<State>,
-    /// Wakes the writer early: a caller waits, or there are [`ENOUGH`] acknowledgements.
+    /// Wakes the writer early: a commit is urgent, or there are [`ENOUGH`] acknowledgements.
     write_now: Notify,
     written: Notify,
 }
@@ -61,7 +66,9 @@ struct State {
     /// The number of acknowledgements in `unstored`.
     count: usize,
     /// Those that are to be written next.
-    waiting: VecDeque<InboxAck>,
+    waiting: VecDeque<SessionAck>,
+    /// Whether a caller waits, until all acknowledgements from before its call are taken.
+    is_awaited: bool,
     /// Whether a writer is running. It checks `waiting` again before it ends.
     is_writing: bool,
 }
@@ -69,21 +76,34 @@ struct State {
 impl InboxAcks {
     /// Queues the acknowledgement of a message.
     pub fn queue(node: &Arc<NodeContext>, ack: InboxAck) {
+        Self::queue_from(node, ack, None);
+    }
+
+    /// As [`queue`](Self::queue), and settles the push registrations of `resource`: see [`SessionAck::resource`].
+    pub(crate) fn queue_from(node: &Arc<NodeContext>, ack: InboxAck, resource: Option<String>) {
         let mut state = node.routing().acks.state.lock();
         if state.count >= MAX_WAITING {
             node.metrics.dropped(Dropped::AcksFull);
         } else if state.unstored.entry(ack.user.clone()).or_default().insert((ack.id, ack.device)) {
             state.count += 1;
-            state.push(node, ack);
+            state.push(node, SessionAck { message: ack, resource });
         }
     }
 
     /// Waits until the acknowledgements of an account are stored. After a timeout, their messages may be
     /// delivered again.
     pub async fn flush(&self, user: &BareJid) {
-        let is_done = || !self.state.lock().unstored.contains_key(user);
+        // Each check hurries the writer, because other sessions of the account may have added acknowledgements.
+        let is_done = || {
+            let mut state = self.state.lock();
+            let is_unstored = state.unstored.contains_key(user);
+            if is_unstored {
+                state.is_awaited = true;
+                self.write_now.notify_one();
+            }
+            !is_unstored
+        };
         if !is_done() {
-            self.write_now.notify_one();
             let _in_time = timeout(FLUSH_TIMEOUT, wait::until(&self.written, is_done)).await;
         }
     }
@@ -109,20 +129,30 @@ impl InboxAcks {
 }
 
 impl State {
-    fn push(&mut self, node: &Arc<NodeContext>, ack: InboxAck) {
+    fn is_urgent(&self) -> bool {
+        self.is_awaited || self.count >= MAX_UNHURRIED
+    }
+
+    fn can_collect(&self) -> bool {
+        !self.is_awaited && self.waiting.len() < ENOUGH
+    }
+
+    fn push(&mut self, node: &Arc<NodeContext>, ack: SessionAck) {
         self.waiting.push_back(ack);
         if !std::mem::replace(&mut self.is_writing, true) {
             node.spawn_critical("inbox_acks", write(Arc::clone(node)));
-        } else if self.waiting.len() == ENOUGH {
+        } else if self.waiting.len() == ENOUGH || self.count == MAX_UNHURRIED {
             node.routing().acks.write_now.notify_one();
         }
     }
 
-    /// Takes the acknowledgements for the next changes. If there are none, the writer has to end.
-    fn take_batch(&mut self) -> Option<Vec<InboxAck>> {
+    /// Takes the acknowledgements for the next changes, and says whether they are urgent. If there are none, the writer has to end.
+    fn take_batch(&mut self) -> Option<(Vec<SessionAck>, bool)> {
         let count = self.waiting.len().min(MAX_PAGE * CHANGES_AT_ONCE);
         self.is_writing = count > 0;
-        self.is_writing.then(|| self.waiting.drain(..count).collect())
+        let is_urgent = self.is_urgent();
+        self.is_awaited &= count < self.waiting.len();
+        self.is_writing.then(|| (self.waiting.drain(..count).collect(), is_urgent))
     }
 
     /// Records that an acknowledgement was written.
@@ -139,28 +169,53 @@ impl State {
 async fn write(node: Arc<NodeContext>) {
     let acks = &node.routing().acks;
     loop {
-        if acks.state.lock().waiting.len() < ENOUGH {
+        if acks.state.lock().can_collect() {
             let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
         }
         // This batch answers all calls so far. One that stayed would cut the next wait short.
         let _is_called = acks.write_now.notified().now_or_never();
-        let Some(batch) = acks.state.lock().take_batch() else { return };
-        let unknown = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change))).await;
+        let Some((batch, is_urgent)) = acks.state.lock().take_batch() else { return };
+        let mut writes = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change, is_urgent)));
+        // The writes are polled first, so that they are queued before the change that hurries them.
+        let written = tokio::select! {
+            biased;
+            unknown = &mut writes => Some(unknown),
+            () = hurry_when_urgent(&node), if !is_urgent => None,
+        };
+        let unknown = match written {
+            Some(unknown) => unknown,
+            None => writes.await,
+        };
         let known = batch.len().saturating_sub(unknown.into_iter().sum());
         node.metrics.stored_messages.add_received(known as u64);
         let mut state = acks.state.lock();
         for ack in &batch {
-            state.finish(ack);
+            state.finish(&ack.message);
         }
         acks.written.notify_waiters();
     }
 }
 
+async fn hurry_when_urgent(node: &NodeContext) {
+    let acks = &node.routing().acks;
+    while !acks.state.lock().is_urgent() {
+        acks.write_now.notified().await;
+    }
+    node.storage.hurry().await;
+}
+
 /// Writes acknowledgements to the store. Returns the number of those whose messages all owners have deleted already.
-async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> usize {
+async fn write_batch(node: &NodeContext, batch: &[SessionAck], is_urgent: bool) -> usize {
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
-        match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
+        let (storage, change) = (&node.storage, AcknowledgeAndSettle { acks: batch.to_vec() });
+        let written = match (storage.has_push_buckets(), is_urgent) {
+            (true, true) => storage.run(change).await,
+            (true, false) => storage.run_unhurried(change).await,
+            (false, true) => storage.run(AcknowledgeEarlyMessages::from(change)).await,
+            (false, false) => storage.run_unhurried(AcknowledgeEarlyMessages::from(change)).await,
+        };
+        match written {
             Ok(unknown) => return unknown.len(),
             Err(error) if error.is_transient() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
             Err(error) => {

@@ -255,7 +255,7 @@ impl Session {
         };
         if !effects.iter().any(goes_on) {
             debug!(jid = %self.state.jid(), "a kept message is not delivered");
-            self.acknowledger().mark_received(id);
+            self.acknowledge_out_of_order(id);
         }
     }
 
@@ -426,10 +426,18 @@ impl Session {
         message_entry::id_of(stanza, self.state.account()).filter(|_| stored_messages::has_inbox(&self.node))
     }
 
+    /// Acknowledges a message that may have overtaken others. A push notification stays owed while one of them is outstanding.
+    pub(crate) fn acknowledge_out_of_order(&self, id: StanzaId) {
+        match self.outbox.is_open() && !self.outbox.has_unreceived() && self.receipts.is_empty() {
+            true => self.acknowledger().mark_received_through(id),
+            false => self.acknowledger().mark_received(id),
+        }
+    }
+
     /// Acknowledges messages in the store for this session.
     pub(crate) fn acknowledger(&self) -> Acknowledger {
         let (node, user, device) = (Arc::clone(&self.node), self.state.account().clone(), self.device());
-        Acknowledger { node, user, device }
+        Acknowledger { node, user, device, resource: self.state.jid().resource().as_str().to_owned() }
     }
 
     /// The device of this session, if messages are pending for each device. It is derived from the resource.

@@ -60,7 +60,7 @@ impl Session {
         };
         if let Some(id) = id {
             self.receipts.received(id);
-            self.acknowledger().mark_received(id);
+            self.acknowledge_out_of_order(id);
         }
     }
 

@@ -5,7 +5,7 @@ use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetPrivate, InboxDelivery, InboxQuota, ListPushMarks, MessageOwner, PutPrivate, PutPrivateWithQuota,
+    GetPrivate, InboxDelivery, InboxQuota, ListPushBuckets, MessageOwner, PutPrivate, PutPrivateWithQuota,
     RowQuota, StoreMessage,
 };
 
@@ -85,7 +85,7 @@ async fn record(node: &NodeContext, row: &[u8], answer: Result<Stanza, NoAnswer>
 }
 
 async fn is_owed(node: &NodeContext) -> bool {
-    !node.storage.ask(ListPushMarks { after: None }).await.unwrap().rows.is_empty()
+    !node.storage.ask(ListPushBuckets::share(0, 1)).await.unwrap().rows.is_empty()
 }
 
 #[tokio::test]

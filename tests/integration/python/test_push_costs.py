@@ -1,0 +1,91 @@
+"""Push notifications share commits and store requests."""
+
+import time
+
+import pytest
+
+from harness.api import API, Api
+from harness.client import Client, session
+from harness.endpoint import DOMAIN, Account
+from harness.node import SECRET, Cluster
+from harness.postgres import STORE, store_config
+from harness.wait import until
+from harness.xmpp import ENABLE, SM, bind2, outcome
+
+SERVICE = f"gateway.{DOMAIN}"
+UNHURRIED_S = 0.2
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with store_config() as store, Cluster(tmp_path_factory.mktemp("push-costs"), store + API) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def api(cluster):
+    return Api(cluster.nodes[0])
+
+
+def commits(cluster):
+    if STORE == "embedded":
+        return max(node.metric('althing_raft_last_log_index{group="store"}') for node in cluster.nodes)
+    return sum(node.metric("althing_database_transactions_total") for node in cluster.nodes)
+
+
+def new_phone(api, node):
+    account = Account.unique("phone")
+    api.put(f"/v1/users/{account.jid}", {"password": account.password})
+    phone = session(node, account, bind2())
+    assert outcome(phone.ask("set", f"<enable xmlns='urn:xmpp:push:0' jid='{SERVICE}' node='n'/>")) == "result"
+    return account.jid, phone
+
+
+def is_owed(api, user):
+    return api.get(f"/v1/users/{user}/delivery")["push"][0]["owed_since"] is not None
+
+
+def test_a_chat_to_an_online_phone_takes_one_commit_and_a_share(cluster, api):
+    (_, sender), (user, phone) = (new_phone(api, node) for node in cluster.nodes[:2])
+    phone.send("<presence/>")
+    phone.next("presence")
+    phone.send(ENABLE)
+    phone.next("enabled")
+    chats, began, before = 40, time.monotonic(), commits(cluster)
+    for received in range(chats):
+        phone.send(f"<a xmlns='{SM}' h='{received}'/>")
+        sender.chat(user, "hello")
+        assert phone.body() == "hello"
+    assert is_owed(api, user), "a connection without an acknowledgement may be dead"
+    phone.send(f"<a xmlns='{SM}' h='{chats}'/>")
+    until(lambda: not is_owed(api, user), "the acknowledgement settles the notification")
+    assert chats <= commits(cluster) - before <= chats + (time.monotonic() - began) / UNHURRIED_S + 5
+
+
+def test_a_room_reads_its_absent_members_together(cluster, api):
+    room, members, node = f"team@conference.{DOMAIN}", 12, cluster.nodes[0]
+    service = Client(node, "component", SERVICE).handshake(SECRET)
+    api.put(f"/v1/rooms/{room}", {})
+    absent = []
+    for number in range(members + 1):
+        user, phone = new_phone(api, node)
+        api.put(f"/v1/rooms/{room}/members/{user}", {})
+        phone.send(f"<presence to='{room}/n{number}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        phone.wait_for("{*}subject")
+        if number < members:
+            phone.close()
+            absent.append(user)
+    reads = lambda: sum(it.metric('althing_storage_duration_seconds_count{op="read"}') for it in cluster.nodes)
+
+    def cost():
+        before = reads()
+        phone.send(f"<message to='{room}' type='groupchat'><body>hello</body></message>")
+        pushes = [service.wait_for(".//{*}publish") for _ in range(members)]
+        count = reads() - before
+        for push in pushes:
+            service.send(f"<iq type='result' id='{push.get('id')}' from='{SERVICE}' to='{push.get('from')}'/>")
+        until(lambda: not any(is_owed(api, user) for user in absent), "the results are stored")
+        return count
+
+    # Periodic jobs read too, so the cheapest round counts.
+    until(lambda: cost() < 2 * members, "a message costs fewer than two reads per member")

@@ -16,7 +16,7 @@ from day.plan import Population
 
 # With the layout that has no uploaded files.
 MAGIC = b"althing backup\n\0\0\0\1"
-ROW_FORMAT = 2
+ROW_FORMATS = (2, 4)
 FRAME_BYTES = 1 << 19
 # The marks of imported data, and the totals of the empty archives.
 DROPPED_KINDS = (b"+", b"u")
@@ -95,7 +95,7 @@ def add_history(population: Population, source: pathlib.Path, target: pathlib.Pa
     partial, digest = target.with_suffix(".partial"), hashlib.sha256()
     with source.open("rb") as old, partial.open("wb") as new:
         magic, head = old.read(len(MAGIC)), read_framed(old)
-        if magic != MAGIC or json.loads(head)["format"] != ROW_FORMAT:
+        if magic != MAGIC or json.loads(head)["format"] not in ROW_FORMATS:
             raise RuntimeError(f"{__file__} does not know the format of this backup: {magic + head!r}")
         kept = (row for row in read_rows(old) if not row.key.startswith(DROPPED_KINDS))
         for part in itertools.chain([magic, framed(head)], frames(heapq.merge(kept, history_rows(population)))):

@@ -5,7 +5,7 @@
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `slow` they are only starved or get a slow disk;
-//! with `journey` the cluster grows and shrinks by a script.
+//! with `journey` the cluster grows and shrinks by a script. `relays` adds broken links to `fixed`, and `upgrade` is a rolling upgrade.
 //! With `ALTHING_TEST_STORE=postgres` the store is a PostgreSQL with a standby, which has faults too.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
@@ -13,6 +13,8 @@
 mod database;
 mod journey;
 mod members;
+mod relays;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use althing_tests::admin;
-use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster, loopback_hosts};
+use althing_tests::cluster::{CLOSE, DOWN, LONG_LEASES, SHORT_TIMES, TestCluster, loopback_hosts};
 use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
 use althing_tests::login::{Account, connect};
@@ -43,6 +45,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::database::DatabaseFaults;
+use self::relays::Hits;
 
 const CLIENTS: usize = 9;
 /// Number of clients that also talk in rooms. A room without a node delays all their stanzas; the others keep sending meanwhile.
@@ -76,27 +79,38 @@ const FAILOVER: Fault = Fault { delay: Duration::ZERO, kind: Kind::Failover, nod
 enum Script {
     /// Faults of three nodes.
     Fixed,
+    /// The same, and single links break.
+    Relays,
     /// Three nodes, of which one at a time is slow.
     Slow,
     /// Faults of five nodes, and changes of the members.
     Members,
     /// The steps in `journey.rs`.
     Journey,
+    /// The steps in `upgrade.rs`.
+    Upgrade,
 }
 
 impl Script {
     fn chosen() -> Script {
         match std::env::var("ALTHING_NEMESIS_SCENE").as_deref() {
             Ok("fixed") => Script::Fixed,
+            Ok("relays") => Script::Relays,
+            Ok("upgrade") => Script::Upgrade,
             Ok("slow") => Script::Slow,
             Ok("journey") => Script::Journey,
             _ => Script::Members,
         }
     }
 
+    /// Whether the faults are derived from the seed.
+    fn is_random(self) -> bool {
+        !matches!(self, Script::Journey | Script::Upgrade)
+    }
+
     fn nodes(self) -> usize {
         match self {
-            Script::Fixed | Script::Slow => FOUNDERS,
+            Script::Fixed | Script::Relays | Script::Slow | Script::Upgrade => FOUNDERS,
             Script::Members => members::ALL.len(),
             Script::Journey => journey::NODES,
         }
@@ -108,7 +122,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let network = match (Lab::inside(), Lab::missing()) {
-        _ if Script::chosen() == Script::Journey => None,
+        _ if !Script::chosen().is_random() => None,
         (Some(lab), _) => Some(lab),
         (None, Some(reason)) => {
             println!("the network is left alone: that {reason}");
@@ -135,7 +149,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let seconds = number("ALTHING_NEMESIS_SECONDS", 60) as u64;
     let began = Instant::now();
-    let (mut in_rooms, mut of_database) = (Report::default(), None);
+    let (mut in_rooms, mut of_database, mut hits) = (Report::default(), None, Hits::default());
     let (faults, outcome) = match Scene::open(network, seed).await {
         Ok(mut scene) => {
             let outcome = Box::pin(scene.run(Duration::from_secs(seconds))).await;
@@ -146,6 +160,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
                 println!("the logs of the nodes cannot be written: {error}");
             }
             in_rooms = std::mem::take(&mut scene.in_rooms);
+            hits = std::mem::take(&mut scene.hits);
             of_database = scene.database_faults;
             (std::mem::take(&mut scene.faults), outcome)
         }
@@ -164,16 +179,22 @@ async fn report(network: Option<Lab>) -> ExitCode {
             let enough = faults.len() >= LEAST_FAULTS
                 && figures.acknowledged >= LEAST_ACKNOWLEDGED
                 && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS
+                && hits.is_enough()
                 && of_database.is_none_or(DatabaseFaults::is_enough);
             if !enough {
                 println!(
-                    "too little happened: {} faults, {} acknowledged, {} in rooms",
+                    "too little happened: {} faults, {} acknowledged, {} in rooms, {hits}",
                     faults.len(),
                     figures.acknowledged,
                     in_rooms.acknowledged
                 );
             }
-            (figures, enough && violations.is_empty() && in_rooms.violations.is_empty())
+            let is_disrupted = Script::chosen() == Script::Upgrade
+                && figures.failed + figures.forgotten + figures.refused > 0;
+            if is_disrupted {
+                println!("BREACH a rolling restart has ended a stream or refused a message");
+            }
+            (figures, enough && !is_disrupted && violations.is_empty() && in_rooms.violations.is_empty())
         }
         Err(error) => {
             println!("the run was broken off: {error:#}");
@@ -184,7 +205,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let (time, faults) = (began.elapsed().as_secs(), faults.len());
     let of_database = of_database.map(|faults| format!("; database: {faults}")).unwrap_or_default();
     println!(
-        "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}{of_database}"
+        "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}; {hits}{of_database}"
     );
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -262,6 +283,7 @@ struct Scene {
     /// The owner of the rooms, who reads them at the end.
     owner: Account,
     in_rooms: Report,
+    hits: Hits,
     /// The beginning and the end of each fault, in milliseconds.
     faults: Vec<(u64, u64)>,
 }
@@ -277,18 +299,25 @@ impl Scene {
     async fn open(network: Option<Lab>, seed: u64) -> Result<Scene> {
         let script = Script::chosen();
         let keys = if script == Script::Journey { journey::KEYS } else { "" };
-        let database = match postgres::is_chosen()? && script != Script::Journey {
+        let database = match postgres::is_chosen()? && script.is_random() {
             true => Some(ReplicatedDatabase::start().await?),
             false => None,
         };
         let storage = database.as_ref().map(ReplicatedDatabase::overlay).unwrap_or_default();
-        let overlay = format!("{storage}{SHORT_TIMES}{keys}{}", rooms::UNLIMITED);
+        let times = if script == Script::Upgrade { LONG_LEASES } else { SHORT_TIMES };
+        let overlay = format!("{storage}{times}{keys}{}", rooms::UNLIMITED);
         let cluster = if script == Script::Journey {
             TestCluster::start_single(script.nodes(), &overlay).await?
         } else {
             let hosts =
                 network.as_ref().map_or_else(|| loopback_hosts(script.nodes()), |lab| Ok(lab.hosts()))?;
             let mut cluster = TestCluster::growing(FOUNDERS, &hosts, &overlay).await?;
+            if script == Script::Upgrade {
+                let released = std::env::var_os("ALTHING_RELEASED").context("ALTHING_RELEASED is not set")?;
+                for node in cluster.nodes_mut() {
+                    node.set_binary(Some(PathBuf::from(&released)));
+                }
+            }
             cluster.start_all().await?;
             cluster
         };
@@ -324,7 +353,8 @@ impl Scene {
         let plan = match script {
             Script::Members => plan.with_members().with_slowness(has_slow_disk()),
             Script::Slow => plan.with_slowness_only(has_slow_disk()),
-            Script::Fixed | Script::Journey => plan,
+            Script::Relays if network.is_some() => plan.with_broken_links(),
+            Script::Fixed | Script::Relays | Script::Journey | Script::Upgrade => plan,
         };
         let plan = if database.is_some() { plan.with_database() } else { plan };
         let mut scene = Scene {
@@ -342,6 +372,7 @@ impl Scene {
             replicas: FOUNDERS,
             owner,
             in_rooms: Report::default(),
+            hits: Hits::default(),
             faults: Vec::new(),
         };
         scene.until_served(0).await?;
@@ -363,6 +394,9 @@ impl Scene {
                 _ => self.plan.next().context("no more faults")?,
             };
             tokio::time::sleep(fault.delay).await;
+            if fault.kind.is_of_node() {
+                self.aim(fault.kind, fault.node).await?;
+            }
             let injected_at = self.crowd.now();
             self.inject(fault).await.with_context(|| format!("{fault:?}"))?;
             self.faults.push((injected_at, self.crowd.now()));
@@ -374,7 +408,10 @@ impl Scene {
     async fn run(&mut self, time: Duration) -> Result<Vec<Log>> {
         match Script::chosen() {
             Script::Journey => Box::pin(self.journey()).await?,
-            Script::Fixed | Script::Slow | Script::Members => Box::pin(self.disturb(time)).await?,
+            Script::Upgrade => Box::pin(self.upgrade()).await?,
+            Script::Fixed | Script::Relays | Script::Slow | Script::Members => {
+                Box::pin(self.disturb(time)).await?
+            }
         }
         self.stage.send_replace(Stage::Settle);
         self.phones.stop_writing();
@@ -429,8 +466,7 @@ impl Scene {
 
     async fn inject(&mut self, fault: Fault) -> Result<()> {
         let Fault { kind, node, hold, .. } = fault;
-        let has_node = !kind.is_of_database() || kind == Kind::KillDatabaseAndNode;
-        let place = if has_node { format!(" node-{node}") } else { String::new() };
+        let place = if kind.is_of_node() { format!(" node-{node}") } else { String::new() };
         println!("{:>4} s  {kind:?}{place}", self.crowd.now() / 1_000);
         if kind.is_of_database() {
             return self.inject_into_database(fault).await;
@@ -440,6 +476,9 @@ impl Scene {
         }
         if matches!(kind, Kind::Starve | Kind::SlowDisk) {
             return self.slow_down(fault).await;
+        }
+        if kind == Kind::Sever {
+            return self.sever(fault).await;
         }
         let (others, injected_at) = (self.cluster.others(node), tokio::time::Instant::now());
         match kind {

@@ -1,6 +1,6 @@
 //! The state that the clients of a run share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -43,6 +43,15 @@ impl Behaviour {
     }
 }
 
+/// A request to a client to drop its connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Redirection {
+    /// The node to which it connects next.
+    pub node: usize,
+    /// Whether it resumes its stream there, or begins a new one.
+    pub resumes: bool,
+}
+
 /// The addresses of the nodes, the accounts, and the progress of the messages. The progress is only for waiting and for
 /// output. The logs are the basis of the check.
 #[derive(Debug)]
@@ -72,6 +81,9 @@ struct Tally {
     collecting: BTreeSet<usize>,
     /// The logs of each client in its rooms. They are checked while the clients are still connected.
     room_logs: Vec<Vec<RoomLog>>,
+    /// The node to which each client is talking.
+    nodes: BTreeMap<usize, Option<usize>>,
+    redirections: BTreeMap<usize, Redirection>,
 }
 
 /// The progress of the messages.
@@ -131,6 +143,26 @@ impl Crowd {
         if let Some(last_acknowledgement) = tally.last_acknowledgement.get_mut(client) {
             *last_acknowledgement = now;
         }
+    }
+
+    /// Asks a client to reconnect.
+    pub fn redirect(&self, client: usize, redirection: Redirection) {
+        self.tally().redirections.insert(client, redirection);
+    }
+
+    pub(super) fn take_redirection(&self, client: usize) -> Option<Redirection> {
+        self.tally().redirections.remove(&client)
+    }
+
+    pub(super) fn set_node(&self, client: usize, node: Option<usize>) {
+        self.tally().nodes.insert(client, node);
+    }
+
+    /// The node to which a client is talking, unless it has been asked to reconnect.
+    #[must_use]
+    pub fn node_of(&self, client: usize) -> Option<usize> {
+        let tally = self.tally();
+        if tally.redirections.contains_key(&client) { None } else { *tally.nodes.get(&client)? }
     }
 
     /// Records that a message has arrived.

@@ -19,6 +19,8 @@ pub enum Kind {
     Mute,
     /// The network drops everything that the other nodes send to this one.
     Deaf,
+    /// The network drops everything between the node and the next one. Both still reach the others.
+    Sever,
     /// The node runs for about a tenth of the time.
     Starve,
     /// Each flush of the node takes long.
@@ -67,6 +69,12 @@ impl Kind {
     #[must_use]
     pub fn is_of_database(self) -> bool {
         self == Kind::Failover || DATABASE.contains(&self)
+    }
+
+    /// Whether a node has the fault.
+    #[must_use]
+    pub fn is_of_node(self) -> bool {
+        !self.is_of_database() || self == Kind::KillDatabaseAndNode
     }
 
     /// Whether the fault is a change of the members, or a drain.
@@ -134,6 +142,13 @@ impl Plan {
     #[must_use]
     pub fn with_members(mut self) -> Plan {
         self.of_nodes.kinds.extend(MEMBERS);
+        self
+    }
+
+    /// Adds [`Kind::Sever`], which needs network namespaces.
+    #[must_use]
+    pub fn with_broken_links(mut self) -> Plan {
+        self.of_nodes.kinds.push(Kind::Sever);
         self
     }
 

@@ -126,7 +126,14 @@ impl User {
                 // With a new stream, the client requests its pending messages.
                 self.stream = None;
             }
-            match Box::pin(self.connect()).await {
+            let mut node = self.rng.index(self.crowd.endpoints_of(self.own).len());
+            if let Some(redirection) = self.crowd.take_redirection(self.own) {
+                (node, awake) = (redirection.node, false);
+                if !redirection.resumes {
+                    self.give_up();
+                }
+            }
+            match Box::pin(self.connect(node)).await {
                 Ok(mut client) => {
                     let stalls = !collects && awake && self.may_stall() && self.rng.below(2) == 0;
                     awake = !stalls;
@@ -138,7 +145,9 @@ impl User {
                         if collects {
                             self.crowd.collecting(self.own);
                         }
+                        self.crowd.set_node(self.own, Some(node));
                         self.talk(client, collects).await;
+                        self.crowd.set_node(self.own, None);
                     }
                 }
                 Err(_) => sleep(RECONNECT_DELAY).await,
@@ -199,9 +208,8 @@ impl User {
         self.log.0.push((self.crowd.now(), entry));
     }
 
-    /// Connects to a random node. Resumes the previous stream, if there is one and the server still has it.
-    async fn connect(&mut self) -> Result<Client> {
-        let node = self.rng.index(self.crowd.endpoints_of(self.own).len());
+    /// Connects to a node. Resumes the previous stream, if there is one and the server still has it.
+    async fn connect(&mut self, node: usize) -> Result<Client> {
         let crowd = Arc::clone(&self.crowd);
         let (endpoint, account) = (&crowd.endpoints_of(self.own)[node], &crowd.accounts[self.own]);
         let login = authenticated(endpoint, account, Security::StartTls);
@@ -382,7 +390,7 @@ impl User {
                 }
                 _ = talk.ask.tick() => self.ask(&mut talk).await.is_err(),
             };
-            if ended {
+            if ended || self.crowd.node_of(self.own).is_none() {
                 return;
             }
         }

@@ -451,6 +451,9 @@ cluster_tasks! {
         id: u64,
     } -> (), since 6, InOrder;
 
+    /// Asks whether the node can take disconnected sessions now: it is not stopping, has memory for them, and reaches the store.
+    234 CanTakeSleepers {} -> bool, since 6, Aside;
+
     /// Reads a piece of an uploaded file on the node's disk. The reply is `None` if the file is not there,
     /// and shorter than requested at its end.
     90 ReadUpload {

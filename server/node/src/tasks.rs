@@ -354,6 +354,9 @@ impl NodeExecutor {
                 node.state::<Relays>().end(source, &task);
                 TaskReply::EndRelay(())
             }
+            ClusterTask::CanTakeSleepers(_) => {
+                TaskReply::CanTakeSleepers(handoff::can_take_sleepers(node).await)
+            }
             ClusterTask::GiveStream(task) => TaskReply::GiveStream(handoff::take(node, task).await),
             ClusterTask::DescribeSession(task) => TaskReply::DescribeSession(describe(node, &task).await),
             ClusterTask::DescribeSessions(task) => {

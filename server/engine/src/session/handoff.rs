@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use althing_cluster::link::LinkError;
@@ -22,6 +23,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::{PresenceType, Stanza};
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamCondition;
+use althing_storage::ListStreams;
 
 use super::actor::Session;
 use super::ending;
@@ -97,7 +99,16 @@ impl Handoff {
     }
 }
 
-/// Transfers a disconnected session for balance. If `to` refuses it, it returns to this node. Returns whether it has left.
+/// Whether disconnected sessions would survive a move to this node.
+#[must_use]
+pub fn can_take_sleepers(node: &NodeContext) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let has_store = node.storage.ask(ListStreams { after: None, limit: 1 }).await.is_ok();
+        has_store && !*node.stopping.borrow() && !node.sleepers().is_short_of_memory()
+    })
+}
+
+/// Transfers a disconnected session for balance. If `to` is down or refuses it, it returns to this node. Returns whether it has left.
 pub async fn move_sleeper(node: Arc<NodeContext>, session: Arc<SessionHandle>, to: Target) -> bool {
     // The transfer is completed even if the caller stops waiting, so that no session is left in between.
     let moved = tokio::spawn(async move {
@@ -109,7 +120,8 @@ pub async fn move_sleeper(node: Arc<NodeContext>, session: Arc<SessionHandle>, t
             return false;
         };
         let own = (node.node_id, node.links.incarnation());
-        place(&node, &session.jid, handed, to, vec![own].into_iter()).await == Some(to)
+        // After the timeout, the link no longer resends the session, so it has to outlast any pause of the target.
+        place(&node, &session.jid, handed, to, vec![own].into_iter(), HANDOVER_TIMEOUT).await == Some(to)
     });
     moved.await.unwrap_or(false)
 }
@@ -130,7 +142,7 @@ async fn give(
             return false;
         }
     };
-    place(&node, &session.jid, handed, asked, targets).await;
+    place(&node, &session.jid, handed, asked, targets, ACCEPT_TIMEOUT).await;
     // The old connection may already be closed.
     let _ = given.send(());
     true
@@ -143,9 +155,14 @@ async fn place(
     mut handed: TransferredSession,
     mut asked: Target,
     mut targets: std::vec::IntoIter<Target>,
+    time_limit: Duration,
 ) -> Option<Target> {
+    // If `asked` was down, the route has stayed on this node.
+    if let Some(route) = node.routes.locate(jid).filter(|route| route.index == handed.index) {
+        asked = (route.node, route.incarnation);
+    }
     let taken = loop {
-        match send(node, jid, asked, &handed).await {
+        match send(node, jid, asked, &handed, time_limit).await {
             Answer::Taken => break true,
             // The other node may have the session. If not, it finds the route without a session and ends it ([`Orphans`]).
             Answer::Unknown => break true,
@@ -172,7 +189,13 @@ enum Answer {
     Unknown,
 }
 
-async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &TransferredSession) -> Answer {
+async fn send(
+    node: &NodeContext,
+    jid: &FullJid,
+    to: Target,
+    handed: &TransferredSession,
+    time_limit: Duration,
+) -> Answer {
     let version = if to.0 == node.node_id { VERSION_MAX } else { node.links.spoken_by(to.0) };
     let bytes = match handed.encode(version) {
         Ok(bytes) => bytes,
@@ -183,7 +206,7 @@ async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &Transferre
     };
     let sent = u32::try_from(handed.sent).unwrap_or(u32::MAX);
     let task = GiveStream { jid: jid.clone(), owner: handed.index, sent, session: bytes };
-    match node.links.ask(to.0, task.into(), ACCEPT_TIMEOUT).await {
+    match node.links.ask(to.0, task.into(), time_limit).await {
         Ok(TaskReply::GiveStream(true)) => Answer::Taken,
         Err(error @ (LinkError::Deadline | LinkError::Disconnected)) => {
             info!(%jid, member = node.links.name(to.0), %error, "a session is not known to have been taken");
@@ -260,7 +283,9 @@ pub async fn take(node: &Arc<NodeContext>, task: GiveStream) -> bool {
     handed.index = task.owner;
     handed.sent = usize::try_from(task.sent).unwrap_or(usize::MAX);
     let (own, jid) = (Arc::clone(node), task.jid);
-    on_an_arbiter(node, move || async move { wait(&own, jid, handed).await }).await
+    let started = on_an_arbiter(node, move || async move { wait(&own, jid, handed).await });
+    // A session that waits for the store is taken too.
+    timeout(ACCEPT_TIMEOUT, started).await.unwrap_or(true)
 }
 
 /// Starts the session without a connection.

@@ -1,15 +1,18 @@
 //! Moves disconnected sessions to nodes that have too few. A resumption leaves a session where it is, so a new node would otherwise
 //! get only new logins.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::task::{CanTakeSleepers, ClusterTask, TaskReply};
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::handoff::{self, Target};
 use althing_engine::session::resume;
 
@@ -25,6 +28,12 @@ pub(super) const START_DELAY: Duration = Duration::from_secs(10);
 pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// The moves of all nodes together in one tick. Each is an entry in the route log, which they share.
 const MOVES_PER_TICK: usize = 300;
+/// The moves that run concurrently, after one check of their targets.
+const MOVES_PER_GROUP: usize = 50;
+/// How long a target has to confirm that it takes sessions.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// A session with more queued bytes stays: it would delay the link, and its device is about to be woken.
+const MAX_QUEUED_BYTES: usize = 512 << 10;
 
 /// PURE: the receivers of this tick's moves, as positions in `others`, which has the session counts of the other nodes.
 fn plan(own: usize, others: &[usize]) -> Vec<usize> {
@@ -49,7 +58,6 @@ fn choose_targets(node: &NodeContext, leaving: usize) -> Vec<Target> {
     if !resume::attaches(node) || *node.stopping.borrow() || !table.stopping_nodes().is_empty() {
         return Vec::new();
     }
-    // A session that is sent to a failed node ends with it.
     let reachable = table.nodes().iter().filter_map(|(id, state)| match state {
         NodeState::Up(incarnation) if node.links.is_connected(*id) => Some((*id, *incarnation)),
         _ => None,
@@ -58,6 +66,18 @@ fn choose_targets(node: &NodeContext, leaving: usize) -> Vec<Target> {
     let counts: Vec<usize> = others.iter().map(|(id, _)| table.sessions_on(*id)).collect();
     let own = table.sessions_on(node.node_id).saturating_sub(leaving);
     plan(own, &counts).into_iter().filter_map(|position| others.get(position).copied()).collect()
+}
+
+/// The targets that confirm that they take sessions. A failed node counts as up for some seconds, and sessions would end with it.
+async fn confirm(node: &NodeContext, targets: &[Target]) -> Vec<Target> {
+    let ids: BTreeSet<NodeId> = targets.iter().map(|target| target.0).collect();
+    let (task, mut confirmed) = (ClusterTask::from(CanTakeSleepers {}), targets.to_vec());
+    for (id, reply) in node.links.ask_each(ids, &task, CONFIRM_TIMEOUT).await {
+        if !matches!(reply, Ok(TaskReply::CanTakeSleepers(true))) {
+            confirmed.retain(|target| target.0 != id);
+        }
+    }
+    confirmed
 }
 
 /// Moves some disconnected sessions in each tick.
@@ -89,15 +109,33 @@ impl SleeperMover {
             self.candidates =
                 node.sessions.filter_map(|it| it.shown().is_client_away().then_some(it.index)).await;
         }
-        let sleepers = std::iter::from_fn(|| self.candidates.pop())
+        let mut moved = 0;
+        for group in targets.chunks(MOVES_PER_GROUP) {
+            if self.candidates.is_empty() {
+                break;
+            }
+            let mut moves = Vec::new();
+            for to in confirm(node, group).await {
+                let Some(session) = self.take_candidate(node, resuming) else { break };
+                moves.push(handoff::move_sleeper(Arc::clone(node), session, to));
+            }
+            let outcomes = join_all(moves).await;
+            moved += outcomes.into_iter().filter(|has_moved| *has_moved).count();
+        }
+        moved
+    }
+
+    fn take_candidate(
+        &mut self,
+        node: &NodeContext,
+        resuming: &HashSet<BindIndex>,
+    ) -> Option<Arc<SessionHandle>> {
+        std::iter::from_fn(|| self.candidates.pop())
             .filter(|index| !resuming.contains(index))
             .filter_map(|index| node.sessions.get(index))
-            .filter(|session| session.shown().is_client_away());
-        let moves = targets
-            .into_iter()
-            .zip(sleepers)
-            .map(|(to, session)| handoff::move_sleeper(Arc::clone(node), session, to));
-        join_all(moves).await.into_iter().filter(|has_moved| *has_moved).count()
+            .find(|session| {
+                session.shown().is_client_away() && session.pressure().waiting() <= MAX_QUEUED_BYTES
+            })
     }
 }
 

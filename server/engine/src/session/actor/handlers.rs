@@ -387,6 +387,11 @@ impl Session {
                 session.start_order(last);
                 session.restore_previous_state(ctx);
             }
+            Err(error) if session.may_wait_for_store() => {
+                debug!(jid = %session.state.jid(), %error, "a moved session waits for the store");
+                let delay = tokio::time::sleep(STORE_RETRY_DELAY);
+                ctx.wait(delay.into_actor(session).map(|(), session, ctx| session.load_roster(ctx)));
+            }
             Err(error) => {
                 warn!(jid = %session.state.jid(), %error, "no roster: the session cannot begin");
                 session.refuse_start(StreamCondition::InternalServerError.into());

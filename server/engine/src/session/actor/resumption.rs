@@ -351,7 +351,7 @@ impl Session {
         *self.state.seen_mut() = seen;
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         let own = node.sessions.get(index);
-        let device = self.device();
+        let (device, is_given) = (self.device(), given.is_some());
         let has_acks = self.outbox.had_stored_messages() || self.receipts.has_given();
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if let Some(writer) = row_writer {
@@ -363,7 +363,11 @@ impl Session {
                 node.routing().acks.flush(&jid.to_bare()).await;
             }
             handed.carried.arrived.extend(node.routing().acks.arrived(&jid.to_bare(), device));
-            let moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
+            let mut moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
+            if moved.is_err() && is_given && node.lease.holds() {
+                // The target may be down. The caller then finds another place for the session.
+                moved = node.routes.move_to(&jid, index, (node.node_id, node.links.incarnation())).await;
+            }
             let answer = match moved {
                 Ok(index) => {
                     handed.index = index;

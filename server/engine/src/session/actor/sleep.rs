@@ -15,6 +15,9 @@ use crate::session::state::sleep::{Schedule, Step};
 /// Delay before the store is asked again whether the device can be woken.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// How long a session that has moved here while disconnected tries to load its data.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// The times and the timer of a session that waits to be resumed.
 #[derive(Default)]
 pub(super) struct Sleep {
@@ -69,6 +72,13 @@ impl Session {
         self.set_timer(delay, ctx, Self::take_step);
         self.check_held_bytes();
         self.overtake_messages(None, ctx);
+    }
+
+    /// Whether a failed start is retried. A disconnected session would have survived the outage on its previous node.
+    pub(super) fn may_wait_for_store(&self) -> bool {
+        self.sleep.since.is_some_and(|(arrival, _)| arrival.elapsed() < LOAD_TIMEOUT)
+            && !self.outbox.pressure().is_ending()
+            && !*self.node.stopping.borrow()
     }
 
     /// Ends the session after `delay`, whatever its schedule says.

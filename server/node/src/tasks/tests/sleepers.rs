@@ -7,11 +7,13 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
+use althing_cluster::node_id::Incarnation;
+use althing_engine::session::handoff::move_sleeper;
 use althing_engine::session::sleepers::keep_budget;
 use althing_storage::MAX_MAILBOXES;
 
 use super::left::{lose, store_pending_message};
-use super::support::{Client, Node, cluster};
+use super::support::{Client, Node, cluster, message};
 use crate::stop::{self, SESSIONS_PER_ENDING_GROUP};
 
 /// Timeout for what must happen.
@@ -112,4 +114,18 @@ async fn a_single_node_ends_its_sessions_in_groups() {
     };
     tokio::join!(stop::end_sessions(node), watching);
     until(|| node.sessions.is_empty()).await;
+}
+
+#[actix_rt::test]
+async fn a_sleeper_stays_if_its_target_refuses_it_or_is_down() {
+    let (log, mut nodes) = cluster(3).await;
+    let (sleepers, bob) = (sleepers(&nodes[0], 2).await, nodes[0].bind("b", "r").await);
+    nodes[1].context.stopping.send_replace(true);
+    lose(&log, &mut nodes[2]);
+    for (number, (sleeper, id)) in sleepers.iter().enumerate() {
+        bob.send(&message(sleeper.session.jid.as_str(), "headline", 1)).await;
+        let to = (nodes[1 + number].context.node_id, Incarnation(1));
+        assert!(!move_sleeper(Arc::clone(&nodes[0].context), Arc::clone(&sleeper.session), to).await);
+        nodes[0].resume(&format!("s{number}"), id, 0).await.unwrap().0.until("id='n1'", 1).await;
+    }
 }

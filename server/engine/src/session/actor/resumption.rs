@@ -84,7 +84,7 @@ pub(super) struct Resumption {
     pub(super) handing: bool,
     /// Whether the route and the state were given away. The session continues in another actor, unless the transfer fails.
     pub(super) moved: bool,
-    /// Whether the connection was closed for balance, so the session follows its client to another node.
+    /// Whether the connection was closed for balance or by a drain, so the session follows its client to another node.
     pub(super) follows_client: bool,
     /// The state of the session's previous actor, until this one has loaded the account's data.
     carried: Option<Box<TransferredSession>>,
@@ -150,6 +150,8 @@ impl Session {
             handed.more.interests.nodes.retain(|name| connection.rights.may_read_node(name));
         }
         session.restore_sleep(handed.sleep.take());
+        // A drain has closed its connection. Such clients often stay connected for days, and would be relayed all that time.
+        session.resumption.follows_client = connection.is_none() && !session.resumption.is_detached();
         session.record();
         session.shown.set_interests(std::mem::take(&mut handed.more.interests));
         session.resumption.carried = Some(Box::new(handed));

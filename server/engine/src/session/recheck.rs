@@ -12,7 +12,9 @@ use tracing::info;
 
 use althing_proto::jid::BareJid;
 use althing_proto::stream::error::StreamCondition;
-use althing_storage::{Access, GetAccess, GetApiKey, GetTokenDevice, StorageError};
+use althing_storage::{
+    Access, GetAccess, GetApiKey, GetTokenDevice, IsStreamClosed, StorageError, StreamKey,
+};
 
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
@@ -31,15 +33,28 @@ pub(crate) fn is_revoked<'a>(
     user: &'a BareJid,
     connection: Option<ClientConnection>,
 ) -> BoxFuture<'a, Result<bool, StorageError>> {
+    is_revoked_or_closed(node, user, connection, None)
+}
+
+/// As [`is_revoked`]. The same request checks whether the record of `stream` was closed.
+pub(super) fn is_revoked_or_closed<'a>(
+    node: &'a NodeContext,
+    user: &'a BareJid,
+    connection: Option<ClientConnection>,
+    stream: Option<StreamKey>,
+) -> BoxFuture<'a, Result<bool, StorageError>> {
     Box::pin(async move {
+        let stream = stream.map(|key| IsStreamClosed { key });
         let Some(ClientConnection { grant: Some(grant), device, rights, .. }) = connection else {
-            return Ok(false);
+            let Some(stream) = stream else { return Ok(false) };
+            return node.storage.ask(stream).await;
         };
         let device = Vec::from_iter(device.map(|device| GetTokenDevice { user: user.clone(), device }));
         let key = Vec::from_iter(rights.key.map(|id| GetApiKey { id }));
-        let (access, (device, key)) =
-            node.storage.ask((GetAccess { user: user.clone() }, (device, key))).await?;
+        let (access, stream) = (GetAccess { user: user.clone() }, Vec::from_iter(stream));
+        let ((access, closed), (device, key)) = node.storage.ask(((access, stream), (device, key))).await?;
         Ok(access.is_none_or(|access| access.check(&grant).is_err())
+            || closed.contains(&true)
             || device.into_iter().flatten().any(|status| status.device.is_none())
             || key.iter().any(Option::is_none))
     })

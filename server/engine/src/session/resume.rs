@@ -18,7 +18,6 @@ use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
-use althing_storage::IsStreamClosed;
 
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
@@ -83,11 +82,10 @@ pub async fn locate(
     }
     let claim = Claim { hash: hash(previd, &jid), handled };
     // A node that could not reach the session may have closed the record. Only a move opens it again.
-    let is_closed = Box::pin(node.storage.ask(IsStreamClosed { key: stream_records::key(&jid, claim.hash) }));
-    let (Ok(false), Ok(false)) = tokio::join!(recheck::is_revoked(node, user, Some(connection)), is_closed)
-    else {
+    let stream = stream_records::key(&jid, claim.hash);
+    if recheck::is_revoked_or_closed(node, user, Some(connection), Some(stream)).await != Ok(false) {
         return None;
-    };
+    }
     Some(Claimed { route: node.routes.locate(&jid)?, claim, jid })
 }
 

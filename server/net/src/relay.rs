@@ -14,12 +14,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use althing_base::runtime::wait;
 use althing_cluster::executor::TaskSource;
-use althing_cluster::link::LinkError;
+use althing_cluster::link::frame::Lane;
+use althing_cluster::link::{LinkError, LinkTimes};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::NodeState;
 use althing_cluster::task::{ClusterTask, ConfirmRelay, EndRelay, RelayBytes, TaskReply};
@@ -107,6 +108,8 @@ impl Shared {
 struct Peer {
     /// How often this node had lost its lease before. Another loss ends the tunnels.
     losses: u64,
+    /// Since when the link to the node has had no connection.
+    unlinked_since: Option<Instant>,
     budget: Arc<Semaphore>,
     tunnels: HashMap<u64, Arc<Shared>>,
 }
@@ -160,13 +163,23 @@ impl Relays {
     }
 }
 
-/// Ends the tunnels to nodes that are down, and all of them if this node loses its lease. Never returns.
+/// Whether tasks can be sent to a node now.
+pub(crate) fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
+    node.links.status(peer).iter().any(|status| status.lane == Lane::Tasks && status.version.is_some())
+}
+
+/// Ends the tunnels to nodes that are down or unreachable, and all of them if this node loses its lease. Never returns.
 pub async fn watch_peers(node: Arc<NodeContext>) {
     loop {
         sleep(PEER_CHECK_INTERVAL).await;
+        // Relayed clients wait as long as those of a node that is cut off. The link has already waited for its own timeout.
+        let patience = node.config().cluster.close().saturating_sub(LinkTimes::default().silence);
+        let now = Instant::now();
         node.state::<Relays>().0.lock().retain(|(id, incarnation), peer| {
             let is_up = node.routes.node_state(*id) == Some(NodeState::Up(*incarnation));
-            let is_usable = is_up && peer.losses == node.lease.losses();
+            peer.unlinked_since = (!is_linked(&node, *id)).then(|| peer.unlinked_since.unwrap_or(now));
+            let is_reachable = peer.unlinked_since.is_none_or(|since| now <= since + patience);
+            let is_usable = is_up && is_reachable && peer.losses == node.lease.losses();
             if !is_usable {
                 peer.tunnels.values().for_each(|tunnel| tunnel.change(Flow::end_input));
             }
@@ -192,11 +205,13 @@ impl Tunnel {
         let mut peers = node.state::<Relays>().0.lock();
         let entry = peers.entry(peer).or_insert_with(|| Peer {
             losses: node.lease.losses(),
+            unlinked_since: None,
             budget: Arc::new(Semaphore::new(LINK_BUDGET_BYTES)),
             tunnels: HashMap::new(),
         });
         entry.tunnels.insert(id, Arc::clone(&shared));
         let budget = Arc::clone(&entry.budget);
+        node.metrics.streams.relayed().changed(0, usize::from(role == Role::Relay));
         Tunnel { node: Arc::clone(node), peer, id, shared, budget, has_sent_end: AtomicBool::new(false) }
     }
 
@@ -294,6 +309,7 @@ impl Tunnel {
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
+        self.node.metrics.streams.relayed().changed(usize::from(self.shared.role == Role::Relay), 0);
         if let Some(peer) = self.node.state::<Relays>().0.lock().get_mut(&self.peer) {
             peer.tunnels.remove(&self.id);
         }

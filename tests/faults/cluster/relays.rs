@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
 use althing_tests::client::Event;
-use althing_tests::cluster::TestCluster;
+use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::lab::Lab;
 use althing_tests::resumable::{Resumable, SM};
+use althing_tests::skip::skip;
 
 const OWNER: usize = 0;
 const RELAY: usize = 1;
@@ -81,4 +83,30 @@ async fn the_relay_closes_the_connection_of_a_killed_owner() {
     while !matches!(phone.client.event().await.unwrap(), Event::Eof) {}
     let (_, failed) = phone.reconnect(&cluster.endpoint(RELAY)).await.unwrap();
     assert!(failed.is("failed", SM) && failed.attr("h") == Some("1"), "{failed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_between_relay_and_owner_is_a_lost_connection() {
+    let Some(lab) = Lab::inside() else {
+        match Lab::missing() {
+            Some(reason) => skip(reason),
+            None => Lab::run(3, "relays::a_cut_between_relay_and_owner_is_a_lost_connection").unwrap(),
+        }
+        return;
+    };
+    let mut cluster = TestCluster::on_hosts(&lab.hosts(), SHORT_TIMES).await.unwrap();
+    cluster.start_all().await.unwrap();
+    // Both reach the leader, so they keep their leases and neither is declared down.
+    let leader = cluster.leader().await.unwrap();
+    let (owner, relay) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut phone = Resumable::newcomer(&cluster.endpoint(owner)).await.unwrap();
+    phone.resume(&cluster.endpoint(relay)).await.unwrap();
+    cluster.node(relay).until_metric("althing_relayed_connections", |open| open == 1.0).await.unwrap();
+    lab.cut(owner, relay).unwrap();
+    lab.cut(relay, owner).unwrap();
+    while !matches!(phone.client.event().await.unwrap(), Event::Eof) {}
+    cluster.node(owner).until_metric("althing_sessions_detached", |sessions| sessions == 1.0).await.unwrap();
+    lab.heal().unwrap();
+    phone.resume(&cluster.endpoint(leader)).await.unwrap();
+    phone.client.ping().await.unwrap();
 }

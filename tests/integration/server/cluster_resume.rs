@@ -52,10 +52,14 @@ async fn resumptions_commit_nothing_and_carry_the_whole_stream() {
     }
     assert_eq!(route().await, first_route);
 
+    cluster.node(1).until_metric("althing_relayed_connections", |open| open == 1.0).await.unwrap();
+
     // The owner has not seen the header that this tag closes.
     phone.client.send("</stream:stream>").await.unwrap();
     while let Event::Element(element) = phone.client.event().await.unwrap() {
         assert_ne!(element.name(), "error");
     }
     cluster.node(0).until_metric("althing_sessions", |sessions| sessions == 0.0).await.unwrap();
+    drop(phone);
+    cluster.node(1).until_metric("althing_relayed_connections", |open| open == 0.0).await.unwrap();
 }

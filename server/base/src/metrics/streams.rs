@@ -11,6 +11,7 @@ metrics! {
     pub struct StreamMetrics {
         unacknowledged: IntGauge = "althing_stanzas_unacknowledged",
         detached: IntGauge = "althing_sessions_detached",
+        relayed: IntGauge = "althing_relayed_connections",
         resumed: Counters<Resumed> = "althing_streams_resumed_total",
     }
 }
@@ -26,6 +27,12 @@ impl StreamMetrics {
     #[must_use]
     pub fn detached(&self) -> Waiting {
         Waiting(self.detached.clone())
+    }
+
+    /// The gauge for connections that this node relays.
+    #[must_use]
+    pub fn relayed(&self) -> Waiting {
+        Waiting(self.relayed.clone())
     }
 
     /// Counts the result of an attempt to resume a stream.

@@ -352,6 +352,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Sessions without a connection, whose clients can still resume their streams (XEP-0198).",
     ),
+    gauge(
+        "althing_relayed_connections",
+        &[],
+        "Client connections that this node relays to a session on another node, after a resumption (XEP-0198).",
+    ),
     counter("althing_streams_resumed_total", &["result"], "Attempts to resume a stream (XEP-0198)."),
     gauge(
         "althing_stanzas_unacknowledged",

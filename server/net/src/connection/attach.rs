@@ -26,7 +26,7 @@ use althing_proto::stream::{Resumption, StreamMachine};
 
 use super::established::Established;
 use super::{Connection, Start};
-use crate::relay::{Role, Tunnel};
+use crate::relay::{Role, Tunnel, is_linked};
 use crate::socket::{ByteStream, Socket};
 
 /// How long the session's node has to respond. Its actor waits 6 s at most.
@@ -67,6 +67,9 @@ impl Connection {
                 attachment::attach(Arc::clone(node), jid.clone(), route.index, request, serve).await?;
             node.metrics.streams.resumed(Resumed::Here);
             (Destination::Local(sender), handled)
+        } else if !is_linked(node, route.node) {
+            // The move waits for the link too, and the client should not wait twice.
+            return None;
         } else {
             let id = u64::from_le_bytes(node.random::<8>()?);
             // Opened first, because the session's bytes can overtake the reply.

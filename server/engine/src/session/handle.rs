@@ -182,8 +182,8 @@ pub struct SessionHandle {
     pub(super) address: Option<Box<dyn Any + Send + Sync>>,
     /// The last connection that was attached to the running actor.
     pub(super) attached: Mutex<Option<Box<ClientConnection>>>,
-    /// Locked for writing while a connection attaches. A transfer would mistake that for another transfer.
-    pub(super) attaching: tokio::sync::RwLock<()>,
+    /// Serializes attachments and transfers. A drain ends a session that it cannot transfer, so it must not meet one halfway.
+    pub(super) claim_turn: tokio::sync::Mutex<()>,
     pressure: Arc<Pressure>,
     shown: Arc<PublishedPresence>,
     /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
@@ -232,7 +232,7 @@ impl SessionHandle {
             counter: None,
             address: None,
             attached: Mutex::default(),
-            attaching: tokio::sync::RwLock::default(),
+            claim_turn: tokio::sync::Mutex::default(),
             pressure,
             shown,
             gate: RwLock::default(),
@@ -475,7 +475,7 @@ impl SessionHandle {
         claim: Claim,
         to: (NodeId, Incarnation),
     ) -> Result<TransferredSession, TransferError> {
-        let _turn = self.attaching.read().await;
+        let _turn = self.claim_turn.lock().await;
         self.prepare(Prepare::Resumed(claim), to, None).await
     }
 
@@ -490,7 +490,7 @@ impl SessionHandle {
         given: oneshot::Receiver<()>,
         stored: Instant,
     ) -> Result<TransferredSession, TransferError> {
-        let _turn = self.attaching.read().await;
+        let _turn = self.claim_turn.lock().await;
         self.prepare(Prepare::Stopping(stored), to, Some(given)).await
     }
 
@@ -501,7 +501,7 @@ impl SessionHandle {
         given: oneshot::Receiver<()>,
         stored: Instant,
     ) -> Result<TransferredSession, TransferError> {
-        let _turn = self.attaching.read().await;
+        let _turn = self.claim_turn.lock().await;
         if !self.shown.is_client_away() {
             return Err(TransferError::Unknown);
         }

@@ -68,7 +68,7 @@ pub fn attach(
             return None;
         }
         let actor = handle.address.as_deref()?.downcast_ref::<Addr<Session>>()?.clone();
-        let _turn = handle.attaching.write().await;
+        let _turn = handle.claim_turn.lock().await;
         // An error means that the session has ended.
         actor.send(Attach { handle: Arc::clone(&handle), request, serve }).await.unwrap_or(None)
     })
@@ -78,6 +78,7 @@ impl Handler<Attach> for Session {
     type Result = ResponseActFuture<Self, Option<Count>>;
 
     fn handle(&mut self, attach: Attach, ctx: &mut Self::Context) -> Self::Result {
+        let was_connected = !self.resumption.is_detached();
         let interrupted =
             self.can_attach(&attach).then(|| self.interrupt_stream(Some(attach.request.claim), ctx));
         let Some(Ok(received)) = interrupted else {
@@ -93,7 +94,7 @@ impl Handler<Attach> for Session {
         Box::pin(
             settled
                 .into_actor(self)
-                .map(move |handled, session, ctx| session.finish_attach(attach, handled, ctx)),
+                .map(move |handled, session, ctx| session.finish_attach(attach, handled, was_connected, ctx)),
         )
     }
 }
@@ -121,6 +122,7 @@ impl Session {
         &mut self,
         attach: Attach,
         handled: Option<Count>,
+        was_connected: bool,
         ctx: &mut Context<Self>,
     ) -> Option<Count> {
         if self.over().is_some() {
@@ -129,6 +131,10 @@ impl Session {
         self.resumption.handing = false;
         if handled.is_none() || !self.can_attach(&attach) {
             self.shown.set_detached();
+            if was_connected {
+                // The client may give up before the move.
+                self.announce_unreceived(ctx);
+            }
             self.wait_for_client(ctx);
             return None;
         }

@@ -258,10 +258,15 @@ impl Session {
         self.outbox.detach(Bytes::new());
         if !self.resumption.is_detached() {
             self.mark_detached(Duration::ZERO);
-            self.push_unacknowledged();
-            if self.outbox.has_unreceived() || self.order.has_pending() || !self.receipts.is_empty() {
-                self.share_pending(&[self.state.index()], ctx);
-            }
+            self.announce_unreceived(ctx);
+        }
+    }
+
+    /// Tells the push service and the account's other sessions of messages that a lost connection may not have delivered.
+    pub(super) fn announce_unreceived(&mut self, ctx: &mut Context<Self>) {
+        self.push_unacknowledged();
+        if self.outbox.has_unreceived() || self.order.has_pending() || !self.receipts.is_empty() {
+            self.share_pending(&[self.state.index()], ctx);
         }
     }
 

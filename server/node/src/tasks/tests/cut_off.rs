@@ -32,6 +32,8 @@ pub(crate) struct Delays {
     pub(crate) claim_count: AtomicUsize,
     /// Whether the next query for the last number of an account fails.
     fails_last_number: AtomicBool,
+    /// Whether the next query of any type fails.
+    pub(crate) fails_query: AtomicBool,
     /// If set, the result of the next message is unknown, and its repetition fails. The value says whether it is stored.
     unknown_result: parking_lot::Mutex<Option<bool>>,
     refuses_messages: AtomicBool,
@@ -97,6 +99,9 @@ impl StorageBackend for DelayedStore {
         if matches!(query, Query::GetMailboxes(_))
             && self.delays.fails_last_number.swap(false, Ordering::SeqCst)
         {
+            return Err(StorageError::Busy);
+        }
+        if self.delays.fails_query.swap(false, Ordering::SeqCst) {
             return Err(StorageError::Busy);
         }
         self.backend.ask(query).await

@@ -109,3 +109,23 @@ async fn many_stanzas_wait_for_a_session_that_is_about_to_start() {
     b.until("</message>", COUNT).await;
     assert!(b.ids().into_iter().eq(0..COUNT), "{:?}", b.ids());
 }
+
+#[actix_rt::test]
+async fn a_drain_does_not_end_a_session_that_is_being_resumed() {
+    let (_log, nodes) = cluster(3).await;
+    let (mut alice, _bob) = (nodes[0].bind("a", "r").await, nodes[2].bind("b", "r").await);
+    let id = alice.enable(200).await;
+    // The resumption waits until this message is delivered.
+    nodes[2].tasks.hold(Some(nodes[0].context.node_id));
+    alice.send(&message("b@localhost/r", "chat", 1)).await;
+    let draining = async {
+        alice.outbox.ended().await;
+        let later = async {
+            some_time(&nodes).await;
+            nodes[2].tasks.hold(None);
+        };
+        tokio::join!(crate::stop::end_sessions(&nodes[0].context), later);
+    };
+    let (resumed, ()) = tokio::join!(nodes[1].resume("a", &id, 0), draining);
+    assert!(resumed.unwrap().0.outbox.is_open());
+}

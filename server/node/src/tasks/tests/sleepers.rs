@@ -129,3 +129,13 @@ async fn a_sleeper_stays_if_its_target_refuses_it_or_is_down() {
         nodes[0].resume(&format!("s{number}"), id, 0).await.unwrap().0.until("id='n1'", 1).await;
     }
 }
+
+#[actix_rt::test]
+async fn a_sleeper_survives_a_store_failure_on_its_new_node() {
+    let (_log, nodes) = cluster(2).await;
+    let (sleeper, id) = sleepers(&nodes[0], 1).await.remove(0);
+    nodes[1].delays.fails_query.store(true, Ordering::SeqCst);
+    let to = (nodes[1].context.node_id, Incarnation(1));
+    assert!(move_sleeper(Arc::clone(&nodes[0].context), Arc::clone(&sleeper.session), to).await);
+    assert!(nodes[1].resume("s0", &id, 0).await.unwrap().0.outbox.is_open());
+}

@@ -26,10 +26,12 @@ use althing_cluster::routes::NodeState;
 use althing_cluster::task::{ClusterTask, ConfirmRelay, EndRelay, RelayBytes, TaskReply};
 use althing_engine::core::context::NodeContext;
 
-use crate::socket::{ByteStream, read_with};
+use crate::socket::{ByteStream, linger, read_with};
 
 /// A tunnel stops reading its socket while this many bytes are unconfirmed.
 const WINDOW_BYTES: u64 = 64 << 10;
+/// Bytes are confirmed in steps of this size, so that the owner sees the progress of a slow client.
+const CONFIRM_BYTES: usize = 16 << 10;
 
 /// The bytes of all tunnels on the link to one node.
 const LINK_BUDGET_BYTES: usize = 2 << 20;
@@ -63,6 +65,8 @@ struct Flow {
     /// How many of this node's bytes the other node has passed on.
     confirmed: u64,
     is_input_ended: bool,
+    /// Whether the relay has closed the client's connection. A closing tag in response to that must not end the session.
+    is_output_ended: bool,
     /// Whether [`CLOSE_TIMEOUT`] is running.
     is_closing: bool,
 }
@@ -222,17 +226,22 @@ impl Tunnel {
 
     /// Copies bytes in both directions until the connection has ended. `unread` precedes the bytes of `socket`.
     pub(crate) async fn carry(&self, socket: Box<dyn ByteStream>, unread: Vec<u8>) {
-        let (reader, writer) = tokio::io::split(socket);
+        let (mut reader, writer) = tokio::io::split(socket);
         let log = |result: io::Result<()>| {
             if let Err(error) = result {
                 debug!(member = self.node.links.name(self.peer.0), %error, "relayed connection lost");
             }
         };
         let sending = async {
-            log(self.send_output(reader, unread).await);
+            tokio::select! {
+                biased;
+                () = wait::until(&self.shared.changed, || self.shared.flow.lock().is_output_ended) => {}
+                sent = self.send_output(&mut reader, unread) => log(sent),
+            }
             self.begin_closing();
             let ended = Box::pin(self.send(EndRelay { id: self.id }.into(), 0)).await;
             self.has_sent_end.store(ended.is_ok(), Ordering::Relaxed);
+            Box::pin(linger(&mut reader)).await;
         };
         let receiving = async {
             log(self.write_input(writer).await);
@@ -266,14 +275,17 @@ impl Tunnel {
         loop {
             let bytes = wait::until_some(&self.shared.changed, || self.shared.flow.lock().take_input()).await;
             if bytes.is_empty() || self.check_lease().await.is_err() {
+                self.shared.change(|flow| flow.is_output_ended = self.shared.role == Role::Relay);
                 return socket.shutdown().await;
             }
-            socket.write_all(&bytes).await?;
-            socket.flush().await?;
-            offset += bytes.len() as u64;
-            if offset - confirmed >= WINDOW_BYTES / 2 {
-                Box::pin(self.send(ConfirmRelay { id: self.id, offset }.into(), 0)).await?;
-                confirmed = offset;
+            for part in bytes.chunks(CONFIRM_BYTES) {
+                socket.write_all(part).await?;
+                socket.flush().await?;
+                offset += part.len() as u64;
+                if offset - confirmed >= CONFIRM_BYTES as u64 {
+                    Box::pin(self.send(ConfirmRelay { id: self.id, offset }.into(), 0)).await?;
+                    confirmed = offset;
+                }
             }
         }
     }
@@ -313,9 +325,16 @@ impl Drop for Tunnel {
         if let Some(peer) = self.node.state::<Relays>().0.lock().get_mut(&self.peer) {
             peer.tunnels.remove(&self.id);
         }
-        if !self.has_sent_end.load(Ordering::Relaxed) {
-            // If this fails, the other node finds out with its next bytes.
-            let _ = self.node.links.post(self.peer.0, &EndRelay { id: self.id }.into());
+        // After any other error the node is down, which ends its tunnels too.
+        let (node, peer, task) =
+            (Arc::clone(&self.node), self.peer.0, ClusterTask::from(EndRelay { id: self.id }));
+        let post = move || node.links.post(peer, &task);
+        if !self.has_sent_end.load(Ordering::Relaxed) && post() == Err(LinkError::Full) {
+            self.node.runtime.spawn(async move {
+                while post() == Err(LinkError::Full) {
+                    sleep(CLOSE_TIMEOUT).await;
+                }
+            });
         }
     }
 }

@@ -45,7 +45,12 @@ async fn a_killed_or_stopped_relay_is_a_lost_connection() {
         if is_killed {
             cluster.node_mut(RELAY).kill().unwrap();
         } else {
-            assert!(cluster.node_mut(RELAY).terminate().await.unwrap());
+            let closing = async {
+                while !matches!(phone.client.event().await.unwrap(), Event::Eof) {}
+                // Some clients respond like this. The socket may already be gone.
+                let _ = phone.client.send("</stream:stream>").await;
+            };
+            assert!(tokio::join!(cluster.node_mut(RELAY).terminate(), closing).0.unwrap());
         }
         cluster
             .node(OWNER)

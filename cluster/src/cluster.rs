@@ -95,7 +95,7 @@ pub struct Hooks {
 
 /// Why a node cannot start its part in the cluster.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster cannot be joined: {0}")]
+#[error("cannot join the cluster: {0}")]
 pub struct ClusterError(String);
 
 impl ClusterError {
@@ -143,7 +143,7 @@ struct DiscoveryService(Discovery);
 #[async_trait]
 impl LaneService for DiscoveryService {
     async fn answer(&self, _: NodeId, _: Lane, _: Bytes) -> Result<Bytes, TaskRefusal> {
-        Err(TaskRefusal::Failed("nobody answers that here".to_owned()))
+        Err(TaskRefusal::Failed("this node has no handler for the request".to_owned()))
     }
 
     async fn discover(&self, from: &Hello, request: Bytes) -> Result<Bytes, TaskRefusal> {
@@ -262,7 +262,7 @@ impl Cluster {
                 None => "a leader of the route table".to_owned(),
                 Some(_) => {
                     let database = self.parts.external.as_ref().and_then(|store| store.waiting_for());
-                    database.unwrap_or_else(|| "an answer from the leader".to_owned())
+                    database.unwrap_or_else(|| "a response from the leader".to_owned())
                 }
             }),
         }

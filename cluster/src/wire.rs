@@ -18,7 +18,7 @@ pub enum WireError {
     #[error("{0} bytes are left over")]
     Trailing(usize),
     /// The encoded value is larger than [`MAX_VALUE`].
-    #[error("{0} bytes are too many")]
+    #[error("{0} bytes exceed the size limit")]
     TooLarge(usize),
     /// This release does not know the kind with this number.
     #[error("kind {0} is unknown")]

@@ -50,7 +50,7 @@ pub enum AddressError {
     #[error("the {0} has characters that are not allowed there")]
     Prohibited(Part),
     /// The address has a resource, although a bare address is expected.
-    #[error("there is a resource, where none belongs")]
+    #[error("a resource is not allowed here")]
     Resource,
     /// The address has no resource, although a full address is expected.
     #[error("there is no resource")]

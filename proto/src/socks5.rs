@@ -64,7 +64,7 @@ pub enum Refusal {
     #[error("the destination is not the hash of a bytestream")]
     Destination,
     /// XEP-0065 §10.1: a bytestream has only one target.
-    #[error("both parties of the bytestream are connected already")]
+    #[error("both parties of the bytestream are already connected")]
     ThirdParty,
 }
 

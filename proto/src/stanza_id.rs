@@ -13,7 +13,7 @@ pub struct StanzaId([u8; Self::BYTES]);
 
 /// The error for a text that is not a stanza id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a stanza id has 32 hexadecimal digits")]
+#[error("a stanza id must have 32 hexadecimal digits")]
 pub struct NoStanzaId;
 
 impl StanzaId {

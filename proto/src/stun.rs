@@ -62,7 +62,7 @@ pub struct Credentials<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StunError {
     /// The bytes do not have the header of a response.
-    #[error("the answer is no STUN response")]
+    #[error("the reply is not a STUN response")]
     NoResponse,
     /// A length or an attribute is invalid.
     #[error("the STUN response is damaged")]

@@ -32,8 +32,8 @@ pub(super) async fn prepare(dir: &Path, replica: &dyn Replica) -> Result<bool, C
 fn discard_logs(dir: &Path) -> io::Result<()> {
     if IdentityFile::open(dir)?.cluster().is_some() {
         return Err(io::Error::other(format!(
-            "the store holds the rows of a server that was by itself, and the other nodes have not: give this node an \
-             empty node.data_dir, or move {} away and set cluster.enabled = false",
+            "the store holds data from a single server, which the other nodes lack: give this node an empty \
+             node.data_dir, or move {} away and set cluster.enabled = false",
             dir.display()
         )));
     }

@@ -64,11 +64,12 @@ pub enum Remains {
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The node has a lease, or had one a moment ago.
-    #[error("this node is in contact with a majority, or was a moment ago: see `althing cluster status`")]
+    #[error("this node is in contact with a quorum, or was a moment ago: see `althing cluster status`")]
     HasLease,
     /// Enough replicas run.
     #[error(
-        "a majority of the replicas runs with its data, so the cluster returns by itself: see `althing cluster status`"
+        "a majority of the replicas is running with its data, so the cluster will recover automatically: see \
+         `althing cluster status`"
     )]
     HasMajority,
     /// The node is empty, a spare, or removed.
@@ -76,8 +77,8 @@ pub enum RecoveryError {
     NoReplica,
     /// A node has data of this cluster that are later than those of this node.
     #[error(
-        "{0} has become a member without this node knowing, so the cluster was recovered or has gone on elsewhere: see \
-         `althing cluster status` there. To give up its data, stop it and repeat the command"
+        "{0} has become a member without this node knowing, so the cluster was recovered or has continued \
+         elsewhere: see `althing cluster status` there. To discard its data, stop it and repeat the command"
     )]
     Outdated(String),
     /// The decision cannot be written.

@@ -120,7 +120,7 @@ impl StoreLog for ClusterStore {
     async fn barrier(&self) -> Result<(), StoreLogError> {
         match self.group.barrier.pass(TIMEOUT).await {
             true => Ok(()),
-            false => Err(StoreLogError::Unavailable("the store group has no leader that answers".to_owned())),
+            false => Err(StoreLogError::Unavailable("the store group has no reachable leader".to_owned())),
         }
     }
 }

@@ -36,7 +36,7 @@ impl Controller {
     fn too_old(&self, state: &ClusterState) -> MemberReply {
         let older = self.older(state);
         if older.is_empty() {
-            return MemberReply::Wait("the leader to take the members over".to_owned());
+            return MemberReply::Wait("the leader to take over membership management".to_owned());
         }
         MemberReply::TooOld(state.names(&older))
     }
@@ -56,7 +56,7 @@ impl Controller {
                 self.mark_removed(node).await?;
             } else if node != self.own() && !(self.answers(node) && self.parts.links.is_connected(node)) {
                 // It has probably just failed, and can hand nothing over.
-                return Ok(MemberReply::Wait(format!("{name} to answer, or to be declared down")));
+                return Ok(MemberReply::Wait(format!("{name} to respond, or to be declared down")));
             } else if state.metadata().has_begun() {
                 self.write(Amend::Retire(node).into()).await?;
             } else {
@@ -74,7 +74,7 @@ impl Controller {
                 let lacks = self.lacking(&state.metadata().seats).await;
                 lacks.unwrap_or_else(|| format!("{name} to hand its sessions over"))
             }
-            None => format!("{name} to leave the group routes"),
+            None => format!("{name} to leave the routes group"),
         }))
     }
 
@@ -95,16 +95,21 @@ impl Controller {
         let wanted = seats::wanted(state, seated);
         if wanted != *seated || seated.is_empty() {
             let Some(report) = self.store_report().await else { return Some(NO_STORE.to_owned()) };
-            return report.waits.or_else(|| Some(format!("the seats to pass to {}", state.names(&wanted))));
+            return report
+                .waits
+                .or_else(|| Some(format!("the replicas to move to {}", state.names(&wanted))));
         }
         let is_full = seated.len() == seats::count(state.metadata().replicas, staying.len());
         if !is_full || seated.iter().any(|node| state.is_being_removed(*node)) {
             let down: BTreeSet<_> = staying.into_iter().filter(|node| !seated.contains(node)).collect();
-            return Some(format!("a spare for the free seat: start or remove {}", state.names(&down)));
+            return Some(format!(
+                "a node to hold the missing replica: start or remove {}",
+                state.names(&down)
+            ));
         }
         let routes = self.route_members.view();
         (routes.voters != *seated || routes.committed_at.is_none() || routes.is_joint())
-            .then(|| format!("{} to vote in the group routes", state.names(seated)))
+            .then(|| format!("{} to vote in the routes group", state.names(seated)))
     }
 
     async fn permit(

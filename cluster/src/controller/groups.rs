@@ -83,13 +83,13 @@ impl Controller {
         if state.metadata().has_begun() && !view.is_joint() && state.metadata().seats != view.voters {
             let seats = Amend::Seats { at, seats: view.voters.clone() };
             let reported = self.parts.routes.proposer.propose(seats.into(), STEP_TIMEOUT).await;
-            return reported.err().map(|error| format!("the group routes: {error}"));
+            return reported.err().map(|error| format!("the routes group: {error}"));
         }
         let mut next = step(&state);
         if matches!(next, Step::Change(_)) && !view.is_joint() {
             // The table of this node may be old, as after a restart.
             if !self.parts.routes.barrier.pass(STEP_TIMEOUT).await {
-                return Some("a leader of the group routes".to_owned());
+                return Some("a leader of the routes group".to_owned());
             }
             next = step(&self.state());
         }

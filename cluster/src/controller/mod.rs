@@ -46,7 +46,7 @@ enum ControllerError {
     Routes(String),
     #[error("the leader has not applied its log yet")]
     NotApplied,
-    #[error("no majority confirms the entry")]
+    #[error("no quorum has confirmed the entry")]
     NotConfirmed,
     /// This node leads, and has not decided its own request in time.
     #[error("it cannot write its log")]

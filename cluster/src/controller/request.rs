@@ -85,7 +85,9 @@ impl Controller {
         } else {
             self.ask(leader, Question::Member(request), REQUEST_TIMEOUT).await
         };
-        reply.unwrap_or_else(|why| MemberReply::NoLeader(format!("the leader {name} does not answer: {why}")))
+        reply.unwrap_or_else(|why| {
+            MemberReply::NoLeader(format!("the leader {name} is not responding: {why}"))
+        })
     }
 
     /// The state of `store`; `None` if no replica answers that it leads.

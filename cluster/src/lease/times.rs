@@ -42,7 +42,7 @@ impl LeaseTimes {
         }
         if suspend >= close {
             return Err(format!(
-                "the time to close (T2, {close:?}) must be above that to suspend (T1, {suspend:?})"
+                "the time to close (T2, {close:?}) must be longer than the time to suspend (T1, {suspend:?})"
             ));
         }
         let least = suspend.saturating_add(election.saturating_mul(2));
@@ -73,7 +73,8 @@ mod tests {
         };
         assert_eq!(LeaseTimes::default().check(Duration::from_secs(2)), Ok(()));
         assert_eq!(check([3, 7, 9]), Ok(()));
-        for (times, word) in [([0, 7, 9], "T1"), ([7, 7, 9], "above"), ([3, 6, 9], "7s"), ([3, 7, 8], "9s")] {
+        for (times, word) in [([0, 7, 9], "T1"), ([7, 7, 9], "longer"), ([3, 6, 9], "7s"), ([3, 7, 8], "9s")]
+        {
             let error = check(times).unwrap_err();
             assert!(error.contains(word), "{times:?}: {error}");
         }

@@ -90,12 +90,12 @@ where
     }
     let result = match service {
         Some(_) if request.body.len() > MAX_QUESTION => {
-            Err(TaskRefusal::Malformed(format!("a question of {} bytes", request.body.len())))
+            Err(TaskRefusal::Malformed(format!("a request of {} bytes", request.body.len())))
         }
         Some(service) => timeout(times.run, service.discover(theirs, request.body))
             .await
-            .unwrap_or_else(|_| Err(TaskRefusal::Failed("it took too long".to_owned()))),
-        None => Err(TaskRefusal::Failed("nobody answers on this lane".to_owned())),
+            .unwrap_or_else(|_| Err(TaskRefusal::Failed("it timed out".to_owned()))),
+        None => Err(TaskRefusal::Failed("this lane has no handler".to_owned())),
     };
     let body = reply_body(result, lane.max_body());
     let mut out = BytesMut::new();

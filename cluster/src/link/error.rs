@@ -14,7 +14,7 @@ use crate::wire::WireError;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// The node is not a member.
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NotMember(NodeId),
     /// There is no connection now. Only on lanes that do not repeat requests.
     #[error("not connected")]
@@ -24,7 +24,7 @@ pub enum LinkError {
     #[error("the connection broke before the reply")]
     Disconnected,
     /// The queue for this node is full. The task was not sent.
-    #[error("too much waits for the node")]
+    #[error("the queue for the node is full")]
     Full,
     /// There was no reply in time. The task may have been executed, but it is not sent again.
     #[error("no reply in time")]
@@ -33,7 +33,7 @@ pub enum LinkError {
     #[error("the node was declared down")]
     PeerDown,
     /// The task is larger than a frame of the lane may be.
-    #[error("{0} bytes are too many for the lane")]
+    #[error("{0} bytes exceed the lane's size limit")]
     TooLarge(usize),
     /// The node uses an older protocol version, which does not know the task.
     #[error("needs protocol version {needed}, the node speaks {spoken}")]
@@ -66,13 +66,13 @@ pub enum ConnectError {
     #[error("TLS: {0}")]
     Tls(String),
     /// The connection was not established in time.
-    #[error("not connected in time")]
+    #[error("the connection attempt timed out")]
     Timeout,
     /// The peer has sent nothing for longer than allowed.
     #[error("the peer is silent")]
     Silent,
     /// The peer has accepted no data for longer than allowed.
-    #[error("the peer takes nothing")]
+    #[error("the peer is not reading")]
     Stuck,
     /// The peer closed the connection.
     #[error("closed by the peer")]
@@ -87,7 +87,7 @@ pub enum ConnectError {
     #[error("{0}")]
     Frame(#[from] FrameError),
     /// The peer has sent a frame that is not allowed at this point.
-    #[error("a frame that has no place here")]
+    #[error("unexpected frame")]
     Unexpected,
 }
 
@@ -109,7 +109,7 @@ impl From<io::Error> for ConnectError {
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => ConnectError::Tls(
-                "the peer's certificate is signed by another CA than this node's".to_owned(),
+                "the peer's certificate is signed by a different CA than this node's".to_owned(),
             ),
             Some(tls) => ConnectError::Tls(tls.to_string()),
             // rustls reports this for each process that was killed, with a link to an explanation for programmers.

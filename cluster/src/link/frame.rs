@@ -122,7 +122,7 @@ pub struct Frame {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The body is longer than the lane allows. This is detected before the body is received.
-    #[error("a body of {length} bytes where {limit} are allowed")]
+    #[error("a body of {length} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The length in the header.
         length: usize,

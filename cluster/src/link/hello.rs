@@ -67,16 +67,16 @@ pub enum Refusal {
     #[error("another cluster")]
     OtherCluster,
     /// The certificate does not contain the name in the hello.
-    #[error("the certificate does not bear the name")]
+    #[error("the certificate does not match the node name")]
     WrongName,
     /// The other node is not the one that the caller wants to reach.
-    #[error("another node than the one called")]
+    #[error("a different node responded at this address")]
     WrongNode,
     /// A later incarnation of the same node has connected before.
-    #[error("a later start of the node is known")]
+    #[error("a newer incarnation of the node is known")]
     StaleIncarnation,
     /// The nodes have no common protocol version.
-    #[error("no common protocol version: versions {min} to {max} are spoken there")]
+    #[error("no common protocol version: the peer supports versions {min} to {max}")]
     Version {
         /// The oldest version that the refusing node knows.
         min: u16,

@@ -525,7 +525,9 @@ impl Links {
 fn read_task_reply(kind: TaskKind, reply: &[u8]) -> Result<TaskReply, LinkError> {
     let reply = TaskReply::decode(reply)?;
     if reply.kind() != kind {
-        return Err(LinkError::Wire(WireError::Malformed("the reply is another task's".to_owned())));
+        return Err(LinkError::Wire(WireError::Malformed(
+            "the reply belongs to a different task".to_owned(),
+        )));
     }
     Ok(reply)
 }

@@ -22,8 +22,10 @@ impl VersionMismatches {
             return;
         }
         let (min, max) = theirs.into_inner();
-        let reason =
-            format!("it knows protocol versions {min} to {max}, and this node {} to {}", ours.min, ours.max);
+        let reason = format!(
+            "it supports protocol versions {min} to {max}, and this node {} to {}",
+            ours.min, ours.max
+        );
         if max < ours.min {
             tracing::error!(
                 member,

@@ -334,7 +334,7 @@ impl Accepted<'_> {
         tokio::spawn(async move {
             let result = match service {
                 Some(service) => service.answer(sender.node, lane, frame.body).await,
-                None => Err(TaskRefusal::Failed("nobody answers on this lane".to_owned())),
+                None => Err(TaskRefusal::Failed("this lane has no handler".to_owned())),
             };
             sender.answer(frame.id, result, lane);
             drop(place);

@@ -128,7 +128,7 @@ impl Runner {
             }
             Err(_) => {
                 tracing::error!(task = kind.label(), "task took too long");
-                Err(TaskRefusal::Failed("it took too long".to_owned()))
+                Err(TaskRefusal::Failed("it timed out".to_owned()))
             }
         }
     }

@@ -249,7 +249,7 @@ impl Bootstrap {
                     None => SeedAnswer::Empty(iam.node),
                 },
                 Ok(Answer::Later(why)) => SeedAnswer::Occupied(why),
-                Ok(other) => SeedAnswer::Unreachable(format!("it answers {other:?}")),
+                Ok(other) => SeedAnswer::Unreachable(format!("unexpected response: {other:?}")),
                 Err(why) => SeedAnswer::Unreachable(why),
             };
             (seed.name.clone(), answer)
@@ -292,7 +292,7 @@ impl Bootstrap {
             let by_turn = seeds.get(turn % seeds.len().max(1)).cloned();
             turn += 1;
             let Some(seed) = hint.take().or(by_turn) else {
-                waiting.pause("there is nobody to ask").await;
+                waiting.pause("there are no nodes to contact").await;
                 continue;
             };
             let address = self.own.address.clone();
@@ -324,7 +324,7 @@ impl Bootstrap {
                 }
                 Ok(Answer::Elsewhere(_)) => "this node is about to lead".to_owned(),
                 Ok(Answer::Later(why)) => why,
-                Ok(Answer::Iam(_)) => "it answers another question".to_owned(),
+                Ok(Answer::Iam(_)) => "its response does not match the request".to_owned(),
                 Err(why) => why,
             };
             waiting.pause(&format!("{}: {why}", seed.name)).await;

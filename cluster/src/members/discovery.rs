@@ -147,11 +147,11 @@ impl Discovery {
             }
             Placement::IdInUse(name) => {
                 return Answer::Never(format!(
-                    "node id {} is that of {name}: the data directory was copied, give {} an empty one",
+                    "node id {} belongs to {name}: the data directory was copied, give {} an empty one",
                     from.node, from.name
                 ));
             }
-            Placement::HalfDone => return Answer::Later("a change of members is half done".to_owned()),
+            Placement::HalfDone => return Answer::Later("a membership change is in progress".to_owned()),
         };
         let shown = change.in_words(&view);
         tracing::info!(member = from.name, group = join.group.label(), change = shown, "a node joins");
@@ -184,7 +184,7 @@ impl Discovery {
             return Some(if from.max < METADATA_SINCE {
                 let advice = "give the node an empty data directory";
                 Answer::Never(format!(
-                    "node id {} was removed from the cluster for good: {advice}",
+                    "node id {} was removed from the cluster permanently: {advice}",
                     from.node
                 ))
             } else if self.removed.is_member(from.node) {
@@ -195,8 +195,8 @@ impl Discovery {
         }
         if from.max < version {
             return Some(Answer::Never(format!(
-                "the cluster uses protocol version {version}, and this release knows {} at most: start the release that the other \
-                 nodes have",
+                "the cluster uses protocol version {version}, but this release supports {} at most: start \
+                 the release that the other nodes run",
                 from.max
             )));
         }
@@ -217,7 +217,7 @@ async fn commit(group: &dyn Group, change: Change) -> Result<(), Answer> {
         Ok(Ok(())) => Ok(()),
         Ok(Err(GroupError::NotLeader(Some(address)))) => Err(Answer::Elsewhere(address)),
         Ok(Err(error)) => Err(Answer::Later(error.to_string())),
-        Err(_) => Err(Answer::Later("the change of members is not committed yet".to_owned())),
+        Err(_) => Err(Answer::Later("the membership change is not committed yet".to_owned())),
     }
 }
 

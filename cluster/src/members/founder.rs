@@ -25,7 +25,8 @@ use crate::raft::Member;
 
 /// The discovery answer of a node with the rows of a single server. All releases wait for a node that does not say
 /// that it is empty.
-pub(super) const HAS_ROWS: &str = "it has the data of a single server, and waits for `althing cluster init`";
+pub(super) const HAS_ROWS: &str =
+    "it has the data of a single server, and is waiting for `althing cluster init`";
 /// The reason for waiting that this node reports.
 const AWAITED: &str = "`althing cluster init` on this node, which has the data of a single server";
 
@@ -49,16 +50,16 @@ pub trait FounderStore: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InitError {
     /// The node has a cluster ID.
-    #[error("this node belongs to a cluster already")]
+    #[error("this node already belongs to a cluster")]
     Member,
     /// The node has no rows of a single server.
     #[error(
-        "this node has no data of a single server: run the command on the node that has it. Empty nodes form a cluster \
-         by themselves"
+        "this node has no data from a single server: run the command on the node that has it. Empty nodes \
+         form a cluster automatically"
     )]
     NoRows,
     /// Not all other nodes are known to be empty.
-    #[error("no cluster was founded: all other nodes of cluster.initial must run and be empty. {0}")]
+    #[error("no cluster was created: all other nodes in cluster.initial must be running and empty. {0}")]
     Blocked(String),
     /// The node has failed.
     #[error("{0}")]
@@ -122,7 +123,7 @@ impl Founder {
     pub async fn bootstrap(mut self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
         if self.has_rows {
             let reply = self.wait_for_command(bootstrap).await?;
-            bootstrap.status.send_replace("the end of `althing cluster init`".to_owned());
+            bootstrap.status.send_replace("`althing cluster init` to finish".to_owned());
             let bootstrapped = match self.store.clear_sessions().await {
                 Ok(()) => self.found(bootstrap).await,
                 Err(error) => Err(error.into()),

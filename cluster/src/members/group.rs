@@ -112,7 +112,7 @@ impl Change {
             Change::Voters(voters) => {
                 format!("{} vote", voters.iter().map(name).collect::<Vec<_>>().join(", "))
             }
-            Change::Remove(node) => format!("{} is no member", name(node)),
+            Change::Remove(node) => format!("{} is not a member", name(node)),
             Change::Replace { old, member, .. } => {
                 let old: Vec<String> = old.iter().map(|node| format!("{} ({node})", name(node))).collect();
                 format!("{} takes the place of {}", member.name, old.join(", "))

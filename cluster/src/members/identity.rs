@@ -49,10 +49,12 @@ impl IdentityFile {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         let kept = match fs::read(&path) {
-            Ok(bytes) => wire::decode(&bytes).ok().filter(|kept: &Kept| kept.version == VERSION).ok_or_else(|| {
-                let why = "neither written by this release nor by one before it: restore the file from a backup";
-                io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", path.display()))
-            })?,
+            Ok(bytes) => {
+                wire::decode(&bytes).ok().filter(|kept: &Kept| kept.version == VERSION).ok_or_else(|| {
+                    let why = "not written by this release or an earlier one: restore the file from a backup";
+                    io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", path.display()))
+                })?
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Kept { version: VERSION, cluster: None, incarnation: Incarnation(0) }
             }

@@ -101,8 +101,8 @@ pub enum PlanError {
     },
     /// This node was stopped while it began a cluster, and now there is another cluster.
     #[error(
-        "this node has begun a cluster of its own, and now there is cluster {cluster}: \
-         give it an empty data directory to join that one"
+        "this node has bootstrapped its own cluster, but cluster {cluster} also exists: give it an empty \
+         data directory to join that one"
     )]
     HalfFounded {
         /// The ID of the other cluster.
@@ -110,9 +110,9 @@ pub enum PlanError {
     },
     /// This node has the rows of a single server, and a cluster exists without them.
     #[error(
-        "this node has the data of a single server, but {member} belongs to cluster {cluster} already: to join that \
-         cluster, give this node an empty node.data_dir; to found one from this data, give the other nodes empty ones; \
-         to stay a single server, set cluster.enabled = false"
+        "this node has the data of a single server, but {member} already belongs to cluster {cluster}: to \
+         join that cluster, give this node an empty node.data_dir; to bootstrap one from this data, give the \
+         other nodes empty ones; to stay a single server, set cluster.enabled = false"
     )]
     RowsBesideCluster {
         /// The name of a member.
@@ -174,7 +174,7 @@ pub fn decide(
         }
         Some(lowest) => Ok(Plan::Wait(vec![(
             (*lowest).clone(),
-            "it has the lowest name and begins the cluster".to_owned(),
+            "it has the lowest name and will bootstrap the cluster".to_owned(),
         )])),
         None => Err(PlanError::NoInitialSet),
     }
@@ -197,7 +197,8 @@ pub fn init_obstacles(
         }
     }
     if !initial.contains(&own.name) {
-        let why = "it is missing in cluster.initial, whose nodes would begin a cluster without its data";
+        let why =
+            "it is missing from cluster.initial, whose nodes would bootstrap a cluster without its data";
         return Ok(vec![(own.name, why.to_owned())]);
     }
     Ok(not_empty(&own, initial, heard, "it has not answered yet"))
@@ -273,7 +274,7 @@ fn not_empty(
         let why = match heard.get(name) {
             Some(SeedAnswer::Empty(_)) if own.cluster.is_none() => continue,
             Some(SeedAnswer::Empty(_)) => "it has no cluster yet".to_owned(),
-            Some(SeedAnswer::Founding(_)) => "it is about to begin the cluster".to_owned(),
+            Some(SeedAnswer::Founding(_)) => "it is about to bootstrap the cluster".to_owned(),
             Some(SeedAnswer::Unreachable(why) | SeedAnswer::Occupied(why)) => why.clone(),
             Some(SeedAnswer::Member { .. }) | None => otherwise.to_owned(),
         };
@@ -338,7 +339,7 @@ mod tests {
     fn only_the_lowest_name_begins_and_only_when_all_are_empty() {
         let lowest = own("a-0", None, false);
         let all = [("a-1", empty(1)), ("a-2", empty(2))];
-        let begins = "it has the lowest name and begins the cluster";
+        let begins = "it has the lowest name and will bootstrap the cluster";
         assert_eq!(decided(&lowest, THREE, &all), initialize(&[(99, "a-0"), (1, "a-1"), (2, "a-2")]));
         assert_eq!(
             decided(&own("a-1", None, false), THREE, &[("a-0", empty(5)), ("a-2", empty(2))]),
@@ -352,7 +353,7 @@ mod tests {
         let founding = [("a-0", SeedAnswer::Founding(NodeId::new(5))), ("a-2", empty(2))];
         assert_eq!(
             decided(&own("a-1", None, false), THREE, &founding),
-            wait(&[("a-0", "it is about to begin the cluster")])
+            wait(&[("a-0", "it is about to bootstrap the cluster")])
         );
     }
 
@@ -399,7 +400,7 @@ mod tests {
     fn a_node_outside_the_initial_set_never_begins() {
         let all = [("a-0", empty(1)), ("a-1", empty(2)), ("a-2", empty(3))];
         let waits = decided(&own("A-9", None, false), THREE, &all);
-        assert_eq!(waits, wait(&[("a-0", "it has the lowest name and begins the cluster")]));
+        assert_eq!(waits, wait(&[("a-0", "it has the lowest name and will bootstrap the cluster")]));
         assert_eq!(decided(&own("a-0", None, false), &[], &[]), Err(PlanError::NoInitialSet));
     }
 

@@ -68,7 +68,7 @@ pub fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Resul
     let seated = &state.metadata().seats;
     let wanted = seats::wanted(state, seated);
     if seated.contains(&node) && !wanted.contains(&node) {
-        return Err(format!("the seats to pass to {}", state.names(&wanted)));
+        return Err(format!("the replicas to move to {}", state.names(&wanted)));
     }
     for group in groups {
         let counts = |other: NodeId| other != node && group.fit.contains(&other) && state.is_reliable(other);
@@ -80,9 +80,9 @@ pub fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Resul
             let mut missing: Vec<String> = missing.map(|other| why_missing(state, other)).collect();
             missing.sort();
             if missing.is_empty() {
-                return Err("another node to take the only seat".to_owned());
+                return Err("another node to take over the only replica".to_owned());
             }
-            return Err(format!("{}: the others are no majority without this node", missing.join(", ")));
+            return Err(format!("{}: stopping this node would break quorum", missing.join(", ")));
         }
     }
     Ok(())
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_voter_waits_until_the_others_are_a_majority() {
-        let waits = |whom: &str| Err(format!("{whom}: the others are no majority without this node"));
+        let waits = |whom: &str| Err(format!("{whom}: stopping this node would break quorum"));
         assert_eq!(spared(3, "WUU", quorum(&["012"], "012")), Ok(()));
         assert_eq!(spared(3, "WUW", quorum(&["012"], "012")), Ok(()), "the other one has no permission");
         assert_eq!(spared(3, "WUDu", quorum(&["012"], "012")), waits("a-2 (down)"));
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_node_without_a_seat_waits_for_nobody_and_a_sole_voter_for_its_heir() {
         assert_eq!(spared(3, "wUUD", quorum(&["123"], "12")), Ok(()));
-        assert_eq!(spared(3, "Wu", quorum(&["0"], "0")), Err("the seats to pass to a-1".to_owned()));
+        assert_eq!(spared(3, "Wu", quorum(&["0"], "0")), Err("the replicas to move to a-1".to_owned()));
     }
 
     #[test]

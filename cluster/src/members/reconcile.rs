@@ -100,7 +100,7 @@ impl<'a> LeaderView<'a> {
             return Step::Wait(format!("{} to catch up", state.names(&behind)));
         }
         if let Some(voters) = [&view.voters, wanted].into_iter().find(|voters| !quorum.carries(voters)) {
-            return Step::Wait(format!("{} to answer", state.names(&(voters - &quorum.fit))));
+            return Step::Wait(format!("{} to respond", state.names(&(voters - &quorum.fit))));
         }
         let successors = &(wanted & &view.voters) & &quorum.fit;
         if !is_leader(wanted) && !successors.is_empty() {

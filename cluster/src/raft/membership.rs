@@ -142,7 +142,7 @@ where
             }))
         }
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-            GroupError::Busy("another change of members is on its way".to_owned())
+            GroupError::Busy("another membership change is in progress".to_owned())
         }
         other => GroupError::Failed(other.to_string()),
     }

@@ -181,7 +181,7 @@ fn error<C: Group>(
 
 /// The error for a reply to another request.
 fn odd() -> LinkError {
-    LinkError::Wire(WireError::Malformed("the reply is another request's".to_owned()))
+    LinkError::Wire(WireError::Malformed("the reply belongs to a different request".to_owned()))
 }
 
 impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {

@@ -53,16 +53,16 @@ pub enum Urgency {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The group has no leader, or none that answers. The command has no effect.
-    #[error("the {0} group has no leader that answers")]
+    #[error("the {0} group has no reachable leader")]
     NotTaken(&'static str),
     /// The command was sent, but there is no reply. It may still take effect.
     #[error("the {0} group did not answer in time")]
     Unknown(&'static str),
     /// The command is too large for the log.
-    #[error("the command does not fit the log")]
+    #[error("the command is too large for the log")]
     Unfit,
     /// The node stops.
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopped,
 }
 

@@ -105,7 +105,7 @@ impl Routes for RaftRoutes {
         if self.barrier.pass(READ_TIMEOUT).await {
             return Ok(());
         }
-        Err(RouteError::Unavailable("what was committed is not known".to_owned()))
+        Err(RouteError::Unavailable("the outcome of the commit is unknown".to_owned()))
     }
 
     fn locate(&self, jid: &FullJid) -> Option<Route> {

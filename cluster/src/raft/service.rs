@@ -43,7 +43,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_BYTES: u64 = 32 << 20;
 
 /// The reason for refusals while the gate is closed.
-const NO_SPACE: &str = "the disk of this node has no room";
+const NO_SPACE: &str = "this node's disk is full";
 
 /// A group as the lanes use it.
 #[async_trait]
@@ -197,7 +197,7 @@ where
                 if self.raft.metrics().borrow_watched().last_log_index < Some(index) {
                     self.loss.found();
                 }
-                return Err(failed("a node that has lost entries takes no more"));
+                return Err(failed("a node that has lost entries cannot accept new ones"));
             }
         };
         encoded(&reply)
@@ -208,7 +208,7 @@ where
             return Err(failed(NO_SPACE));
         }
         if Arc::strong_count(&self.takes_in) > 1 {
-            return Err(failed("this node takes in another snapshot"));
+            return Err(failed("this node is receiving another snapshot"));
         }
         // The rest of a transfer from a former leader may take the space that this one needs.
         self.incoming.lock().retain(|from, incoming| {

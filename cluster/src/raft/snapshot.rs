@@ -97,7 +97,7 @@ fn unframe<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<T> {
 }
 
 fn invalid(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("no snapshot of the routes: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid route table snapshot: {what}"))
 }
 
 #[cfg(test)]

@@ -87,7 +87,9 @@ impl SpoolFile {
     pub(crate) fn create(path: &Path, space: Gate, bytes: u64) -> io::Result<Self> {
         let spare = space.spare();
         if spare < bytes.max(SPACE_CHECK_BYTES) {
-            return Err(no_space(format_args!("the last had {bytes} bytes, and there is room for {spare}")));
+            return Err(no_space(format_args!(
+                "the last one took {bytes} bytes, and there is room for {spare}"
+            )));
         }
         let file = File::options().read(true).write(true).create_new(true).open(path)?;
         Ok(SpoolFile { file, path: path.to_owned(), space, allowed: 0, written: Arc::default() })
@@ -136,7 +138,7 @@ impl Drop for SpoolFile {
 }
 
 fn no_space(why: std::fmt::Arguments<'_>) -> io::Error {
-    let why = format!("the disk of this node has no room for a copy of its store beside it: {why}");
+    let why = format!("this node's disk has no room for a second copy of its store: {why}");
     io::Error::new(io::ErrorKind::StorageFull, why)
 }
 

@@ -66,7 +66,7 @@ pub struct StoreMachine {
 }
 
 fn invalid(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("no snapshot of the store: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid store snapshot: {what}"))
 }
 
 impl StoreMachine {
@@ -184,7 +184,7 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
         let mark = self.replica.mark().await?.ok_or_else(|| invalid("it has no mark"))?;
         self.mark = wire::decode(&mark).map_err(invalid)?;
         if self.mark.last != meta.last_log_id {
-            return Err(invalid("it is of another time than it says"));
+            return Err(invalid("its log position does not match its metadata"));
         }
         *self.built.lock() = Some(meta.clone());
         self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));

@@ -61,7 +61,7 @@ impl Routes for LocalRoutes {
     async fn bind(&self, jid: &FullJid) -> Result<Bound, RouteError> {
         match self.apply(Bind { jid: jid.clone(), node: self.node, incarnation: self.incarnation }) {
             RouteReply::Bound { index, displaced } => Ok(Bound { index, displaced }),
-            _ => Err(RouteError::Unavailable("this start of the node is over".to_owned())),
+            _ => Err(RouteError::Unavailable("this incarnation of the node has ended".to_owned())),
         }
     }
 
@@ -86,7 +86,9 @@ impl Routes for LocalRoutes {
     ) -> Result<BindIndex, RouteError> {
         match self.apply(Move { jid: jid.clone(), index, node, incarnation }) {
             RouteReply::Moved { index, .. } => Ok(index),
-            RouteReply::Fenced => Err(RouteError::Unavailable("that start of the node is over".to_owned())),
+            RouteReply::Fenced => {
+                Err(RouteError::Unavailable("that incarnation of the node has ended".to_owned()))
+            }
             _ => Err(RouteError::Stale(index)),
         }
     }

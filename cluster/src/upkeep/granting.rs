@@ -87,7 +87,7 @@ impl Granting {
         let refused = |why: &str| TaskRefusal::Failed(why.to_owned());
         let mut state = self.state.lock();
         state.low.record(node, request.low, boot_time());
-        let acked = self.look(&mut state).ok_or_else(|| refused("this node does not lead"))?;
+        let acked = self.look(&mut state).ok_or_else(|| refused("this node is not the leader"))?;
         // An entry of an earlier leader may declare the node down.
         if !state.leading.as_ref().is_some_and(|(term, _)| self.routes.has_applied_own_entry(*term)) {
             return Err(refused("the leader has not applied its log yet"));
@@ -95,10 +95,10 @@ impl Granting {
         let commit = self.table.index();
         if self.table.node(node) != Some(NodeState::Up(request.incarnation)) || state.removing.contains(&node)
         {
-            return Err(refused("that start of the node is not up"));
+            return Err(refused("that incarnation of the node is not up"));
         }
         let low = state.low.nodes().collect();
-        let (_, granter) = state.leading.as_mut().ok_or_else(|| refused("this node does not lead"))?;
+        let (_, granter) = state.leading.as_mut().ok_or_else(|| refused("this node is not the leader"))?;
         let granted = granter.grant(node, request.incarnation, boot_time(), acked);
         let granted = granted.ok_or_else(|| refused("there is no lease to grant"))?;
         // Rounded down, so that the node does not use the lease for longer than it was granted.

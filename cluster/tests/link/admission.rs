@@ -32,7 +32,10 @@ async fn another_clusters_certificates_are_refused_by_both_sides() {
     let b = Node::start(2, &ours).await;
     let a = Node::start(1, &theirs).await;
     let error = refusal(&a, &b, &b.at(b.address)).await;
-    assert!(matches!(&error, ConnectError::Tls(why) if why.contains("signed by another CA")), "{error:?}");
+    assert!(
+        matches!(&error, ConnectError::Tls(why) if why.contains("signed by a different CA")),
+        "{error:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

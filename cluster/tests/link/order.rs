@@ -163,6 +163,6 @@ async fn a_new_start_of_the_sender_begins_anew_and_an_older_one_is_refused() {
     assert_eq!(sources, [(3, 73), (4, 74)]);
     let a = start(2).await;
     let refused = a.until(&b, |lane| lane.error.is_some()).await.error.unwrap();
-    assert_eq!(refused.to_string(), "refused by the peer: a later start of the node is known");
+    assert_eq!(refused.to_string(), "refused by the peer: a newer incarnation of the node is known");
     assert!(a.lane(&b, Lane::Tasks).version.is_none());
 }

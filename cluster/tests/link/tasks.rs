@@ -130,7 +130,7 @@ async fn a_task_that_hangs_is_given_up_and_the_next_runs() {
     let (a, b) = (Arc::new(Node::start(1, &ca).await), setup.start().await);
     a.dial(&b);
     let hung = a.links.ask(b.id, note("wait"), TIMEOUT).await;
-    assert_eq!(hung, Err(LinkError::Refused(TaskRefusal::Failed("it took too long".to_owned()))));
+    assert_eq!(hung, Err(LinkError::Refused(TaskRefusal::Failed("it timed out".to_owned()))));
     assert!(is_note(&a.links.ask(b.id, note(3), TIMEOUT).await.unwrap(), 3));
 }
 

@@ -110,7 +110,7 @@ fn reader(limits: Limits) -> StreamReader {
 fn root(reader: &mut StreamReader, request: &mut &[u8]) -> Result<Element, Refusal> {
     match reader.next(request)? {
         Some(XmlEvent::Element(body)) if body.is("body", ns::BOSH) => Ok(body),
-        _ => Err(bad_request(format!("a request is one element <body xmlns='{}'/>", ns::BOSH))),
+        _ => Err(bad_request(format!("a request must be one element <body xmlns='{}'/>", ns::BOSH))),
     }
 }
 

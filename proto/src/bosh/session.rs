@@ -234,7 +234,7 @@ impl<T: PartialEq> Session<T> {
         self.expire_queued(now);
         if self.inactivity_deadline().is_some_and(|deadline| deadline <= now) {
             // §10: the client is not told.
-            let refusal = Refusal::new(Condition::ItemNotFound, "there was no request in time");
+            let refusal = Refusal::new(Condition::ItemNotFound, "no request arrived in time");
             self.end(refusal.answer(self.is_legacy()), now);
             self.refusal = Some(refusal);
         }

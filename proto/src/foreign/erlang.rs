@@ -84,7 +84,7 @@ impl Term {
         xml.begin_tag(name)?;
         for attribute in attributes.parts() {
             let [Term::Bytes(name), Term::Bytes(value)] = attribute.parts() else {
-                return Err("an XML attribute is no text".to_owned());
+                return Err("an XML attribute is not a string".to_owned());
             };
             xml.attribute(name, value)?;
         }

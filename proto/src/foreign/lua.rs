@@ -115,7 +115,7 @@ impl Value {
             let value = match value {
                 Value::Bytes(bytes) => bytes.clone(),
                 Value::Number(number) => number.to_string().into_bytes(),
-                _ => return Err("an XML attribute is no text".to_owned()),
+                _ => return Err("an XML attribute is not a string".to_owned()),
             };
             // The namespace stands before the name, with one of two separators.
             match name.iter().rposition(|byte| b"\x01|".contains(byte)) {
@@ -186,7 +186,7 @@ fn value(scanner: &mut Scanner<'_>, depth: usize) -> Result<Value, Damage> {
     };
     value.ok_or_else(|| {
         scanner.rest = before;
-        scanner.expected("a text, a number or a table")
+        scanner.expected("a string, a number or a table")
     })
 }
 
@@ -199,7 +199,7 @@ fn table(scanner: &mut Scanner<'_>, depth: usize) -> Result<Value, Damage> {
             Value::Number(length)
         });
         if !table.set(key, value(scanner, depth)?) {
-            return Err(scanner.damage("a key is no text and no position"));
+            return Err(scanner.damage("a key is neither a string nor an index"));
         }
         if !scanner.accept(";") && !scanner.accept(",") && scanner.peek() != Some(b'}') {
             return Err(scanner.expected("`;` or `}`"));

@@ -83,12 +83,12 @@ impl<'a> Scanner<'a> {
         loop {
             text.extend(self.take_while(usize::MAX, |byte| Some(byte) != quote && !b"\\\n".contains(&byte)));
             if matches!(self.rest.first(), None | Some(b'\n')) {
-                return Err(self.damage("a text has no closing quote"));
+                return Err(self.damage("a string has no closing quote"));
             }
             if self.take_byte() == quote {
                 return Ok(text);
             }
-            text.push(escape(self).ok_or_else(|| self.damage("a text has an invalid escape"))?);
+            text.push(escape(self).ok_or_else(|| self.damage("a string has an invalid escape"))?);
         }
     }
 }

@@ -9,16 +9,16 @@ use crate::jid::{self, Jid};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     /// The element is not a data form.
-    #[error("this is no data form")]
+    #[error("this is not a data form")]
     NotAForm,
     /// The form is not a submission.
-    #[error("a form of type submit is needed")]
+    #[error("a form of type submit is required")]
     NotSubmitted,
     /// The submission belongs to another form.
     #[error("the FORM_TYPE is not {0}")]
     OtherForm(String),
     /// A required field is missing.
-    #[error("the field {0} is needed")]
+    #[error("the field {0} is required")]
     Missing(String),
     /// A field occurs twice, or has several values although only one is allowed.
     #[error("the field {0} has several values")]

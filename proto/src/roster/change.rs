@@ -94,7 +94,7 @@ pub enum RosterError {
     #[error("the roster is full")]
     RosterFull,
     /// The maximum number of subscription requests from strangers is waiting for the owner: `resource-constraint`.
-    #[error("too many subscription requests wait for an answer")]
+    #[error("too many subscription requests are pending")]
     TooManyRequests,
 }
 

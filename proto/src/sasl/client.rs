@@ -22,7 +22,7 @@ pub enum ClientBinding<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// The mechanism is not SCRAM, does not match the use of channel binding, or the connection has no data for this type.
-    #[error("mechanism and channel binding do not fit")]
+    #[error("mechanism and channel binding do not match")]
     Binding,
     /// The user name or the password cannot be prepared, or the server requests an iteration count outside the limits.
     #[error(transparent)]
@@ -31,7 +31,7 @@ pub enum ClientError {
     #[error("the server's message is malformed: {0}")]
     Malformed(&'static str),
     /// The server's nonce does not begin with the client's nonce.
-    #[error("the server's nonce does not continue the client's")]
+    #[error("the server's nonce does not start with the client's")]
     Nonce,
     /// The server's signature is wrong: it does not know the account's keys, so it is not the right server.
     #[error("the server's signature is wrong")]

@@ -55,7 +55,7 @@ pub enum PasswordError {
     #[error("the password contains a character that is not allowed")]
     Prohibited,
     /// The iteration count is not between [`MIN_ITERATIONS`] and [`MAX_ITERATIONS`].
-    #[error("the iteration count is not within {MIN_ITERATIONS} to {MAX_ITERATIONS}")]
+    #[error("the iteration count must be between {MIN_ITERATIONS} and {MAX_ITERATIONS}")]
     Iterations,
 }
 

@@ -112,7 +112,7 @@ fn kind_of(element: &Element) -> Result<Option<Kind>, StanzaError> {
         "iq" => Kind::Iq(
             type_name
                 .and_then(IqType::from_name)
-                .ok_or_else(|| bad_type("the 'type' of an iq is get, set, result or error"))?,
+                .ok_or_else(|| bad_type("the 'type' of an iq must be get, set, result or error"))?,
         ),
         // RFC 6121 §5.2.2: an unknown type counts as normal.
         "message" => Kind::Message(type_name.and_then(MessageType::from_name).unwrap_or(MessageType::Normal)),
@@ -139,8 +139,8 @@ fn check_iq(element: &Element, iq_type: IqType) -> Result<(), StanzaError> {
     }
     match (iq_type, element.children().take(2).count()) {
         (IqType::Get | IqType::Set, 1) | (IqType::Result, 0 | 1) | (IqType::Error, _) => Ok(()),
-        (IqType::Get | IqType::Set, _) => bad("an iq of type get or set has exactly one child element"),
-        (IqType::Result, _) => bad("an iq of type result has at most one child element"),
+        (IqType::Get | IqType::Set, _) => bad("an iq of type get or set must have exactly one child element"),
+        (IqType::Result, _) => bad("an iq of type result may have at most one child element"),
     }
 }
 

@@ -106,7 +106,7 @@ impl StreamMachine {
 #[must_use]
 pub fn second_bind(element: &Element) -> Option<StanzaError> {
     let is_bind = element.attr("type") == Some("set") && bind_request(element).is_some();
-    is_bind.then(|| StanzaError::new(StanzaCondition::NotAllowed, "a resource is bound already"))
+    is_bind.then(|| StanzaError::new(StanzaCondition::NotAllowed, "a resource is already bound"))
 }
 
 /// The `<bind/>` element of an IQ.

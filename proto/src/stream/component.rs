@@ -137,7 +137,7 @@ impl ComponentMachine {
             ComponentInput::Attached(_) => {}
             ComponentInput::Timer => {
                 if self.deadline().is_some_and(|deadline| now >= deadline) {
-                    let text = "no handshake came in time";
+                    let text = "the handshake timed out";
                     self.fail(&StreamError::new(StreamCondition::ConnectionTimeout, text), out);
                 }
             }
@@ -175,7 +175,7 @@ impl ComponentMachine {
             match self.state {
                 State::Ended => return,
                 State::Attaching if self.waiting.len() + input.len() > MAX_WAITING_BYTES => {
-                    let text = "too many bytes before the answer to the handshake";
+                    let text = "too much data was sent before the handshake response";
                     return self.fail(&StreamError::new(StreamCondition::PolicyViolation, text), out);
                 }
                 State::Attaching => return self.waiting.extend_from_slice(input),
@@ -212,7 +212,7 @@ impl ComponentMachine {
             self.config.domains.iter().position(|(domain, _)| domain.as_str() == to.domain().as_str())
         });
         if self.domain.is_none() {
-            let text = "no component of that domain is configured here";
+            let text = "no component is configured for that domain";
             return self.fail(&StreamError::new(StreamCondition::HostUnknown, text), out);
         }
         let header = self.header();

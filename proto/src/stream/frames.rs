@@ -171,26 +171,26 @@ impl FrameReader {
         }
         if second & 0x80 == 0 {
             // §5.1
-            return wrong("a client's frame is masked");
+            return wrong("client frames must be masked");
         }
         match opcode {
             CONTINUATION if !self.open => wrong("there is no message to continue"),
             TEXT | BINARY if self.open => wrong("the last message is not complete"),
-            BINARY => Err(violation(UNSUPPORTED, "messages are text")),
+            BINARY => Err(violation(UNSUPPORTED, "only text messages are allowed")),
             CONTINUATION | TEXT => Ok(()),
             // §5.5
             CLOSE | PING | PONG if !last || second & 0x7F > 125 => {
-                wrong("a control frame is short and whole")
+                wrong("control frames must be short and unfragmented")
             }
             CLOSE | PING | PONG => Ok(()),
-            _ => wrong("unknown kind of frame"),
+            _ => wrong("unknown frame type"),
         }
     }
 
     fn count(&mut self, length: u64, limit: usize) -> Result<(), Violation> {
         self.fragments += 1;
         if self.fragments > MAX_FRAGMENTS {
-            return Err(violation(POLICY, "a message of too many frames"));
+            return Err(violation(POLICY, "the message has too many frames"));
         }
         let size = usize::try_from(length).ok().and_then(|length| self.size.checked_add(length));
         self.size = size.filter(|size| *size <= limit).ok_or(TOO_LARGE)?;
@@ -218,17 +218,17 @@ impl FrameReader {
     }
 }
 
-const TOO_LARGE: Violation = violation(TOO_BIG, "a message that is too large");
+const TOO_LARGE: Violation = violation(TOO_BIG, "the message is too large");
 
 /// Checks the payload of a close frame (§5.5.1, §7.4): it is empty, or has a valid status code and a reason in UTF-8.
 fn close_code(payload: &[u8]) -> Result<Option<u16>, Violation> {
     let [high, low, reason @ ..] = payload else {
         let empty = payload.is_empty();
-        return empty.then_some(None).ok_or(violation(PROTOCOL_ERROR, "half a closing code"));
+        return empty.then_some(None).ok_or(violation(PROTOCOL_ERROR, "truncated close code"));
     };
     let code = u16::from_be_bytes([*high, *low]);
     if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
-        return Err(violation(PROTOCOL_ERROR, "a closing code that nobody may send"));
+        return Err(violation(PROTOCOL_ERROR, "invalid close code"));
     }
     match std::str::from_utf8(reason) {
         Ok(_) => Ok(Some(code)),

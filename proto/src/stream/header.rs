@@ -29,7 +29,10 @@ pub(super) fn check(header: &StreamHeader, domains: &[DomainPart]) -> Result<Ope
     }
     // Without a default namespace, each stanza must declare its own (§4.8.3).
     if header.content_namespace.as_deref().is_some_and(|content| content != ns::CLIENT) {
-        return Err(StreamError::new(StreamCondition::InvalidNamespace, "the content is not jabber:client"));
+        return Err(StreamError::new(
+            StreamCondition::InvalidNamespace,
+            "the content namespace is not jabber:client",
+        ));
     }
     if header.name != "stream" {
         return Err(StreamError::new(StreamCondition::BadFormat, "the root is not <stream/>"));

@@ -75,7 +75,7 @@ impl StreamMachine {
             }
             ("response", State::BearerRefused(condition)) => Err(condition.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
-            ("auth", _) if !is_sasl2 => Err(malformed("a login is under way")),
+            ("auth", _) if !is_sasl2 => Err(malformed("a login is already in progress")),
             ("response", _) => Err(malformed("no challenge was sent")),
             _ => return self.fail(premature(element), out),
         };

@@ -294,7 +294,7 @@ impl StreamMachine {
     /// Keeps bytes that arrive before the answer to the last request.
     pub(super) fn buffer_input(&mut self, input: &[u8], out: &mut Output<'_>) {
         if self.waiting.len() + input.len() > MAX_WAITING_BYTES {
-            let text = "too many bytes before the answer to the last request";
+            let text = "too much data was sent before the response to the last request";
             return self.fail(StreamError::new(StreamCondition::PolicyViolation, text), out);
         }
         self.waiting.extend_from_slice(input);

@@ -92,7 +92,7 @@ impl StreamMachine {
 pub(super) fn premature(element: &Element) -> StreamError {
     let stanza = element.is_ns(ns::CLIENT) && matches!(element.name(), "iq" | "message" | "presence");
     if stanza {
-        StreamError::new(StreamCondition::NotAuthorized, "stanzas may be sent when a resource is bound")
+        StreamError::new(StreamCondition::NotAuthorized, "bind a resource before sending stanzas")
     } else {
         StreamError::new(StreamCondition::UnsupportedStanzaType, "this element is not expected here")
     }

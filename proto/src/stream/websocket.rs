@@ -80,7 +80,7 @@ impl StreamMachine {
         let Some(websocket) = &mut self.websocket else { return };
         if !std::mem::replace(&mut websocket.begun, true) && bytes.first() != Some(&b'<') {
             // §3.3.3, §3.8: a message contains one element, so whitespace between stanzas is not allowed either.
-            let error = StreamError::new(StreamCondition::BadFormat, "a message begins with <");
+            let error = StreamError::new(StreamCondition::BadFormat, "a message must begin with <");
             return self.fail(error, out);
         }
         loop {
@@ -103,7 +103,7 @@ impl StreamMachine {
         let Some(websocket) = &mut self.websocket else { return };
         websocket.begun = false;
         let Some(element) = websocket.element.take() else {
-            let text = "a message holds one whole element";
+            let text = "a message must contain exactly one complete element";
             return self.fail(StreamError::new(StreamCondition::NotWellFormed, text), out);
         };
         self.reader = StreamReader::document(self.reader.limits());
@@ -120,7 +120,7 @@ impl StreamMachine {
             // §3.4
             let text = match self.framing() {
                 Framing::Bosh => "the stream has to be restarted with xmpp:restart='true'",
-                _ => "a stream begins with <open/>",
+                _ => "a stream must begin with <open/>",
             };
             self.fail(StreamError::new(StreamCondition::BadFormat, text), out);
         } else {

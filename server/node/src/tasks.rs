@@ -581,7 +581,7 @@ async fn deliver(
     };
     deliver::when_started(node, to, owner, Box::new(action));
     Ok(Begun::Later(Box::pin(async move {
-        answered.await.map(reply).map_err(|_| TaskRefusal::Failed("the node stops".to_owned()))
+        answered.await.map(reply).map_err(|_| TaskRefusal::Failed("the node is stopping".to_owned()))
     })))
 }
 

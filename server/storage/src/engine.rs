@@ -165,11 +165,14 @@ impl Engine {
     /// [`StorageError::Backup`] with the reason why they cannot.
     pub fn backup_source(&self) -> Result<&Arc<Embedded>, StorageError> {
         let rows = match self {
-            Engine::Memory(_) => Err("storage.backend is \"memory\": nothing of it lasts, and it has no backups"),
+            Engine::Memory(_) => {
+                Err("storage.backend is \"memory\": its data is not persistent and cannot be backed up")
+            }
             Engine::Embedded(store) => Ok(store),
             Engine::Postgres { .. } => Err("the rows are in PostgreSQL, not on this node"),
             Engine::Replicated(store) => store.replica().ok_or(
-                "this node has no replica of the store: ask one of those that vote on it, by `althing cluster status`",
+                "this node has no replica of the store: use a node that has one, see `althing cluster \
+                 status`",
             ),
         };
         rows.map_err(|why| StorageError::Backup { why: why.to_owned() })

@@ -33,8 +33,9 @@ pub enum StorageError {
     UnreadableXml,
     /// The disk has less free space than `storage.reserve_mib`. Nothing was done; the request may be repeated.
     #[error(
-        "{free} bytes are free on the disk of {} besides those that compactions need, less than storage.reserve_mib \
-         ({reserve} bytes): nothing new is kept before there is more; make the disk larger, or take other files away",
+        "{free} bytes are free on the disk of {} beyond what compactions need, less than storage.reserve_mib \
+         ({reserve} bytes): no new data is stored until space is freed; enlarge the disk, or remove other \
+         files",
         path.display()
     )]
     NoRoom {
@@ -48,12 +49,12 @@ pub enum StorageError {
     /// Most replicas of a cluster's store are down, or have less free space than `storage.reserve_mib`. Nothing was
     /// done; the request may be repeated.
     #[error(
-        "too few of the nodes that keep the store have space on their disks (storage.reserve_mib): nothing new is kept before \
-         there is more; althing_storage_free_bytes of each node says where"
+        "too few replicas have free disk space (storage.reserve_mib): no new data is stored until space is \
+         freed; check althing_storage_free_bytes on each node"
     )]
     NoRoomInGroup,
     /// PostgreSQL has reported a full disk. Nothing was done; the request may be repeated.
-    #[error("the disk of the database is full: nothing new is kept before there is more space")]
+    #[error("the database's disk is full: no new data is stored until space is freed")]
     DatabaseFull,
     /// The queue of the store is full. Nothing was done; the request may be repeated.
     #[error("the store is busy: its queue is full")]
@@ -63,8 +64,8 @@ pub enum StorageError {
     Closed,
     /// Another release created the store, in a format that this one does not read.
     #[error(
-        "the store {} has format {found}, this release reads format {expected}; \
-         start the release that made it, or restore a backup of format {expected}",
+        "the store {} has format {found}, this release reads format {expected}; start the release that wrote \
+         it, or restore a backup of format {expected}",
         path.display()
     )]
     WrongVersion {
@@ -77,8 +78,8 @@ pub enum StorageError {
     },
     /// The log of the cluster has a change that this release cannot read. No data is lost.
     #[error(
-        "the cluster has made a change that this release cannot read ({what}), so this node stops before it: start it \
-         with the release that the other nodes have; its data {} stay as they are",
+        "the cluster has made a change that this release cannot read ({what}), so this node is stopping \
+         before applying it: start it with the release that the other nodes run; its data in {} is unchanged",
         path.display()
     )]
     LaterRelease {
@@ -89,7 +90,7 @@ pub enum StorageError {
     },
     /// The store was converted to fjall, but the configuration says sled.
     #[error(
-        "the store of this directory is kept by fjall, in {}: set storage.engine = \"fjall\"",
+        "the store in this directory uses fjall, in {}: set storage.engine = \"fjall\"",
         path.display()
     )]
     OtherEngine {
@@ -97,13 +98,13 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// Another process has the store open.
-    #[error("another process uses the store {}; stop it, or give each node a data directory of its own", path.display())]
+    #[error("another process is using the store {}; stop it, or give each node its own data directory", path.display())]
     Locked {
         /// The directory of the store.
         path: PathBuf,
     },
     /// A name or value exceeds the store's limit. Nothing was done.
-    #[error("a {what} of {size} bytes is larger than the {limit} bytes that the store takes")]
+    #[error("a {what} of {size} bytes exceeds the store's limit of {limit} bytes")]
     TooLarge {
         /// What is too large, such as `namespace`, `key` or `value`.
         what: &'static str,
@@ -113,7 +114,7 @@ pub enum StorageError {
         limit: usize,
     },
     /// The user has reached a limit. Nothing was done.
-    #[error("the user has as many {what} as allowed: {limit}")]
+    #[error("the user has reached the maximum number of {what}: {limit}")]
     Full {
         /// What the limit counts: `rows`, `bytes`, `messages`.
         what: &'static str,
@@ -128,8 +129,8 @@ pub enum StorageError {
     },
     /// A backup is being restored, or its restore was interrupted. Nothing was done.
     #[error(
-        "a backup is being restored, and nothing else is done before that is finished; where it has broken off, run \
-         `althing restore` again"
+        "a backup is being restored, and the store is unavailable until that finishes; if the restore was \
+         interrupted, run `althing restore` again"
     )]
     Restoring,
     /// A backup cannot be made or restored. Nothing was done.
@@ -139,7 +140,7 @@ pub enum StorageError {
         why: String,
     },
     /// The Raft group of the store, or the database, cannot be used now. Nothing was done; the request may be repeated.
-    #[error("the store cannot be used now: {why}")]
+    #[error("the store is unavailable: {why}")]
     Unavailable {
         /// The reason.
         why: String,

@@ -182,7 +182,7 @@ pub enum InvitationRefusal {
     #[error("too many invitations: wait until older ones expire")]
     TooMany,
     /// The inviter cannot have another contact.
-    #[error("the roster of the inviter is full")]
+    #[error("the inviter's roster is full")]
     RosterFull,
 }
 
@@ -204,12 +204,12 @@ impl RestoreRefusal {
         let why = match self {
             RestoreRefusal::Restoring => return StorageError::Restoring,
             RestoreRefusal::Occupied => {
-                "the server has accounts, and a backup is restored into an empty one only: begin a new cluster, with empty \
-                 data directories"
+                "the server has accounts, but a backup can only be restored into an empty server: start a \
+                 new cluster with empty data directories"
             }
-            RestoreRefusal::Superseded => "another restore has taken the place of this one",
+            RestoreRefusal::Superseded => "another restore has replaced this one",
             RestoreRefusal::Damaged => {
-                "a replica cannot read the rows: bring all nodes to the release of the command"
+                "a replica cannot read the rows: upgrade all nodes to the same release as this command"
             }
         };
         StorageError::Backup { why: why.to_owned() }

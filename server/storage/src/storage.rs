@@ -347,7 +347,7 @@ impl Storage {
 
 /// The error for an answer of another kind. It is compiled once, not for each kind of query.
 fn wrong_answer(name: &str) -> StorageError {
-    StorageError::Unavailable { why: format!("a replica answered another question: {name}") }
+    StorageError::Unavailable { why: format!("a replica's response does not match the query: {name}") }
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ async fn the_last_replica_continues_and_the_empty_nodes_join() {
     let mut owner = connect(&cluster.endpoint(0), &bob, "desk").await.unwrap();
     rooms::create(&mut owner, 0).await.unwrap();
     rooms::join(&mut owner, 0, "ghost").await.unwrap();
-    assert_refused(&cluster, 2, "in contact with a majority").await;
+    assert_refused(&cluster, 2, "in contact with a quorum").await;
 
     for node in [0, 1] {
         cluster.node_mut(node).kill().unwrap();

@@ -97,7 +97,7 @@ async fn each_domain_gets_its_own_certificate_also_after_a_renewal() {
     let without = network.prepare(NORTH, &domains).unwrap();
     let (code, text) = without.node(0).run(&["check-config"]).await.unwrap();
     assert_eq!(code, 0, "{text}");
-    assert_has(&text, &["warning: no certificate is for conference.south.test, pubsub.south.test"]);
+    assert_has(&text, &["warning: no certificate covers conference.south.test, pubsub.south.test"]);
 }
 
 #[tokio::test]

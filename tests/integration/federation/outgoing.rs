@@ -173,7 +173,7 @@ async fn senders_learn_why_a_silent_or_wrong_server_gets_nothing() {
     });
     let cases = [
         ("silent", "while waiting for the stream header"),
-        ("plain", "does not start TLS"),
+        ("plain", "did not start TLS"),
         ("wrong", "the certificate is not for wrong.test"),
     ];
     let mut senders = Vec::new();

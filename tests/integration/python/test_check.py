@@ -59,7 +59,7 @@ def test_another_program_at_the_port_for_stun_is_a_failure(server):
         server.configure(f"[[services.external]]\n{service}")
         server.start()
         threading.Thread(target=lambda: other.sendto(b"\x1b[2J" * 9, other.recvfrom(99)[1]), daemon=True).start()
-        assert "the answer is no STUN response" in run(server, "check", "calls", code=1)
+        assert "the reply is not a STUN response" in run(server, "check", "calls", code=1)
 
 
 def test_the_log_says_why_a_websocket_offers_no_login(server):

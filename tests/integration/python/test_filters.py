@@ -270,10 +270,10 @@ def test_a_rule_is_checked_and_tried_before_it_is_in_force(node, hook):
     rule = "[[filters.rules]]\nname = 'a'\naction = 'drop'\n"
     for rules, error in [
         (rule + "text = '(a'", "unclosed group"),
-        (rule + "from = ['*@example.org']", "is no address"),
+        (rule + "from = ['*@example.org']", "is not a valid address"),
         (rule + "to = []", "matches nothing"),
         (rule + "kind = ['chat']", "unknown field"),
-        (rule + f"url = '{hook.url}'", "has no effect"),
+        (rule + f"url = '{hook.url}'", "have no effect"),
         (rule + rule, "has this name"),
         (rule.replace("drop", "ask") + f"url = '{hook.url}'", "outage is missing"),
         (asking(hook.url, secret_file="missing"), "secret_file"),

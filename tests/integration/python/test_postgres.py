@@ -195,7 +195,7 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
     node.until_metric("althing_database_up", lambda n: n == 0)
     assert "FAILED   connection" in run(node, "check", code=1)
     postgres.start()
-    waits_for(node, "refuses the login")
+    waits_for(node, "refused the login")
     use(node, url)
     node.until_ready()
 
@@ -239,7 +239,7 @@ def test_data_moves_to_postgresql_and_back(postgres, nodes, run_async, tmp_path)
         use(node, store).spawn()
         ends_with(node, "make a backup")
     use(second, postgres.chat_url(postgres.create())).spawn()
-    waits_for(second, "the database has no data of this server")
+    waits_for(second, "the database has no data from this server")
 
 
 def test_a_database_has_one_owner(postgres, nodes, run_async):
@@ -279,7 +279,7 @@ def test_a_single_server_becomes_a_cluster_whose_nodes_agree_on_the_store(postgr
     first.until_ready()
     second.until_ready()
     use(third, postgres.chat_url(postgres.create())).spawn()
-    waits_for(third, "the database has no data of this server")
+    waits_for(third, "the database has no data from this server")
     assert "another database" in run(third, "database", "take-over", code=1)
     third.end(signal.SIGTERM)
     use(third, url).start()
@@ -336,7 +336,7 @@ def test_logins_share_few_connections_and_a_node_without_one_is_not_ready(postgr
     node = nodes(postgres.chat_url(name))
     assert "connections" in findings(node, "failed")
     node.spawn()
-    waits_for(node, "accepts no further connection")
+    waits_for(node, "is not accepting more connections")
     postgres.sql(f"ALTER DATABASE {name} CONNECTION LIMIT 2")
     node.until_ready()
     account = node.add_user()

@@ -133,7 +133,7 @@ def test_a_database_may_have_the_certificates_that_psql_accepts(check):
     keys = (f"sslcert=$user.crt sslkey=${name}" for name in ("user.key", "user.der", "old.key"))
     settings = "ssl_ca_file = 'root.crt'"
     pem, der, other = check(["self"], *keys, settings=settings)
-    assert (pem, der) == ("", "") and "not that of" in other
+    assert (pem, der) == ("", "") and "does not match" in other
     locked = "sslcert=$user.crt sslkey=$user.locked"
     assert "passphrase" in check(["self"], locked, settings=settings, unsupported=True)[0]
 
@@ -143,7 +143,7 @@ def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
     for chain, options, cause in [
         (["self"], root, "not from a trusted authority"),
         (["self"], "sslrootcert=$self.crt host=other.test", "not valid for name"),
-        (["old", "middle"], "sslrootcert=$namesake.crt", "another key"),
+        (["old", "middle"], "sslrootcert=$namesake.crt", "the trusted CA's key"),
         (["forged", "user"], root, "may not issue"),
         (["usurper"], "sslrootcert=$other.crt", "may not issue"),
         (["deepest", "deeper"], "sslrootcert=$last.crt", "may not issue"),

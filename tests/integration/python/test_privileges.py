@@ -327,7 +327,7 @@ def test_a_reload_changes_the_privileges_of_a_connected_component(tmp_path):
         ("roster = true", "no privileges.domains"),
         ('domains = ["example.org"]', '"example.org" in privileges.domains'),
         (f'domains = ["{DOMAIN}"], roster_pushes = true', "without privileges.roster"),
-        (f'domains = ["{DOMAIN}"], iq = ["pubsub"]', "is no namespace"),
+        (f'domains = ["{DOMAIN}"], iq = ["pubsub"]', "is not a namespace"),
         (f'domains = ["{DOMAIN}"], presence = true', "presence"),
     ],
 )

@@ -474,8 +474,8 @@ def test_mistakes_in_the_configuration_are_named(node):
         (ldap + 'filter = "(uid=%u)"', "placeholder"),
         (ldap + 'name_pattern = "%u@corp.example"', "name_pattern is invalid"),
         (ldap + 'sync.roster_groups = "cn=*"', "roster_groups is invalid"),
-        (ldap + 'sync.rooms = { sales = "cn=sales" }', "no room of this server"),
-        ('sources.local_accounts = ["bot@other.example"]', "no account of a domain with a source"),
+        (ldap + 'sync.rooms = { sales = "cn=sales" }', "not a room on this server"),
+        ('sources.local_accounts = ["bot@other.example"]', "not an account in a domain with an account source"),
         (ldap + 'filter = "(a=b"', "filter is invalid"),
         (ldap + 'bind_dn = "cn=chat"\nbind_password_file = "empty"', "the file is empty"),
     ]:

@@ -77,7 +77,7 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
 
     // The certificate comes before its key.
     fs::copy(first.join("server.pem"), third.join("server.pem")).unwrap();
-    node.until_logged(&["not replaced: the old one stays", "the key is another certificate's"])
+    node.until_logged(&["not replaced: the old one stays", "the key belongs to a different certificate"])
         .await
         .unwrap();
     assert_served(&node, &alice, third).await;

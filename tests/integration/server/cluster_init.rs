@@ -41,7 +41,7 @@ async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
     cluster.node_mut(1).spawn().unwrap();
     until_waits(&mut cluster, 0, "`althing cluster init` on this node").await;
     let output = refusal(cluster.node(0)).await;
-    assert!(output.contains("must run and be empty") && output.contains("node-2: "), "{output}");
+    assert!(output.contains("must be running and empty") && output.contains("node-2: "), "{output}");
     cluster.node_mut(2).spawn().unwrap();
     until_waits(&mut cluster, 1, "node-0: it has the data of a single server").await;
     assert!(refusal(cluster.node(1)).await.contains("run the command on the node that has it"));
@@ -59,7 +59,7 @@ async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
     cluster.start_all().await.unwrap();
     for (node, account) in [(0, &alice), (1, &bob), (2, &alice)] {
         connect(&cluster.endpoint(node), account, "phone").await.unwrap();
-        assert!(refusal(cluster.node(node)).await.contains("belongs to a cluster already"));
+        assert!(refusal(cluster.node(node)).await.contains("already belongs to a cluster"));
     }
 }
 

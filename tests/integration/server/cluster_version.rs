@@ -69,7 +69,7 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
         within_time(LATE, "its end", ended).await.unwrap();
         let log = cluster.node(REFUSES).log();
         let logged = log.get(before..).unwrap_or_default();
-        let named = ["format 7", "start the release that made it", data.to_str().unwrap()];
+        let named = ["format 7", "start the release that wrote it", data.to_str().unwrap()];
         assert!(logged.lines().any(|line| named.iter().all(|word| line.contains(word))), "{place}: {logged}");
         assert!(!logged.contains("panicked"), "{place}: {logged}");
         let mut writer = Writer::connect(&cluster.endpoint(0), LATE).await.unwrap();

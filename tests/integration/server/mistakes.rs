@@ -60,7 +60,7 @@ async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round()
     fs::rename(&moved, &logs).unwrap();
     let (code, output) = althing(node, &["run"]).await;
     assert_eq!(code, 1, "{output}");
-    assert!(output.contains("the rows of a server that was by itself"), "{output}");
+    assert!(output.contains("data from a single server"), "{output}");
     assert!(
         output.contains("an empty node.data_dir, or move ") && output.contains("cluster.enabled = false"),
         "{output}"
@@ -133,7 +133,7 @@ async fn a_log_filter_that_would_log_nothing_is_refused() {
         let (code, output) = althing(&node, &[command]).await;
         assert_eq!(code, 1, "{command}: {output}");
         assert!(
-            output.contains("log.filter: is no filter: \"verbose\" is neither a level"),
+            output.contains("log.filter: is not a valid filter: \"verbose\" is neither a level"),
             "{command}: {output}"
         );
     }

@@ -185,7 +185,7 @@ async fn a_configuration_that_cannot_be_used_changes_nothing() {
 
     for (overlay, why) in [
         ("[limits]\nstanza_bytes = 200000\ndepth = 1\n", "limits.depth: 1 is out of range"),
-        ("[limits]\nstanza_bytes = 200000\n[log]\nfilter = \"a=b=c\"\n", "log.filter: is no filter"),
+        ("[limits]\nstanza_bytes = 200000\n[log]\nfilter = \"a=b=c\"\n", "log.filter: is not a valid filter"),
         (
             "[limits]\nstanza_bytes = 200000\n[listen]\nweb = []\n[web]\nwebsocket_url = \"x\"\n",
             "web.websocket_url",
@@ -227,7 +227,7 @@ async fn t15_a_hosts_durability_changes_or_is_refused() {
     let mut node = TestNode::start(&overlay(both, &host("quick.localhost"))).await.unwrap();
     for (domains, hosts, why) in [
         (both, host("other.localhost"), "\"other.localhost\" is not in xmpp.domains"),
-        (both, host("quick.localhost").repeat(2).replace("}{", "}, {"), "stands there twice"),
+        (both, host("quick.localhost").repeat(2).replace("}{", "}, {"), "is listed twice"),
         (
             ", \"quick.localhost\", \"new.localhost\"",
             host("new.localhost"),

@@ -186,5 +186,5 @@ async fn an_operator_learns_whether_files_arrive() {
     let output = check(&node);
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains("upload      the answer is 40"), "{text}");
+    assert!(text.contains("upload      the response is 40"), "{text}");
 }

@@ -185,7 +185,7 @@ def test_wrong_answers_of_the_authority_are_explained(lab):
     plain = json.dumps(dict.fromkeys(["newNonce", "newAccount", "newOrder"], f"http://127.0.0.1:{authority.port}/"))
     for body, words in (
         (b"<html/>", "directory of an ACME"),
-        (b" " * 100_000, "more than 49152 bytes"),
+        (b" " * 100_000, "exceeds 49152 bytes"),
         (plain.encode(), "with https"),
     ):
         answers.append((200, [], body))

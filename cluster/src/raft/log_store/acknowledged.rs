@@ -98,9 +98,9 @@ impl Loss {
 
 fn lost(dir: &Path, file: &Path) -> io::Error {
     invalid(&format!(
-        "the log {} lacks entries or votes that this node has acknowledged: its disk has lost them. Give the node an empty \
-         node.data_dir, and it joins its cluster as a new member. Only where too few other nodes have their data: remove {} to \
-         go on with what is left",
+        "the log {} lacks entries or votes that this node has acknowledged: its disk has lost them. Give the \
+         node an empty node.data_dir, and it joins its cluster as a new member. Only if too few other nodes \
+         still have their data, remove {} to continue with what is left",
         dir.display(),
         file.display()
     ))

@@ -158,8 +158,8 @@ fn check_format(dir: &Path, db: &Database) -> io::Result<u32> {
         // From now on, an older release would read the first part of an entry as the whole entry.
         Some(1) => set_format(db, FORMAT).map(|()| FORMAT),
         Some(other) => Err(invalid(&format!(
-            "the log {} has format {other}, this release reads up to {SEGMENTS_FORMAT}: start the release that made it, or give the node an \
-             empty node.data_dir, and the others bring it up to date",
+            "the log {} has format {other}, this release reads up to {SEGMENTS_FORMAT}: start the release \
+             that wrote it, or give the node an empty node.data_dir, so that it resyncs from the other nodes",
             dir.display()
         ))),
         None if used.try_exists()? || !db.is_empty() => Err(damaged(dir, "has lost its format number")),

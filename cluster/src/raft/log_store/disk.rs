@@ -230,7 +230,8 @@ pub(super) fn gap(dir: &Path, index: u64) -> io::Error {
 
 pub(super) fn damaged(dir: &Path, what: &str) -> io::Error {
     invalid(&format!(
-        "the log {} {what}: it is damaged. Give the node an empty node.data_dir, and the others bring it up to date",
+        "the log {} {what}: it is damaged. Give the node an empty node.data_dir, so that it resyncs from the \
+         other nodes",
         dir.display()
     ))
 }

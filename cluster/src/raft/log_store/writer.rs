@@ -102,7 +102,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                 }
             }
             if !self.wait_for_space(&queue, &group) {
-                self.failure = Some("the node ends, and the disk has no room".to_owned());
+                self.failure = Some("the node is stopping, and the disk is full".to_owned());
             }
             self.perform(&mut group);
         }

@@ -324,7 +324,7 @@ impl IncomingMachine {
         self.remote = header.from.as_deref().and_then(parse_domain);
         let content = header.content_namespace.as_deref();
         if header.namespace != ns::STREAM || content.is_some_and(|content| content != NS_SERVER) {
-            let text = "this port is for other servers: the content is not jabber:server";
+            let text = "this port is for federation: the content namespace must be jabber:server";
             return Err(StreamError::new(StreamCondition::InvalidNamespace, text));
         }
         if header.name != "stream" {
@@ -474,7 +474,7 @@ impl IncomingMachine {
         let offered =
             self.external.clone().filter(|pair| is_allowed(pair, Authentication::Certificate, policy));
         let (condition, reason) = match offered {
-            _ if element.name() == "abort" => (SaslCondition::Aborted, "the exchange is aborted"),
+            _ if element.name() == "abort" => (SaslCondition::Aborted, "the exchange was aborted"),
             Some(_) if is_external && text.trim().is_empty() => {
                 self.is_challenged = true;
                 return self.send_element(&Element::bare("challenge", ns::SASL), out);
@@ -512,7 +512,7 @@ impl IncomingMachine {
         } else if self.claims.iter().any(|pending| pending.pair == pair) {
             return Ok(());
         } else if self.pairs.len() + self.claims.len() >= MAX_PAIRS {
-            (StanzaCondition::ResourceConstraint, "the stream has too many pairs of domains")
+            (StanzaCondition::ResourceConstraint, "the stream has too many domain pairs")
         } else if policy.is_certified(pair.remote()) {
             // XEP-0344 §2.4: the certificate proves more than the key could.
             self.add_pair(pair, Authentication::Certificate, out);
@@ -549,8 +549,8 @@ impl IncomingMachine {
                 return self.send(claim.answer("result", None, Ok(true)), out);
             }
             Ok(true) => (Some(StanzaCondition::NotAllowed), "this server no longer accepts that domain"),
-            Ok(false) => (None, "the authoritative server has not made the dialback key"),
-            Err(condition) => (Some(condition), "the authoritative server could not be asked"),
+            Ok(false) => (None, "the authoritative server did not issue the dialback key"),
+            Err(condition) => (Some(condition), "the authoritative server could not be reached"),
         };
         let verdict = condition.map_or(Ok(false), |condition| Err(StanzaError::new(condition, reason)));
         self.send(claim.answer("result", None, verdict), out);
@@ -589,7 +589,7 @@ impl IncomingMachine {
         out.push(IncomingAction::NotAuthenticated(reason));
         self.failures += 1;
         if self.failures >= MAX_FAILURES {
-            let text = "too many attempts to authenticate have failed";
+            let text = "too many failed authentication attempts";
             self.fail(StreamError::new(StreamCondition::PolicyViolation, text), out);
         }
     }

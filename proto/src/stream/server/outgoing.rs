@@ -109,30 +109,30 @@ pub struct Agreement {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Ending {
     /// The other server has sent its end tag without an error.
-    #[error("the other server has closed the stream")]
+    #[error("the remote server closed the stream")]
     Closed,
     /// The connection has ended without an end tag.
-    #[error("the other server has closed the connection")]
+    #[error("the remote server closed the connection")]
     Lost,
     /// This server has closed the stream with an error, or the other server has not sent valid XMPP.
-    #[error("this server has closed the stream with the error {0}")]
+    #[error("this server closed the stream with the error {0}")]
     OwnError(StreamError),
     /// The other server has sent this stream error.
-    #[error("the other server has closed the stream with the error {0}")]
+    #[error("the remote server closed the stream with the error {0}")]
     PeerError(String),
     /// STARTTLS is not offered, or was refused.
     #[error(
-        "the other server does not start TLS, which is required; its operator has to install a certificate"
+        "the remote server did not start TLS, which is required; its operator has to install a certificate"
     )]
     NoTls,
     /// Dialback is needed, but the secret for its keys is missing.
     #[error("dialback is needed, but this node has not read the secret for it from the store yet")]
     NoSecret,
     /// Dialback is needed, but the header of the other server has no id.
-    #[error("dialback is needed, but the stream header of the other server has no id")]
+    #[error("dialback is needed, but the remote server's stream header has no id")]
     NoStreamId,
     /// The other server has answered a dialback request with this refusal.
-    #[error("the other server has refused dialback ({0})")]
+    #[error("the remote server refused dialback ({0})")]
     DialbackRefused(String),
 }
 
@@ -228,10 +228,10 @@ impl OutgoingMachine {
             State::Connecting => "the TLS handshake",
             State::Header => "the stream header",
             State::Features => "the stream features",
-            State::Proceed => "the answer to STARTTLS",
-            State::Sasl => "the answer to SASL EXTERNAL",
-            State::Dialback => "the answer to dialback",
-            State::Enabling => "the answer to the request for stream management",
+            State::Proceed => "the response to STARTTLS",
+            State::Sasl => "the response to SASL EXTERNAL",
+            State::Dialback => "the response to dialback",
+            State::Enabling => "the response to the stream management request",
             State::Established | State::Closing | State::Ended => "the end of the stream",
         }
     }
@@ -280,7 +280,7 @@ impl OutgoingMachine {
             return;
         }
         if header.namespace != ns::STREAM || header.name != "stream" {
-            return self.fail(StreamCondition::InvalidNamespace, "the answer is no XMPP stream", out);
+            return self.fail(StreamCondition::InvalidNamespace, "the response is not an XMPP stream", out);
         }
         if header.content_namespace.as_deref() == Some(ns::CLIENT) {
             return self.fail(

@@ -315,7 +315,7 @@ impl LdapSync {
             (
                 !names.all(|name| name.contains('=')),
                 (
-                    "sync has a group or group_base that is no distinguished name",
+                    "sync has a group or group_base that is not a distinguished name",
                     "a name such as \"cn=sales,ou=groups,dc=example,dc=org\"",
                 ),
             ),
@@ -325,7 +325,10 @@ impl LdapSync {
             ),
             (
                 !self.rooms.keys().all(is_room),
-                ("sync.rooms has a key that is no room of this server", "the address of a room, in quotes"),
+                (
+                    "sync.rooms has a key that is not a room on this server",
+                    "the address of a room, in quotes",
+                ),
             ),
         ])
     }
@@ -356,13 +359,16 @@ impl LdapSource {
             ),
             (
                 !self.base.contains('='),
-                ("base is no distinguished name", "a name such as \"dc=example,dc=org\""),
+                ("base is not a distinguished name", "a name such as \"dc=example,dc=org\""),
             ),
-            (!is_name, ("name_attribute is no attribute", "a name such as \"uid\" or \"sAMAccountName\"")),
+            (
+                !is_name,
+                ("name_attribute is not an attribute name", "a name such as \"uid\" or \"sAMAccountName\""),
+            ),
             (!self.name_pattern.as_deref().is_none_or(is_pattern), INVALID_PATTERN),
             (
                 !self.id_attributes.iter().all(|name| is_attribute(name)),
-                ("id_attributes has a text that is no attribute", "names such as \"entryUUID\""),
+                ("id_attributes has an entry that is not an attribute name", "names such as \"entryUUID\""),
             ),
             (
                 !is_filter(filter),
@@ -389,7 +395,10 @@ impl JwtSource {
         mistakes([
             (
                 self.keys_file.is_some() == self.url_for_keys().is_some(),
-                ("needs one place for its keys", "keys_file or keys_url, not both; or else discovery_url"),
+                (
+                    "needs exactly one source of keys",
+                    "keys_file or keys_url, not both; or else discovery_url",
+                ),
             ),
             (!self.name_pattern.as_deref().is_none_or(is_pattern), INVALID_PATTERN),
             (!self.keys_url.as_deref().is_none_or(is_web_url), ("keys_url is invalid", WEB_URL)),
@@ -400,7 +409,7 @@ impl JwtSource {
             ),
             (
                 self.issuer.is_empty() || self.audience.is_empty() || self.user_claim.is_empty(),
-                ("issuer, audience or user_claim is empty", "the values that the tokens have"),
+                ("issuer, audience or user_claim is empty", "the values used in the tokens"),
             ),
         ])
     }
@@ -415,9 +424,9 @@ impl Config {
         let mut seen = BTreeSet::new();
         for (key, domain) in sources.domains() {
             if !self.xmpp.domains.contains(domain) {
-                refuse(key, domain, ("this server does not serve the domain", "a domain of xmpp.domains"));
+                refuse(key, domain, ("this server does not serve the domain", "a domain from xmpp.domains"));
             } else if !seen.insert((domain, key == JWT)) {
-                let allowed = "one directory or web service, and one issuer of tokens";
+                let allowed = "one directory or web service, and one token issuer";
                 refuse(key, domain, ("the domain has two sources", allowed));
             }
         }
@@ -431,7 +440,7 @@ impl Config {
             let is_beside_source =
                 |user: BareJid| user.node().is_some() && sources.has(user.domain().as_str());
             if !BareJid::new(account).is_ok_and(is_beside_source) {
-                let mistake = ("it is no account of a domain with a source", "NAME@DOMAIN");
+                let mistake = ("it is not an account in a domain with an account source", "NAME@DOMAIN");
                 refuse("sources.local_accounts", account, mistake);
             }
         }

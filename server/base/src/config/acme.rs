@@ -110,7 +110,7 @@ impl Config {
             found.push(finding("acme.directory", what, "a URL with https://"));
         }
         if let Some(email) = acme.email.as_deref().filter(|email| !is_email(email)) {
-            let what = format!("\"{email}\" is no e-mail address");
+            let what = format!("\"{email}\" is not an e-mail address");
             found.push(finding("acme.email", what, "one address, such as \"admin@example.org\""));
         }
         for (key, names) in [("acme.extra_names", &acme.extra_names), ("acme.skip_names", &acme.skip_names)] {
@@ -127,8 +127,8 @@ impl Config {
             return;
         }
         if acme.listen.is_empty() {
-            let what = "is empty, so the authority cannot verify names at this node";
-            found.push(finding("acme.listen", what, "an address to which port 80 leads"));
+            let what = "is empty, so the CA cannot verify names at this node";
+            found.push(finding("acme.listen", what, "an address that receives the traffic for port 80"));
         }
         let names = self.tls_names();
         let is_impossible =
@@ -136,7 +136,7 @@ impl Config {
         let impossible: Vec<&str> = names.iter().map(String::as_str).filter(is_impossible).collect();
         if !impossible.is_empty() && self.tls.certificate.is_none() && self.tls.certificates.is_empty() {
             let what =
-                format!("is true, but the authority issues no certificate for {}", impossible.join(", "));
+                format!("is true, but the CA cannot issue a certificate for {}", impossible.join(", "));
             found.push(finding("acme.enabled", what, "public DNS names, or a certificate in [tls]"));
         }
         for skipped in &acme.skip_names {
@@ -196,12 +196,12 @@ mod tests {
         for (text, expected) in [
             ("acme.enabled = true".to_owned(), "acme.accept_terms: is false"),
             (format!("{ON}acme.directory = 'http://a.example/dir'"), "acme.directory"),
-            (format!("{ON}acme.email = 'a@b.example, c@d.example'"), "is no e-mail address"),
-            (format!("{ON}acme.email = 'mailto:a@b.example'"), "is no e-mail address"),
+            (format!("{ON}acme.email = 'a@b.example, c@d.example'"), "is not an e-mail address"),
+            (format!("{ON}acme.email = 'mailto:a@b.example'"), "is not an e-mail address"),
             (format!("{ON}acme.extra_names = ['*.example.org']"), "is no DNS name"),
             (format!("{ON}acme.extra_names = ['../x']"), "is no DNS name"),
             (format!("{ON}acme.extra_names = ['192.0.2.1']"), "is no DNS name"),
-            (format!("{ON}tls.key = 'k'"), "its other half is"),
+            (format!("{ON}tls.key = 'k'"), "the other key of the pair is"),
         ] {
             let error = load(&text).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(warnings(PUBLIC), Vec::<String>::new());
         assert_eq!(warnings("acme.directory = 'https://ca.internal/dir'"), Vec::<String>::new());
         for (text, expected) in [
-            (String::new(), "issues no certificate for localhost"),
+            (String::new(), "cannot issue a certificate for localhost"),
             (format!("{PUBLIC}acme.listen = []"), "acme.listen: is empty"),
             (format!("{PUBLIC}acme.skip_names = ['b.example']"), "no certificate anyway"),
         ] {

@@ -24,7 +24,7 @@ impl Config {
         for address in self.listen.api.iter().filter(is_exposed).filter(|_| !self.api.allow_plaintext) {
             found.push(finding(
                 "listen.api",
-                format!("{address} can be reached by others, without TLS"),
+                format!("{address} is reachable from other hosts without TLS"),
                 "loopback addresses; use listen.api_tls for others, or set api.allow_plaintext = true",
             ));
         }

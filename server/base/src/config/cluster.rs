@@ -79,7 +79,7 @@ impl InitialNode {
     fn parse(text: &str) -> Result<Self, String> {
         let (name, address) = text.split_once('=').ok_or("has no '='")?;
         if !is_cluster_name(name) {
-            return Err(format!("\"{name}\" is no name of a node: {NAME_RULE}"));
+            return Err(format!("\"{name}\" is not a valid node name: {NAME_RULE}"));
         }
         check_address(address)?;
         Ok(InitialNode { name: name.to_owned(), address: address.to_owned() })
@@ -132,7 +132,7 @@ impl Cluster {
     }
 }
 
-const NAME_RULE: &str = "lower-case letters, digits, '-' and '.', at most 63, as in a domain name";
+const NAME_RULE: &str = "lower-case letters, digits, '-' and '.', at most 63 characters, as in a domain name";
 
 /// Whether a node of a cluster may be called so: its certificate bears the name as a DNS name (RFC 5280
 /// §4.2.1.6), and DNS makes no difference between cases.
@@ -148,17 +148,17 @@ pub fn is_cluster_name(name: &str) -> bool {
 
 /// `host:port`; a host of IPv6 stands in brackets.
 pub fn check_address(text: &str) -> Result<(), String> {
-    let wrong = |why: &str| Err(format!("\"{text}\" is no host:port: {why}"));
-    let Some((host, port)) = text.rsplit_once(':') else { return wrong("there is no port") };
+    let wrong = |why: &str| Err(format!("\"{text}\" is not a valid host:port: {why}"));
+    let Some((host, port)) = text.rsplit_once(':') else { return wrong("the port is missing") };
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
-        return wrong("the port is a number from 1 to 65535");
+        return wrong("the port must be a number from 1 to 65535");
     }
     if text.parse::<SocketAddr>().is_ok() {
         return Ok(());
     }
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
     if host.is_empty() || !host.chars().all(plain) {
-        return wrong("the host is a domain name or an IP address, of IPv6 in brackets");
+        return wrong("the host must be a domain name or an IP address (IPv6 in brackets)");
     }
     Ok(())
 }
@@ -179,7 +179,7 @@ impl Config {
         if !is_cluster_name(&self.node.name) {
             found.push(finding(
                 "node.name",
-                format!("\"{}\" cannot stand in the node's certificate", self.node.name),
+                format!("\"{}\" cannot be used in the node's certificate", self.node.name),
                 NAME_RULE,
             ));
         }
@@ -187,7 +187,7 @@ impl Config {
         if self.storage.backend == Backend::Memory {
             found.push(finding(
                 "storage.backend",
-                "is \"memory\", but cluster.enabled is true: a node that forgets could vote twice",
+                "is \"memory\", but cluster.enabled is true: a node that loses its state could vote twice",
                 "\"embedded\" or \"postgres\"",
             ));
         }
@@ -198,14 +198,19 @@ impl Config {
         const MISSING: &str = "is not set, but cluster.enabled is true";
         let cluster = &self.cluster;
         if cluster.ca.is_none() {
-            found.push(finding("cluster.ca", MISSING, "path of a PEM file; `althing cert cluster` makes it"));
+            found.push(finding(
+                "cluster.ca",
+                MISSING,
+                "path of a PEM file; `althing cert cluster` creates it",
+            ));
         }
         for (key, path) in [("cluster.certificate", &cluster.certificate), ("cluster.key", &cluster.key)] {
             match (path, &cluster.ca_key) {
                 (None, None) => found.push(finding(
                     key,
                     MISSING,
-                    "path of a PEM file, or set cluster.ca_key instead; `althing cert cluster` makes the files",
+                    "path of a PEM file, or set cluster.ca_key instead; `althing cert cluster` creates the \
+                     files",
                 )),
                 (Some(_), Some(_)) => found.push(finding(
                     key,
@@ -220,12 +225,12 @@ impl Config {
     fn check_initial(&self, found: &mut Vec<Finding>) {
         const KEY: &str = "cluster.initial";
         const ALLOWED: &str =
-            "name=host:port for each node that begins the cluster, each name and address once";
+            "name=host:port for each node that bootstraps the cluster, each name and address once";
         let cluster = &self.cluster;
         if cluster.initial.is_empty() {
             found.push(finding(
                 KEY,
-                "is empty: the node could neither find a cluster nor begin one",
+                "is empty: the node can neither find a cluster nor bootstrap one",
                 ALLOWED,
             ));
         }
@@ -238,7 +243,7 @@ impl Config {
                     if addresses.contains(&address) || names.contains(&name) {
                         found.push(finding(
                             KEY,
-                            format!("\"{entry}\": name or address stands there twice"),
+                            format!("\"{entry}\": name or address is listed twice"),
                             ALLOWED,
                         ));
                     }
@@ -256,7 +261,7 @@ impl Config {
             None if !names.contains(&self.node.name) => found.push(finding(
                 "cluster.advertise",
                 format!("is not set, and cluster.initial has no \"{}\"", self.node.name),
-                "host:port under which the other nodes reach this one",
+                "host:port at which the other nodes reach this one",
             )),
             None => {}
         }
@@ -337,7 +342,7 @@ mod tests {
             found,
             [
                 "cluster.ca: is not set, but cluster.enabled is true",
-                "cluster.initial: is empty: the node could neither find a cluster nor begin one",
+                "cluster.initial: is empty: the node can neither find a cluster nor bootstrap one",
                 "cluster.advertise: is not set, and cluster.initial has no \"node-0\"",
             ]
         );
@@ -375,9 +380,9 @@ mod tests {
     fn entries_of_the_initial_set_are_read_and_unique() {
         let one = |entry: &str| findings(|config| config.cluster.initial[1] = entry.into()).join("; ");
         assert!(one("node-1").contains("has no '='"));
-        assert!(one("node_1=h:1").contains("is no name of a node"));
-        assert!(one("node-1=h").contains("there is no port"));
-        assert!(one("node-1=h:0").contains("the port is a number"));
+        assert!(one("node_1=h:1").contains("is not a valid node name"));
+        assert!(one("node-1=h").contains("the port is missing"));
+        assert!(one("node-1=h:0").contains("the port must be a number"));
         assert!(one("node-1=::1:5275").contains("in brackets"));
         assert_eq!(one("node-1=[::1]:5275"), "");
         assert!(one("node-0=h:1").contains("twice"));
@@ -415,7 +420,7 @@ mod tests {
             config.node.name = "Node".into();
             config.cluster.advertise = Some("h:1".into());
         });
-        assert_eq!(found, ["node.name: \"Node\" cannot stand in the node's certificate"]);
+        assert_eq!(found, ["node.name: \"Node\" cannot be used in the node's certificate"]);
     }
 
     #[test]

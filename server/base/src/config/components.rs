@@ -136,21 +136,21 @@ impl Config {
                 found.push(finding(KEY, format!("\"{domain}\" {what}"), allowed));
             };
             match DomainPart::new(domain) {
-                Err(_) => refuse("is no domain", "domain names"),
+                Err(_) => refuse("is not a valid domain", "domain names"),
                 Ok(prepared) if prepared.as_str() != domain => {
-                    refuse("is not in its prepared form", &format!("\"{}\"", prepared.as_str()));
+                    refuse("is not in normalized form", &format!("\"{}\"", prepared.as_str()));
                 }
                 Ok(_) if self.xmpp.domains.contains(domain) => {
-                    refuse("is in xmpp.domains as well", "a domain of its own for each component");
+                    refuse("is in xmpp.domains as well", "a separate domain for each component");
                 }
-                Ok(_) if !seen.insert(domain) => refuse("stands there twice", "each domain once"),
+                Ok(_) if !seen.insert(domain) => refuse("is listed twice", "each domain once"),
                 Ok(_) => {}
             }
             match (secret, secret_file) {
                 (None, None) => refuse("has no secret", "secret_file or secret"),
                 (Some(_), Some(_)) => refuse("has two secrets", "secret_file or secret, not both"),
                 (Some(secret), None) if secret.expose().chars().count() < LEAST_SECRET => {
-                    refuse("has a secret that can be guessed", "at least 16 characters, drawn at random");
+                    refuse("has a secret that can be guessed", "at least 16 random characters");
                 }
                 _ => {}
             }
@@ -158,14 +158,14 @@ impl Config {
                 refuse("has privileges, but no privileges.domains", "one or more of xmpp.domains");
             }
             for other in privileges.domains.iter().filter(|other| !self.xmpp.domains.contains(other)) {
-                refuse(&format!("has \"{other}\" in privileges.domains"), "domains of xmpp.domains");
+                refuse(&format!("has \"{other}\" in privileges.domains"), "domains from xmpp.domains");
             }
             if privileges.roster_pushes && !privileges.roster {
                 refuse("has privileges.roster_pushes without privileges.roster", "both, or no pushes");
             }
             if privileges.iq.iter().any(|name| !name.contains(':') || name.contains(char::is_control)) {
                 let allowed = "namespaces, such as \"http://jabber.org/protocol/pubsub\"";
-                refuse("has an entry in privileges.iq that is no namespace", allowed);
+                refuse("has an entry in privileges.iq that is not a namespace", allowed);
             }
         }
     }
@@ -209,7 +209,7 @@ mod tests {
         let served = GOOD.replace("irc.localhost", "localhost");
         assert!(told(&format!("{served}secret_file = \"f\"\n")).contains("is in xmpp.domains as well"));
         let twice = format!("{GOOD}secret_file = \"f\"\n").repeat(2);
-        assert!(told(&twice).contains("stands there twice"));
+        assert!(told(&twice).contains("is listed twice"));
         let unknown = told(&format!("{GOOD}secret_fil = \"f\"\n"));
         assert!(unknown.contains("secret_fil"), "{unknown}");
         assert!(unknown.contains("allowed: list of tables"), "{unknown}");

@@ -5,7 +5,7 @@ use althing_storage::postgres::PostgresOptions;
 use super::validate::{Finding, finding};
 use super::{Backend, Config, Storage};
 
-const URL_FORM: &str = "a URL such as \"postgresql://USER@HOST/DATABASE\", or the keys of libpq";
+const URL_FORM: &str = "a URL such as \"postgresql://USER@HOST/DATABASE\", or a libpq connection string";
 
 impl Storage {
     /// The options of the database; `None` for the other backends.
@@ -33,7 +33,7 @@ impl Config {
             ] {
                 let what = "is set, but storage.backend is not \"postgres\"";
                 found.extend(
-                    is_set.then(|| finding(key, what, "storage.backend = \"postgres\", or no such key")),
+                    is_set.then(|| finding(key, what, "storage.backend = \"postgres\", or remove this key")),
                 );
             }
             return;

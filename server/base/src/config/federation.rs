@@ -132,13 +132,13 @@ impl Federation {
         let is_prepared = |text: &str| prepared(text).is_some_and(|domain| domain == text);
         for (key, list) in [("federation.allow", &self.allow), ("federation.block", &self.block)] {
             for text in list.iter().filter(|text| !is_prepared(text)) {
-                let allowed = "domains such as example.net, which stands for its subdomains too";
-                found.push(finding(key, format!("\"{text}\" is no domain"), allowed));
+                let allowed = "domains such as example.net, which also matches its subdomains";
+                found.push(finding(key, format!("\"{text}\" is not a valid domain"), allowed));
             }
         }
         for text in &self.hosts {
             if !HostEntry::parse(text).is_some_and(|entry| is_prepared(&entry.domain)) {
-                let what = format!("\"{text}\" is no domain with an IP address and a port");
+                let what = format!("\"{text}\" is not a domain with an IP address and a port");
                 found.push(finding("federation.hosts", what, "entries such as example.net=192.0.2.1:5269"));
             }
         }

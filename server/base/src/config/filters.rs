@@ -173,10 +173,13 @@ impl FilterRule {
         }
         let addresses = || [&self.from, &self.to].into_iter().flatten();
         if addresses().any(Vec::is_empty) || self.kinds.as_ref().is_some_and(Vec::is_empty) {
-            refuse("an empty list matches nothing", "a list with entries; without the key, all match");
+            refuse("an empty list matches nothing", "a non-empty list; omit the key to match everything");
         }
         for text in addresses().flatten().filter(|text| AddressPattern::parse(text).is_none()) {
-            refuse(&format!("\"{text}\" is no address"), "ann@example.org, example.org or *.example.org");
+            refuse(
+                &format!("\"{text}\" is not a valid address"),
+                "ann@example.org, example.org or *.example.org",
+            );
         }
         if let Some(reason) = &self.reason {
             if !matches!(self.action, FilterAction::Refuse | FilterAction::Ask) {
@@ -190,7 +193,7 @@ impl FilterRule {
             let has_file = self.secret_file.is_some() || self.ca.is_some();
             let has_limit = self.timeout_ms.is_some() || self.at_once.is_some();
             if self.url.is_some() || self.outage.is_some() || has_file || has_limit {
-                refuse("a key for a URL has no effect", "these keys with action = \"ask\"");
+                refuse("the URL settings have no effect", "these keys with action = \"ask\"");
             }
             return;
         }
@@ -199,7 +202,7 @@ impl FilterRule {
         }
         if self.outage.is_none() {
             refuse(
-                "outage is missing: say what happens to messages while the URL does not answer",
+                "outage is missing: say what happens to messages while the URL is unavailable",
                 "outage = \"pass\" or outage = \"refuse\"",
             );
         }

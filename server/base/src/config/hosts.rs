@@ -140,10 +140,10 @@ pub enum HostError {
     #[error("the administrator \"{0}\" is not an account of this domain")]
     ForeignAdmin(String),
     /// The list of administrators is too long.
-    #[error("a domain has at most {MAX_ADMINS} administrators")]
+    #[error("a domain can have at most {MAX_ADMINS} administrators")]
     TooManyAdmins,
     /// The retention is out of range.
-    #[error("the retention is at most {MAX_RETENTION_DAYS} days; 0 keeps all messages")]
+    #[error("the retention can be at most {MAX_RETENTION_DAYS} days; 0 keeps all messages")]
     Retention,
 }
 
@@ -365,9 +365,9 @@ impl Config {
             let (what, allowed) = if !checked.serves(domain) {
                 ("it is not in xmpp.domains".to_owned(), self.xmpp.domains.join(", "))
             } else if checked.host(domain).is_some() {
-                ("it stands there twice".to_owned(), "each domain once".to_owned())
+                ("it is listed twice".to_owned(), "each domain once".to_owned())
             } else if let Err(error) = checked.check_host(&host) {
-                let allowed = "an address of its own for each service, and administrators of that domain";
+                let allowed = "a separate address for each service, and administrators of that domain";
                 (error.to_string(), allowed.to_owned())
             } else {
                 checked.xmpp.hosts.push(host);

@@ -39,7 +39,7 @@ impl Config {
         if let Some(url) = &self.invitations.url
             && !is_base(url.trim_end_matches('/'))
         {
-            let allowed = "https://, a host and maybe a port, such as \"https://chat.example.org\"";
+            let allowed = "https://, a host and an optional port, such as \"https://chat.example.org\"";
             found.push(finding("invitations.url", format!("\"{url}\" cannot be used"), allowed));
         }
     }
@@ -49,7 +49,7 @@ impl Config {
         if self.invitations.enabled && self.xmpp.domains.iter().any(has_no_page) {
             let what =
                 "is not set, so invitations have no web page and work only for people who have a client";
-            let allowed = "the URL whose path /invite/ leads to listen.web_tls or listen.web";
+            let allowed = "the URL whose path /invite/ is routed to listen.web_tls or listen.web";
             found.push(finding("invitations.url", what, allowed));
         }
     }

@@ -102,7 +102,7 @@ impl Config {
             let (what, allowed) = if !self.xmpp.domains.contains(domain) {
                 ("is not in xmpp.domains", self.xmpp.domains.join(", "))
             } else if !seen.insert(domain) {
-                ("stands there twice", "each domain once".to_owned())
+                ("is listed twice", "each domain once".to_owned())
             } else {
                 continue;
             };
@@ -300,7 +300,7 @@ mod tests {
         let foreign = told(&host("c.example"));
         assert!(foreign.contains("messages.hosts: \"c.example\" is not in xmpp.domains"), "{foreign}");
         assert!(foreign.contains("allowed: a.example, b.example"), "{foreign}");
-        assert!(told(&host("b.example").repeat(2)).contains("\"b.example\" stands there twice"));
+        assert!(told(&host("b.example").repeat(2)).contains("\"b.example\" is listed twice"));
         let word = told(&host("b.example").replace("\"memory\"", "\"disk\""));
         assert!(word.contains("messages.hosts") && word.contains("disk"), "{word}");
         assert!(told("[[messages.hosts]]\ndomain = \"b.example\"\n").contains("durability"));

@@ -64,7 +64,7 @@ impl Config {
         if lists.len() > MAX_LISTS {
             found.push(finding(
                 KEY,
-                format!("{} lists are too many", lists.len()),
+                format!("has too many lists ({})", lists.len()),
                 format!("up to {MAX_LISTS}"),
             ));
         }

@@ -16,7 +16,7 @@ pub(super) fn check(key: &'static str, networks: &[String], found: &mut Vec<Find
     for text in networks.iter().filter(|text| Network::parse(text).is_none()) {
         found.push(finding(
             key,
-            format!("\"{text}\" is no address"),
+            format!("\"{text}\" is not a valid address"),
             "IP addresses, or networks such as 10.0.0.0/8",
         ));
     }

@@ -27,11 +27,11 @@ impl Key {
         let kind = match self.kind {
             Kind::Flag => "true or false".to_owned(),
             Kind::Number => "whole number".to_owned(),
-            Kind::Text => "text".to_owned(),
+            Kind::Text => "string".to_owned(),
             Kind::Path => "path".to_owned(),
             Kind::Address => "address:port".to_owned(),
             Kind::OneOf(words) => one_of(words),
-            Kind::Texts => "list of texts".to_owned(),
+            Kind::Texts => "list of strings".to_owned(),
             Kind::Addresses => "list of address:port".to_owned(),
             Kind::Tables(keys) => format!("list of tables with {keys}"),
         };

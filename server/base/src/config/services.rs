@@ -85,25 +85,25 @@ impl Config {
             }
             let printable = |c: char| !c.is_whitespace() && !c.is_control();
             if service.host.is_empty() || !service.host.chars().all(printable) {
-                refuse("has no host", "a name in the DNS, or an IP address");
+                refuse("has no host", "a DNS name or an IP address");
             }
             if service.port == Some(0) {
                 refuse("has port 0", "a port from 1 to 65535");
             }
             if service.transport.as_deref().is_some_and(|transport| !is_word(transport)) {
-                refuse("has a transport that is none", "\"udp\" or \"tcp\"");
+                refuse("has an invalid transport", "\"udp\" or \"tcp\"");
             }
             let given = |text: bool, file: bool| usize::from(text) + usize::from(file);
             let secrets = given(service.secret.is_some(), service.secret_file.is_some());
             let passwords = given(service.password.is_some(), service.password_file.is_some());
             let empty = [&service.secret, &service.password].into_iter().flatten();
             if empty.into_iter().any(|hidden| hidden.expose().is_empty()) {
-                refuse("has an empty secret or password", "one that is not empty, or none");
+                refuse("has an empty secret or password", "a non-empty value, or omit the key");
             }
             match (secrets, service.username.is_some(), passwords) {
                 (0, false, 0) | (1, false, 0) | (0, true, 1) => {}
                 _ => refuse(
-                    "has credentials that do not go together",
+                    "has an invalid combination of credentials",
                     "secret_file or secret alone; or username with password_file or password; or none of them",
                 ),
             }
@@ -143,11 +143,11 @@ mod tests {
             ("type = \"st un\"\nhost = \"a\"", "has no type"),
             ("type = \"stun\"\nhost = \"\"", "has no host"),
             ("type = \"stun\"\nhost = \"a\"\nport = 0", "has port 0"),
-            ("type = \"stun\"\nhost = \"a\"\ntransport = \"\"", "has a transport that is none"),
+            ("type = \"stun\"\nhost = \"a\"\ntransport = \"\"", "has an invalid transport"),
             ("type = \"turn\"\nhost = \"a\"\nsecret = \"\"", "has an empty secret"),
-            ("type = \"turn\"\nhost = \"a\"\nusername = \"u\"", "do not go together"),
-            ("type = \"turn\"\nhost = \"a\"\npassword = \"p\"", "do not go together"),
-            ("type = \"turn\"\nhost = \"a\"\nsecret = \"s\"\nsecret_file = \"f\"", "do not go together"),
+            ("type = \"turn\"\nhost = \"a\"\nusername = \"u\"", "invalid combination"),
+            ("type = \"turn\"\nhost = \"a\"\npassword = \"p\"", "invalid combination"),
+            ("type = \"turn\"\nhost = \"a\"\nsecret = \"s\"\nsecret_file = \"f\"", "invalid combination"),
             ("type = \"turn\"\nhost = \"a\"\nsecrt = \"s\"", "secrt"),
         ] {
             let error = load(text).unwrap_err();

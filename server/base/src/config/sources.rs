@@ -112,7 +112,7 @@ fn unknown_in_file(file: &Path, table: &toml::Table) -> Vec<Problem> {
                     source: source.clone(),
                     key: section.clone(),
                     what: "is a section, not a key".to_owned(),
-                    allowed: format!("[{section}] and below it its keys"),
+                    allowed: format!("[{section}], followed by its keys"),
                 })
             }));
             continue;

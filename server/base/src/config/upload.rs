@@ -117,7 +117,7 @@ impl Config {
             taken("xmpp.domains")
         } else if self.storage.backend == Backend::Memory && self.upload.directory.is_none() {
             let what =
-                "is not set, and a store in memory has no data directory, so users cannot upload files";
+                "is not set, and an in-memory store has no data directory, so users cannot upload files";
             Some(finding("upload.directory", what, "the path of a directory"))
         } else {
             None
@@ -141,7 +141,7 @@ impl Config {
         if let Some(url) = &upload.url
             && !is_base(url.trim_end_matches('/'))
         {
-            let allowed = "https://, a host and maybe a port, such as \"https://upload.example.org\"";
+            let allowed = "https://, a host and an optional port, such as \"https://upload.example.org\"";
             found.push(finding("upload.url", format!("\"{url}\" cannot be used"), allowed));
         }
         let is_bucket = |url: &str| {
@@ -156,15 +156,11 @@ impl Config {
         let given = [upload.bucket_key_id.is_some(), upload.bucket_secret_file.is_some()];
         if given.into_iter().any(|given| given != upload.bucket_url.is_some()) {
             let allowed = "bucket_url with bucket_key_id and bucket_secret_file, or none of them";
-            found.push(finding(
-                "upload.bucket_url",
-                "a part of the access to the bucket is missing",
-                allowed,
-            ));
+            found.push(finding("upload.bucket_url", "the bucket settings are incomplete", allowed));
         }
         if (1..upload.max_file_bytes).contains(&upload.max_bytes_per_user) {
             let allowed = format!("0, or at least upload.max_file_bytes, which is {}", upload.max_file_bytes);
-            found.push(finding("upload.max_bytes_per_user", "is less than one file may have", allowed));
+            found.push(finding("upload.max_bytes_per_user", "is less than the maximum file size", allowed));
         }
     }
 }

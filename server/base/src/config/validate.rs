@@ -77,7 +77,7 @@ impl Config {
         if let Err(error) = log_directives(&self.log.filter) {
             found.push(finding(
                 "log.filter",
-                format!("is no filter: {error}"),
+                format!("is not a valid filter: {error}"),
                 "off, error, warn, info, debug or trace, then module=level, separated by commas",
             ));
         }
@@ -110,7 +110,7 @@ impl Config {
         if name.is_empty() || name.len() > 63 || !name.chars().all(plain) {
             found.push(finding(
                 "node.name",
-                format!("\"{name}\" is no node name"),
+                format!("\"{name}\" is not a valid node name"),
                 "1 to 63 ASCII letters, digits, '-', '.' and '_'",
             ));
         }
@@ -131,11 +131,11 @@ impl Config {
                 // Stored keys and certificates hold the prepared form; two spellings would be two services.
                 Ok(prepared) if prepared.as_str() != domain => found.push(finding(
                     KEY,
-                    format!("\"{domain}\" is not in its prepared form"),
+                    format!("\"{domain}\" is not in normalized form"),
                     format!("\"{}\"", prepared.as_str()),
                 )),
                 Ok(_) if !seen.insert(domain) => {
-                    found.push(finding(KEY, format!("\"{domain}\" stands there twice"), "each domain once"));
+                    found.push(finding(KEY, format!("\"{domain}\" is listed twice"), "each domain once"));
                 }
                 Ok(_) => {}
             }
@@ -149,13 +149,13 @@ impl Config {
             let (what, allowed) = match jid::parse(admin) {
                 Err(error) => (format!("\"{admin}\": {error}"), "bare addresses".to_owned()),
                 Ok(jid) if jid.as_str() != admin => {
-                    ("is not in its prepared form".to_owned(), format!("\"{jid}\""))
+                    ("is not in normalized form".to_owned(), format!("\"{jid}\""))
                 }
                 Ok(jid) if jid.node().is_none() || jid.resource().is_some() => {
-                    (format!("\"{admin}\" is no account"), "user@domain".to_owned())
+                    (format!("\"{admin}\" is not an account address"), "user@domain".to_owned())
                 }
                 Ok(jid) if !self.xmpp.domains.iter().any(|domain| domain == jid.domain().as_str()) => (
-                    format!("\"{admin}\" is not of this server"),
+                    format!("\"{admin}\" does not belong to this server"),
                     format!("accounts of {}", self.xmpp.domains.join(", ")),
                 ),
                 Ok(_) => continue,
@@ -196,7 +196,7 @@ impl Config {
                     "path of a PEM file, or acme.enabled = true",
                 ));
             } else if other.is_some() {
-                found.push(finding(key, "is not set, but its other half is", "both or neither"));
+                found.push(finding(key, "is not set, but the other key of the pair is", "both or neither"));
             }
         }
     }
@@ -221,7 +221,7 @@ impl Config {
                 for address in addresses.iter().filter(|address| !address.ip().is_loopback()) {
                     found.push(finding(
                         "auth.allow_plaintext",
-                        format!("true, but {key} has {address}, which others can reach"),
+                        format!("true, but {key} has {address}, which other hosts can reach"),
                         format!("true only when every address of {key} is a loopback address, such as 127.0.0.1:5222"),
                     ));
                 }
@@ -285,7 +285,7 @@ mod tests {
         let found = findings(|config| config.auth.allow_plaintext = true);
         assert_eq!(
             found,
-            ["auth.allow_plaintext: true, but listen.c2s has [::]:5222, which others can reach"]
+            ["auth.allow_plaintext: true, but listen.c2s has [::]:5222, which other hosts can reach"]
         );
         let loopback = |config: &mut Config| {
             config.auth.allow_plaintext = true;
@@ -303,18 +303,18 @@ mod tests {
             config.listen.c2s_tls.clear();
             config.tls.key = None;
         });
-        assert_eq!(half, ["tls.key: is not set, but its other half is"]);
+        assert_eq!(half, ["tls.key: is not set, but the other key of the pair is"]);
     }
 
     #[test]
     fn domains_are_prepared_and_unique() {
         assert_eq!(
             findings(|config| config.xmpp.domains = vec!["Example.ORG".into()]),
-            ["xmpp.domains: \"Example.ORG\" is not in its prepared form"]
+            ["xmpp.domains: \"Example.ORG\" is not in normalized form"]
         );
         assert_eq!(
             findings(|config| config.xmpp.domains = vec!["a.example".into(), "a.example".into()]),
-            ["xmpp.domains: \"a.example\" stands there twice"]
+            ["xmpp.domains: \"a.example\" is listed twice"]
         );
         assert_eq!(findings(|config| config.xmpp.domains.clear()), ["xmpp.domains: is empty"]);
     }
@@ -330,10 +330,16 @@ mod tests {
     fn admins_are_accounts_of_this_server() {
         let admins = |jid: &str| findings(|config| config.xmpp.admins = vec![jid.into()]);
         assert_eq!(admins("alice@localhost"), Vec::<String>::new());
-        assert_eq!(admins("alice@example.org"), ["xmpp.admins: \"alice@example.org\" is not of this server"]);
-        assert_eq!(admins("localhost"), ["xmpp.admins: \"localhost\" is no account"]);
-        assert_eq!(admins("alice@localhost/x"), ["xmpp.admins: \"alice@localhost/x\" is no account"]);
-        assert_eq!(admins("Alice@localhost"), ["xmpp.admins: is not in its prepared form"]);
+        assert_eq!(
+            admins("alice@example.org"),
+            ["xmpp.admins: \"alice@example.org\" does not belong to this server"]
+        );
+        assert_eq!(admins("localhost"), ["xmpp.admins: \"localhost\" is not an account address"]);
+        assert_eq!(
+            admins("alice@localhost/x"),
+            ["xmpp.admins: \"alice@localhost/x\" is not an account address"]
+        );
+        assert_eq!(admins("Alice@localhost"), ["xmpp.admins: is not in normalized form"]);
         assert!(admins("@localhost")[0].starts_with("xmpp.admins: \"@localhost\": "));
     }
 
@@ -357,7 +363,8 @@ mod tests {
             ["auth.mechanisms: unknown mechanism \"CRAM-MD5\""]
         );
         assert!(
-            findings(|config| config.log.filter = "a=b=c".into())[0].starts_with("log.filter: is no filter")
+            findings(|config| config.log.filter = "a=b=c".into())[0]
+                .starts_with("log.filter: is not a valid filter")
         );
     }
 

@@ -9,7 +9,8 @@ use super::{Config, ExternalService};
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
 
 /// The effect of an offer for logins that is weaker than before.
-const DOWNGRADE: &str = "clients that have used it suspect an attack and stop logging in (docs/logins.md)";
+const DOWNGRADE: &str =
+    "clients that have used it will suspect a downgrade attack and stop logging in (docs/logins.md)";
 
 impl Config {
     /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better
@@ -39,11 +40,11 @@ impl Config {
             removed.map(String::as_str).filter(|name| name.starts_with("SCRAM")).collect();
         if !removed.is_empty() {
             let what = format!("no longer has {}: {DOWNGRADE}", removed.join(", "));
-            found.push(finding("auth.mechanisms", what, "the list as it was"));
+            found.push(finding("auth.mechanisms", what, "the previous list"));
         }
         for domain in &self.xmpp.domains {
             if self.sources.has(domain) && !before.sources.has(domain) {
-                let what = format!("takes SCRAM away from {domain}: {DOWNGRADE}");
+                let what = format!("disables SCRAM for {domain}: {DOWNGRADE}");
                 found.push(finding("sources", what, "another domain for the source, or tell the users"));
             }
         }
@@ -111,7 +112,7 @@ impl Config {
             || has_components;
         if upload.url.is_none() && self.web.websocket_url.is_some() {
             let what = "is not set, but web.websocket_url is, so users cannot upload files";
-            let allowed = "the URL whose path /upload/ leads to this server, or upload.enabled = false";
+            let allowed = "the URL whose path /upload/ is routed to this server, or upload.enabled = false";
             found.push(finding("upload.url", what, allowed));
         } else if is_expected && upload.url.is_none() && self.listen.web_tls.is_empty() {
             let what = "is not set, and listen.web_tls has no address, so users cannot upload files";
@@ -137,7 +138,11 @@ impl Config {
         }
         if has_components && (1..upload.max_file_bytes).contains(&upload.max_bytes_per_component) {
             let allowed = format!("0, or at least upload.max_file_bytes, which is {}", upload.max_file_bytes);
-            found.push(finding("upload.max_bytes_per_component", "is less than one file may have", allowed));
+            found.push(finding(
+                "upload.max_bytes_per_component",
+                "is less than the maximum file size",
+                allowed,
+            ));
         }
     }
 }
@@ -161,7 +166,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
     let is_name = host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
     if !is_name && host.parse::<IpAddr>().is_err() {
         let allowed = "a name or an IP address without scheme, brackets and port; the port has its own key";
-        warn("has more than a host in the key host", allowed);
+        warn("has more than a host name in the key host", allowed);
     }
     if !CALL_SERVICES.contains(&kind.as_str()) {
         return warn(
@@ -170,7 +175,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
         );
     }
     match transport.as_deref() {
-        Some("udp") if kind.ends_with('s') => warn("needs DTLS, which clients do not have for it", "\"tcp\""),
+        Some("udp") if kind.ends_with('s') => warn("needs DTLS, which clients do not support", "\"tcp\""),
         Some("udp" | "tcp") => {}
         Some(other) => warn(
             &format!("has the transport \"{other}\", which clients ignore"),

@@ -50,7 +50,11 @@ impl Config {
         let web = &self.web;
         for origin in web.allowed_origins.iter().filter(|origin| *origin != "*" && !is_origin(origin)) {
             let allowed = "\"*\", or scheme and host, such as \"https://chat.example.org\"";
-            found.push(finding("web.allowed_origins", format!("\"{origin}\" is no origin"), allowed));
+            found.push(finding(
+                "web.allowed_origins",
+                format!("\"{origin}\" is not a valid origin"),
+                allowed,
+            ));
         }
         if let Some(url) = &web.websocket_url
             && !url.strip_prefix("wss://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'))
@@ -68,7 +72,7 @@ impl Config {
             for address in self.listen.web.iter().filter(|address| !address.ip().is_loopback()) {
                 found.push(finding(
                     "listen.web",
-                    format!("{address} can be reached by others, without TLS"),
+                    format!("{address} is reachable from other hosts without TLS"),
                     "loopback addresses, as long as web.trusted_proxies is empty",
                 ));
             }

@@ -121,7 +121,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_audit_failures_total",
         &[],
-        "Changes that may be missing in the audit log, because the store did not answer.",
+        "Changes that may be missing from the audit log, because the store did not respond.",
     ),
     counter(
         "althing_filter_matches_total",

@@ -71,19 +71,19 @@ pub enum HttpError {
         error: io::Error,
     },
     /// The connection has broken, or the other side does not speak HTTP.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     Http(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The body of the answer has more than this number of bytes.
-    #[error("the answer has more than {0} bytes")]
+    #[error("the response exceeds {0} bytes")]
     TooLarge(usize),
     /// There was no answer in time.
-    #[error("no answer within {} s", .0.as_secs())]
+    #[error("no response within {} s", .0.as_secs())]
     Timeout(Duration),
     /// The content is not what was sent.
-    #[error("the content has changed on the way")]
+    #[error("the content was modified in transit")]
     Changed,
     /// The answer has an unexpected status.
-    #[error("the answer is {0}")]
+    #[error("the response is {0}")]
     Status(StatusCode),
 }
 

@@ -15,7 +15,7 @@ const PREFIX: &str = "whsec_";
 
 /// The text is no secret of Standard Webhooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a secret is whsec_ followed by 24 to 64 random bytes in Base64")]
+#[error("a secret must be whsec_ followed by 24 to 64 random bytes in Base64")]
 pub struct InvalidSecret;
 
 /// A secret that signs requests.

@@ -47,7 +47,7 @@ pub enum TlsError {
         what: String,
     },
     /// The key does not belong to the certificate.
-    #[error("{} does not fit {}: {reason}", .key.display(), .certificate.display())]
+    #[error("{} does not match {}: {reason}", .key.display(), .certificate.display())]
     Mismatch {
         /// The certificate's file.
         certificate: PathBuf,
@@ -118,10 +118,8 @@ fn certified(
             });
             Err(mismatch(
                 match behind {
-                    true => {
-                        "its certificate is not the first of the file: put that before those of its authority"
-                    }
-                    false => "the key is another certificate's",
+                    true => "its certificate is not the first in the file: put it before the CA certificates",
+                    false => "the key belongs to a different certificate",
                 }
                 .to_owned(),
             ))
@@ -157,7 +155,8 @@ fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let parsed = parse(leaf).map_err(|error| content(error.to_string()))?;
     if parsed.version() != X509Version::V3 {
         return Err(content(format!(
-            "is an X.509 v{} certificate, which has no domain names: make one of version 3, with subjectAltName",
+            "is an X.509 v{} certificate, which has no domain names: create a version 3 certificate with \
+             subjectAltName",
             parsed.version().0 + 1
         )));
     }
@@ -175,7 +174,7 @@ fn parse_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, TlsError
         let what = match error {
             // PKCS #8 (RFC 7468 §11), and the older form of OpenSSL.
             _ if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") => {
-                "the key has a passphrase, which the server cannot ask for: write it without one, with `openssl pkey -in \
+                "the key has a passphrase, which the server cannot ask for: remove it with `openssl pkey -in \
                  OLD -out NEW`"
                     .to_owned()
             }
@@ -377,8 +376,8 @@ zRJGoaJ1RME=
         let turned = signed(&other) + &chain;
         for (chain, private, words) in [
             (VERSION_1, private.as_bytes(), "c.pem: is an X.509 v1 certificate"),
-            (&chain, other.serialize_pem().as_bytes(), "the key is another certificate's"),
-            (&turned, private.as_bytes(), "is not the first of the file"),
+            (&chain, other.serialize_pem().as_bytes(), "the key belongs to a different certificate"),
+            (&turned, private.as_bytes(), "is not the first in the file"),
             (&chain, &own.serialize_der(), "k.pem: is a binary file"),
             (&chain, &wide, "k.pem: cannot be read: it is UTF-16: save the file as UTF-8"),
             (&chain, b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMA==\n", "k.pem: the key has a passphrase"),

@@ -205,14 +205,14 @@ impl TlsContext {
             if !file.is_valid(now) {
                 let (from, until) = (file.not_before.to_xep0082(), file.not_after.to_xep0082());
                 let path = file.path.display();
-                warnings.push(format!("{key}: {path} is valid from {from} to {until}, not now"));
+                warnings.push(format!("{key}: {path} is only valid from {from} to {until}"));
             }
         }
         let uncovered = self.uncovered(&config.federated_services());
         if !uncovered.is_empty() {
             warnings.push(format!(
-                "no certificate is for {}: many other servers will refuse these services; add the names to the \
-                 certificate, and give each a DNS record",
+                "no certificate covers {}: many remote servers will refuse these services; add the names to \
+                 the certificate, and give each a DNS record",
                 uncovered.join(", ")
             ));
         }
@@ -457,7 +457,10 @@ mod tests {
         let certificate = one.tls.certificate.clone();
         let own_key = std::mem::replace(&mut one.tls.key, two.tls.key.clone());
         let error = TlsContext::load(&one.tls).unwrap_err().to_string();
-        assert!(error.contains("k.pem does not fit") && error.contains("another certificate's"), "{error}");
+        assert!(
+            error.contains("k.pem does not match") && error.contains("a different certificate"),
+            "{error}"
+        );
 
         one.tls.key = certificate;
         let error = TlsContext::load(&one.tls).unwrap_err().to_string();

@@ -54,7 +54,7 @@ impl<'a> Request<'a> {
     pub(super) fn form(&self) -> Result<Form, StanzaError> {
         match Form::find(self.element) {
             Ok(Some(form)) => Ok(form),
-            Ok(None) => Err(refused(CommandError::BadPayload, "a form of type submit is needed")),
+            Ok(None) => Err(refused(CommandError::BadPayload, "a form of type submit is required")),
             Err(error) => Err(refused(CommandError::BadPayload, error.to_string())),
         }
     }

@@ -187,7 +187,7 @@ fn sqlite_text(value: ValueRef<'_>) -> Outcome<Option<String>> {
         ValueRef::Integer(number) => Some(number.to_string()),
         ValueRef::Real(number) => Some(number.to_string()),
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => {
-            Some(std::str::from_utf8(bytes).map_err(|_| "a text is not UTF-8")?.to_owned())
+            Some(std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?.to_owned())
         }
     })
 }

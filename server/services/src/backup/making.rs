@@ -157,7 +157,7 @@ mod tests {
         let (node, making) = (node(dir.path(), 0), CurrentBackup::default());
         making.begin(&node, 1).await.unwrap();
         let second = making.begin(&node, 2).await.unwrap_err().to_string();
-        assert!(second.contains("another backup is being made"), "{second}");
+        assert!(second.contains("another backup is in progress"), "{second}");
         assert!(making.next(2).await.is_err());
         making.end(2);
         assert!(making.begin(&node, 2).await.is_err(), "the end of another one");

@@ -34,7 +34,7 @@ impl Ownership {
         match self {
             Ownership::Own | Ownership::Free | Ownership::Unknown => None,
             Ownership::Empty => Some((
-                "the database has no data of this server",
+                "the database has no data from this server",
                 "Check storage.url, which has to be the same on all nodes; a new cluster also needs the node that has founded it. \
                  If the data is lost for good, `althing database take-over` begins with the empty database",
             )),

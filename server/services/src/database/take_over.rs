@@ -42,7 +42,7 @@ impl Database {
             running.get_or_insert_with(|| tokio::spawn(Arc::clone(self).take(Arc::clone(node), force)));
         let Ok(result) = timeout(ANSWER_DELAY, task).await else { return Ok(None) };
         *running = None;
-        Ok(Some(result.context("the node stops")??))
+        Ok(Some(result.context("the node is stopping")??))
     }
 
     /// The owner that the primary names.

@@ -189,7 +189,7 @@ mod tests {
         check(&config).unwrap();
         let error = |config: &Config| format!("{:#}", check(config).unwrap_err());
         config.cluster.key = Some(made[1].key.clone());
-        assert!(error(&config).contains("the key is another certificate's"), "{}", error(&config));
+        assert!(error(&config).contains("the key belongs to a different certificate"), "{}", error(&config));
         config.cluster.certificate = Some(made[1].certificate.clone());
         assert!(error(&config).contains("does not bear node.name, \"node-0\""), "{}", error(&config));
         // Another CA of the same name.

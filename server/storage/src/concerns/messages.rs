@@ -677,7 +677,7 @@ impl BodyHead {
     pub(crate) fn join(&self, key: &[u8], text: &[u8]) -> Result<Bytes, Fault> {
         let head = wire::encode(self).map_err(|error| Fault::row(key, &error))?;
         let length = u16::try_from(head.len())
-            .map_err(|_| Fault::Row("the owners of a message are too many for its row".to_owned()))?;
+            .map_err(|_| Fault::Row("the message has too many owners for one row".to_owned()))?;
         Ok([&length.to_be_bytes(), head.as_slice(), text].concat().into())
     }
 

@@ -300,7 +300,7 @@ impl UploadList {
     /// # Errors
     /// A description of what is wrong with the rows.
     pub fn add_rows(&mut self, rows: &[u8], now: Timestamp) -> Result<(), String> {
-        let rows = crate::embedded::chunk::rows(rows).ok_or("its rows are cut off")?;
+        let rows = crate::embedded::chunk::rows(rows).ok_or("its rows are truncated")?;
         for (key, value) in rows.into_iter().filter(|(key, _)| UPLOADS.has(key)) {
             let damaged = |_| "the record of an uploaded file is damaged";
             self.add(id_in(key).map_err(damaged)?, &decode(key, value).map_err(damaged)?, now);

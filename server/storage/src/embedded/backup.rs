@@ -68,13 +68,13 @@ pub struct SplitRows {
 /// # Errors
 /// A description of what is wrong with the rows.
 pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
-    let rows = chunk::rows(bytes).ok_or("its rows are cut off")?;
+    let rows = chunk::rows(bytes).ok_or("its rows are truncated")?;
     let (mut parts, mut part, mut bytes_left) = (Vec::new(), Chunk::default(), PART_BYTES);
     let (mut accounts, all) = (0, rows.len() as u64);
     for (key, value) in rows {
         if !keyspaces().any(|kind| kind.has(key)) {
             let kind = key.first().copied().unwrap_or_default();
-            return Err(format!("it has rows of a kind ({kind:#04x}) that this release does not know"));
+            return Err(format!("it has rows of a type ({kind:#04x}) that this release does not know"));
         }
         accounts += u64::from(ACCOUNTS.has(key));
         let size = key.len() + value.len() + 8;
@@ -96,7 +96,7 @@ pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
 pub fn without_private_keys(bytes: &Bytes) -> Result<Option<Bytes>, String> {
     let private: Vec<&Keyspace> = keyspaces().filter(|kind| kind.has_private_keys).collect();
     let is_private = |key: &[u8]| private.iter().any(|kind| kind.has(key));
-    let rows = chunk::rows(bytes).ok_or("the rows are cut off")?;
+    let rows = chunk::rows(bytes).ok_or("the rows are truncated")?;
     if !rows.iter().any(|(key, _)| is_private(key)) {
         return Ok(Some(bytes.clone()));
     }
@@ -154,7 +154,7 @@ impl Apply for RestoreRows {
 /// Converts a row for this server and writes it.
 fn take(rows: &mut Tx<'_, '_>, (key, value): (&[u8], &[u8]), id: u64) -> Result<(), Fault> {
     let kind = keyspaces().find(|kind| kind.has(key));
-    let kind = kind.ok_or_else(|| Fault::Row("it is of no known kind".to_owned()))?;
+    let kind = kind.ok_or_else(|| Fault::Row("its type is unknown".to_owned()))?;
     let Some(restored) = (kind.restored)(key, value, id)? else { return Ok(()) };
     if let Ok(user) = ACCOUNTS.user(key)
         && rows.get(&ROSTERS.of(&user))?.is_none()

@@ -120,7 +120,7 @@ impl Disk {
                 Ok(db.apply(tree, writes, lock)?)
             }
             (Database::Fjall(db), Tree::Fjall(_)) => db.apply(batch, lock),
-            _ => Err(Fault::Row("the rows are of another database".to_owned())),
+            _ => Err(Fault::Row("the rows belong to another database".to_owned())),
         }
     }
 

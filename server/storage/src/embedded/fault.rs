@@ -64,7 +64,7 @@ impl Fault {
                 StorageError::Unavailable { why: "a snapshot is replacing the rows of this node".to_owned() }
             }
             Fault::Superseded => StorageError::Unavailable {
-                why: "another snapshot has taken the place of this one".to_owned(),
+                why: "another snapshot has replaced this one".to_owned(),
             },
         }
     }

@@ -71,8 +71,8 @@ impl Lsm {
         let opened = Lsm::recover(path, cache_bytes).and_then(|lsm| {
             let found = lsm.progress(lsm.rows.keyspace().tree.get_highest_seqno());
             if found.is_behind(lsm.flushed.read()?) || copies.is_older_journal_cut()? {
-                let loss =
-                    "its journal (a file *.jnl, left as it was) lacks changes that were flushed and answered";
+                let loss = "its journal (a file *.jnl, left as it was) lacks changes that were flushed and \
+                     acknowledged";
                 return Err(Fault::Row(loss.to_owned()));
             }
             Ok(lsm)

@@ -174,9 +174,10 @@ impl Embedded {
             match error {
                 // The refused snapshot was meant for a backup, and there can be only one.
                 StorageError::Unavailable { .. } => StorageError::Backup {
-                    why: "another backup is being made here, or this node is getting its rows: try again when that is done, or \
-                          ask another node"
-                        .to_owned(),
+                    why:
+                        "another backup is in progress here, or this node is receiving a snapshot: try again \
+                         when that is done, or use another node"
+                            .to_owned(),
                 },
                 other => other,
             }

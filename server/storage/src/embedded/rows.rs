@@ -182,7 +182,7 @@ impl Rows {
         let Some(count) = self.tree.get(keys::APPLIED_AFTER_MARK)? else { return Ok(0) };
         <[u8; 8]>::try_from(count.as_ref())
             .map(u64::from_be_bytes)
-            .map_err(|_| Fault::Row("the number of commands after the mark is none".to_owned()))
+            .map_err(|_| Fault::Row("the number of commands after the mark is invalid".to_owned()))
     }
 
     /// Deletes the position in the log, if there is one. The rows no longer belong to a replica then.

@@ -162,7 +162,8 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
             // Other replicas may know this command. If this one skipped it, its rows would differ from then on.
             Err(error) => return Err(Fault::command(command, &error)),
         };
-        replies.push(reply.encode().map_err(|error| Fault::Row(format!("a reply has no form: {error}")))?);
+        replies
+            .push(reply.encode().map_err(|error| Fault::Row(format!("a reply cannot be encoded: {error}")))?);
         if view.is_full() {
             has_count = true;
             view.put(keys::APPLIED_AFTER_MARK, Some(number.to_be_bytes().to_vec().into()));

@@ -48,7 +48,7 @@ impl RowReader for Backup {
         if self.is_complete {
             return Ok(None);
         }
-        let part = self.parts.recv().await.ok_or_else(|| io::Error::other("the backup has broken off"))?;
+        let part = self.parts.recv().await.ok_or_else(|| io::Error::other("the backup was interrupted"))?;
         self.is_complete = part == Ok(None);
         part.map_err(io::Error::other)
     }
@@ -60,7 +60,7 @@ pub(super) async fn begin(
     is_upgraded: bool,
 ) -> Result<Box<dyn RowReader>, StorageError> {
     let only = Arc::clone(&shared.backup).try_lock_owned().map_err(|_| StorageError::Backup {
-        why: "another backup is being made here: try again when it is done, or ask another node".to_owned(),
+        why: "another backup is in progress here: try again when it is done, or use another node".to_owned(),
     })?;
     let writing = shared.writing()?;
     let (reply, begun) = oneshot::channel();
@@ -135,7 +135,7 @@ fn send_rows(
 ) -> Result<(), Failure> {
     let send = |chunk: Chunk| match chunk.into_bytes() {
         Some(bytes) => {
-            chunks.blocking_send(Ok(Some(bytes))).map_err(|_| Failure::away("the backup was given up"))
+            chunks.blocking_send(Ok(Some(bytes))).map_err(|_| Failure::away("the backup was aborted"))
         }
         None => Ok(()),
     };

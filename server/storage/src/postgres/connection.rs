@@ -39,7 +39,8 @@ const IS_DIRECT: &str = "SELECT EXISTS (SELECT 1 FROM pg_settings \
 /// Poolers keep this setting for each of their clients.
 const SET_NAME: &str = "SELECT set_config('application_name', $1, false)";
 
-const NO_FREE_SESSION: &str = "the login works, but no statement is answered; if this is a pooler, its pool is used up or its database is away";
+const NO_FREE_SESSION: &str = "the login works, but no statement is answered; if this is a pooler, its pool is exhausted or its \
+     database is unavailable";
 
 /// The types of all values of statements.
 const TYPES: [Type; 5] = [Type::INT8, Type::BYTEA, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::TEXT];
@@ -109,7 +110,7 @@ impl Connector {
                     }
                     return Ok(connection);
                 }
-                Ok((false, _)) => reasons.push(format!("{host}: it accepts no writes")),
+                Ok((false, _)) => reasons.push(format!("{host}: it is read-only")),
                 Err(Failure { error: DatabaseError::Away(why), .. }) => {
                     reasons.push(format!("{host}: {why}"))
                 }
@@ -201,7 +202,7 @@ pub(super) fn wait<T>(
 ) -> Result<T, Failure> {
     match runtime.block_on(async { timeout(limit, answer).await }) {
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(Failure { is_timeout: true, ..Failure::away(format!("no answer within {limit:?}")) }),
+        Err(_) => Err(Failure { is_timeout: true, ..Failure::away(format!("no response within {limit:?}")) }),
     }
 }
 

@@ -21,30 +21,32 @@ pub enum DatabaseError {
     Tls(String),
     /// The server or the pooler accepts no further connection.
     #[error(
-        "the database accepts no further connection: {0}; raise max_connections, or the limit of the user or the pooler"
+        "the database is not accepting more connections: {0}; raise max_connections, or the limit of the \
+         user or the pooler"
     )]
     TooManyConnections(String),
     /// Commits do not end, because no synchronous standby confirms them.
     #[error(
-        "commits wait for a synchronous standby that does not answer; start it, or change synchronous_standby_names"
+        "commits are waiting for a synchronous standby that is not responding; start it, or change \
+         synchronous_standby_names"
     )]
     NoStandby,
     /// The server refuses the user or the password.
-    #[error("the database refuses the login: {0}; check the user, the password and pg_hba.conf")]
+    #[error("the database refused the login: {0}; check the user, the password and pg_hba.conf")]
     Login(String),
     /// The server has no database with this name.
     #[error("{0}; create the database, or correct storage.url")]
     NoDatabase(String),
     /// The user may not create or use the tables.
-    #[error("the database user lacks a right: {0}; make the user the owner of the database")]
+    #[error("the database user lacks a privilege: {0}; make the user the owner of the database")]
     NoRights(String),
     /// The disk of the database is full.
     #[error("the disk of the database is full: {0}")]
     DiskFull(String),
     /// The database belongs to nobody, and this node may not claim it.
     #[error(
-        "the database has no data of this server; check storage.url, which has to be the same on all nodes. If the data is \
-         lost, `althing database take-over` begins with the empty database"
+        "the database has no data from this server; check storage.url, which has to be the same on all \
+         nodes. If the data is lost, `althing database take-over` starts over with the empty database"
     )]
     Unclaimed,
     /// The database belongs to another cluster or single server.
@@ -58,7 +60,8 @@ pub enum DatabaseError {
     },
     /// A take-over has begun and is not finished.
     #[error(
-        "a take-over of the database is not finished; if it has broken off, run `althing database take-over` again"
+        "a take-over of the database is not finished; if it was interrupted, run `althing database \
+         take-over` again"
     )]
     TakingOver,
     /// A later release has created or upgraded the tables.
@@ -74,7 +77,7 @@ pub enum DatabaseError {
     Fenced,
     /// A later process has the ID of this node.
     #[error(
-        "another process with the ID of this node uses the database; give each node a data directory of its own"
+        "another process with this node's ID is using the database; give each node its own data directory"
     )]
     Replaced,
 }

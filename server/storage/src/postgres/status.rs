@@ -71,7 +71,7 @@ impl Durability {
     pub fn warnings(&self) -> Vec<&'static str> {
         let can_fail_over = self.standbys > 0 || self.hosts > 1;
         let warnings = [
-            (!self.fsync, "a power cut of the database can lose or damage data: set fsync = on"),
+            (!self.fsync, "a power failure on the database host can lose or damage data: set fsync = on"),
             (
                 self.synchronous_commit == "off",
                 "a crash of the database loses the last acknowledged changes: set synchronous_commit = on",

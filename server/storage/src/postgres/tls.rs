@@ -15,9 +15,9 @@ use crate::x509::{self, Authorities, SUPPORTED_KEYS, Verifier};
 /// Why TLS cannot be set up with the files that the options name.
 #[derive(Debug, thiserror::Error)]
 enum SetupError {
-    #[error("the system knows no certificate authority: set storage.ca")]
+    #[error("the system has no CA certificates: set storage.ca")]
     NoSystemAuthority,
-    #[error("{} has no certificate of an authority", .0.display())]
+    #[error("{} contains no CA certificate", .0.display())]
     NoAuthority(PathBuf),
     #[error("cannot read the certificate {}: {source}", .path.display())]
     Certificate { path: PathBuf, source: FileError },
@@ -36,11 +36,11 @@ enum FileError {
     NotPem,
     #[error("it is neither PEM nor DER")]
     NotPemOrDer,
-    #[error("it has a passphrase; write it without one, with `openssl pkey -in OLD -out NEW`")]
+    #[error("it has a passphrase; remove it with `openssl pkey -in OLD -out NEW`")]
     Encrypted,
     #[error("{SUPPORTED_KEYS}")]
     UnsupportedKey,
-    #[error("it is not that of the first certificate in {}", .0.display())]
+    #[error("it does not match the first certificate in {}", .0.display())]
     Mismatch(PathBuf),
 }
 

@@ -109,12 +109,13 @@ impl Undo {
         let older_writers = answers.pop().unwrap_or_default();
         if answers.iter().skip(1).any(Vec::is_empty) {
             connection.execute(ROLLBACK)?;
-            return Err(Failure::away("the old values of changed rows are gone: begin another backup"));
+            return Err(Failure::away("the old values of changed rows are gone: start a new backup"));
         }
         if !older_writers.is_empty() {
             connection.execute(ROLLBACK)?;
             return Err(Failure::away(
-                "a node of an older release has used the database: stop or upgrade it, and begin another backup",
+                "a node running an older release has used the database: stop or upgrade it, and start a new \
+                 backup",
             ));
         }
         let mut page = tables::scan(connection, scan)?;

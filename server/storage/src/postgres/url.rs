@@ -50,7 +50,7 @@ enum UrlError {
     Port,
     #[error("it has sslrootcert, and storage.ca is set too: remove one")]
     TwoRoots,
-    #[error("this sslmode needs a file in storage.ca; for the system's authorities use verify-full")]
+    #[error("this sslmode needs a file in storage.ca; for the system's CAs use verify-full")]
     MissingRoot,
     #[error("this sslmode does not use the root certificate: set sslmode=verify-full")]
     UnusedRoot,
@@ -58,7 +58,7 @@ enum UrlError {
     TlsMode,
     #[error("ssl_min_protocol_version must be TLSv1.2 or TLSv1.3")]
     TlsVersion,
-    #[error("sslcert and sslkey belong together")]
+    #[error("sslcert and sslkey must be set together")]
     IncompletePair,
     /// tokio-postgres refuses an option. Only the source of its error names the option.
     #[error("{}", .error.source().unwrap_or(.error))]

@@ -219,7 +219,7 @@ impl Replicated {
                 return Err(StorageError::Unavailable { why: "this node has given up its replica".to_owned() });
             }
             () = self.gate.closed() => {
-                return Err(StorageError::Unavailable { why: "the disk of this node has no space".to_owned() });
+                return Err(StorageError::Unavailable { why: "this node's disk is full".to_owned() });
             }
         }
         rows.ask(query.clone()).await
@@ -347,14 +347,14 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
 /// The error for a change or a query that nodes of an older release do not know.
 pub(crate) fn unknown_elsewhere(name: &str) -> StorageError {
     StorageError::Unavailable {
-        why: format!("{name} has to wait until each node runs a release that knows it"),
+        why: format!("{name} is unavailable until every node runs a release that supports it"),
     }
 }
 
 /// The error for a request that the Raft group has not served in time.
 fn without_group(why: &str) -> StorageError {
     StorageError::Unavailable {
-        why: format!("{why}; see that most nodes of the store group run and reach each other"),
+        why: format!("{why}; check that a majority of the replicas are running and can reach each other"),
     }
 }
 

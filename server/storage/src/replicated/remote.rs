@@ -43,7 +43,7 @@ enum ReadError {
     Timeout(NodeId),
     #[error("node {node}: {why}")]
     Refused { node: NodeId, why: String },
-    #[error("the answer of node {node} cannot be read: {source}")]
+    #[error("the response from node {node} cannot be read: {source}")]
     Unreadable { node: NodeId, source: WireError },
 }
 
@@ -90,7 +90,9 @@ impl Replicated {
     pub(super) async fn read_there(&self, query: &Query, deadline: Instant) -> Result<Answer, StorageError> {
         let (remote, query) = (&self.remote, query.encode().map_err(|error| unsendable(&error))?);
         let Ok(_permit) = timeout_at(deadline, remote.permits.acquire()).await else {
-            return Err(StorageError::Unavailable { why: "too many reads wait for other nodes".to_owned() });
+            return Err(StorageError::Unavailable {
+                why: "too many reads are waiting for other nodes".to_owned(),
+            });
         };
         let mut replicas = self.log.readable_replicas(remote.turn.fetch_add(1, Ordering::Relaxed));
         remote.slow.lock().sort(&mut replicas, Instant::now());

@@ -19,7 +19,7 @@ impl Replicated {
         let deadline = Instant::now() + self.deadlines.read;
         let answer = timeout_at(deadline, self.read_here(rows, &query));
         let answer = answer.await.map_err(|_| "the store did not answer in time")?.map_err(text)?;
-        answer.encode().map_err(|error| format!("the answer to {} is too large: {error}", query.name()))
+        answer.encode().map_err(|error| format!("the response to {} is too large: {error}", query.name()))
     }
 
     /// Makes a change for a node of release 0.2.0, which proposes nothing itself unless it has a replica.

@@ -51,10 +51,10 @@ fn explain_certificate(flaw: &CertificateError) -> String {
             "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "the certificate or its authority has expired".to_owned()
+            "the certificate or its CA has expired".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the certificate or its authority is not valid yet".to_owned()
+            "the certificate or its CA is not valid yet".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the certificate is not for servers: an extendedKeyUsage in its chain lacks serverAuth".to_owned()
@@ -62,8 +62,8 @@ fn explain_certificate(flaw: &CertificateError) -> String {
         CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "a signature is by another key than that of the trusted authority, or is not supported: SHA-1, ECDSA with SHA-512, \
-             P-521, Ed448, or RSA below 2,048 bits"
+            "a signature was not made with the trusted CA's key, or is not supported: SHA-1, ECDSA with \
+             SHA-512, P-521, Ed448, or RSA below 2,048 bits"
                 .to_owned()
         }
         CertificateError::NotValidForNameContext { .. } => format!("the {flaw}"),

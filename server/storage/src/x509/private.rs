@@ -15,7 +15,8 @@ use super::chain::{Purpose, check_dates, check_limits, has_issued, is_named_as_i
 /// Maximum number of the server's further certificates that are looked at.
 const MAX_INTERMEDIATES: usize = 6;
 
-const CONSTRAINED: &str = "the authority has constraints: the certificate has to keep them, and needs version 3, a subjectAltName and CA:FALSE";
+const CONSTRAINED: &str = "the CA has constraints: the certificate must satisfy them, and needs version 3, a subjectAltName and \
+     CA:FALSE";
 
 /// Checks that a chain of valid certificates leads from `leaf` to one of `trusted`, or that `leaf` is one of them. The error is
 /// `UnknownIssuer` only if they have nothing to do with `leaf`.

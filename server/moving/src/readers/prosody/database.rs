@@ -172,7 +172,7 @@ fn from_json(json: serde_json::Value) -> Outcome<Value> {
                         let mut values = list(values)?.into_iter();
                         while let Some(key) = values.next() {
                             if !table.set(key, values.next().unwrap_or_default()) {
-                                return Err("a key is no text and no position".into());
+                                return Err("a key is neither a string nor an index".into());
                             }
                         }
                     }

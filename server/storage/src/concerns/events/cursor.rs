@@ -22,7 +22,7 @@ impl fmt::Display for EventCursor {
 
 /// A text is not an [`EventCursor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a cursor of the event log")]
+#[error("this is not an event log cursor")]
 pub struct InvalidCursor;
 
 impl FromStr for EventCursor {

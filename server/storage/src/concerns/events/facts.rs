@@ -37,17 +37,17 @@ kinds! {
     AccountDisabled = "account.disabled", "an account was disabled";
     AccountEnabled = "account.enabled", "a disabled account was enabled";
     PasswordChanged = "account.password_changed", "an account has a new password";
-    RosterChanged = "roster.changed", "a contact, a subscription or a request for one has changed";
+    RosterChanged = "roster.changed", "a contact, subscription or subscription request changed";
     MessageStored = "message.stored", "a message was archived, or put into an inbox";
     MessageRetracted = "message.retracted", "a stored message was retracted";
-    MessageUndelivered = "message.undelivered", "a message has not reached a user in time";
+    MessageUndelivered = "message.undelivered", "a message did not reach a user in time";
     RoomCreated = "room.created", "a room was created";
     RoomDestroyed = "room.destroyed", "a room was destroyed, or a temporary one has ended";
     RoomMessage = "room.message", "a room has stored a message";
-    RoomRetracted = "room.retracted", "a message of a room was retracted or moderated";
-    RoomAffiliation = "room.affiliation", "a user has another affiliation with a room";
-    RoomJoined = "room.joined", "an occupant has entered a room";
-    RoomLeft = "room.left", "an occupant has left a room";
+    RoomRetracted = "room.retracted", "a room message was retracted or moderated";
+    RoomAffiliation = "room.affiliation", "a user's affiliation with a room changed";
+    RoomJoined = "room.joined", "an occupant joined a room";
+    RoomLeft = "room.left", "an occupant left a room";
     ReportFiled = "report.filed", "abuse was reported";
     Audit = "audit.action", "an operator, an administrator or an API key has made a change";
 }

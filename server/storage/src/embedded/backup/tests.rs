@@ -212,7 +212,7 @@ async fn changes_meanwhile_are_not_in_it() {
     let before: usize = all(&storage).await.iter().map(Bytes::len).sum();
     let mut reader = storage.engine.read_rows().await.unwrap();
     let second = storage.engine.read_rows().await.err().unwrap().to_string();
-    assert!(second.contains("another backup is being made"), "{second}");
+    assert!(second.contains("another backup is in progress"), "{second}");
     storage.run(DeleteAccount { user: jid(JULIET) }).await.unwrap();
     storage.run(CreateAccount { user: jid("late@example.com"), account: account(3) }).await.unwrap();
     let mut during = 0;

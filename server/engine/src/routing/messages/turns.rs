@@ -51,6 +51,8 @@ struct State {
     /// The start of the last message that has left the queue. Virtual time is measured in cost.
     virtual_now: u64,
     window: Window,
+    /// The number of senders that use the window.
+    window_senders: usize,
     /// The cost of the messages in the window.
     busy_cost: u32,
     /// The number of messages of quiet senders that are being stored.
@@ -60,6 +62,8 @@ struct State {
 #[derive(Debug, Default)]
 struct BusySender {
     messages: usize,
+    /// Whether it has had several messages at a time since it was last quiet.
+    uses_window: bool,
     /// The virtual time at which its last waiting message ends.
     virtual_end: u64,
 }
@@ -96,17 +100,18 @@ impl Turns {
         };
         let cost = 1 + u32::from(u16::try_from(bytes / BYTES_PER_UNIT).unwrap_or(u16::MAX));
         let state = &mut *self.state.lock();
-        let is_free = state.queue.is_empty() && state.has_space();
         let busy = state.senders.entry(sender).or_default();
         busy.messages += 1;
         if busy.messages == 1 {
             state.quiet_messages += 1;
             return Ok(self.turn(sender, None));
         }
-        if is_free {
+        state.window_senders += usize::from(!std::mem::replace(&mut busy.uses_window, true));
+        if state.queue.is_empty() && state.has_space() {
             state.busy_cost += cost;
             return Ok(self.turn(sender, Some(cost)));
         }
+        let busy = state.senders.entry(sender).or_default();
         let start = busy.virtual_end.max(state.virtual_now);
         busy.virtual_end = start + u64::from(cost);
         state.arrivals += 1;
@@ -124,13 +129,14 @@ impl Turns {
 impl State {
     /// If quiet senders alone make commits slow, the busy ones still get as much as they do.
     fn has_space(&self) -> bool {
-        self.busy_cost < self.window.size(self.senders.len()).max(self.quiet_messages)
+        self.busy_cost < self.window.size(self.window_senders).max(self.quiet_messages)
     }
 
     fn remove_message(&mut self, sender: u64) {
         if let Some(busy) = self.senders.get_mut(&sender) {
             busy.messages -= 1;
             if busy.messages == 0 {
+                self.window_senders -= usize::from(busy.uses_window);
                 self.senders.remove(&sender);
             }
         }
@@ -215,6 +221,17 @@ mod tests {
     }
 
     #[test]
+    fn only_busy_senders_enlarge_the_window() {
+        let turns = Arc::<Turns>::default();
+        for (messages_each, window) in [(2, 128), (1, INITIAL_WINDOW)] {
+            let others = (0..20 * messages_each).map(|number| Sender::Application(number % 20));
+            let _others: Vec<_> = others.map(|sender| turns.take(sender, 100).unwrap()).collect();
+            let _flood = fill(&turns, Sender::Account(&jid("a@localhost/x")));
+            assert_eq!(turns.state.lock().busy_cost, window);
+        }
+    }
+
+    #[test]
     fn another_server_gains_nothing_by_many_accounts() {
         let turns = Arc::<Turns>::default();
         let _held = fill(&turns, Sender::Domain(&jid("a@far.example")));
@@ -225,9 +242,9 @@ mod tests {
     /// Each stream has an address and a size of its messages, and sends without a pause. Returns how many each has stored.
     fn compete(streams: &[(&str, usize)]) -> Vec<usize> {
         let turns = Arc::<Turns>::default();
-        // The window depends on the number of senders, so all begin before it is filled.
+        // The window depends on the number of busy senders, so all send two messages before it is filled.
         let begin = |(address, _): &(&str, usize)| turns.take(Sender::Account(&jid(address)), 100).unwrap();
-        let mut stored: VecDeque<Turn> = streams.iter().map(begin).collect();
+        let mut stored: VecDeque<Turn> = streams.iter().chain(streams).map(begin).collect();
         for (address, _) in streams {
             stored.extend(fill(&turns, Sender::Account(&jid(address))));
         }

@@ -5,7 +5,7 @@
 //! does: it aims at a small multiple of the fastest recent commit.
 //!
 //! Under load, a commit also waits for its batch to fill and for the processors of all replicas, so even a minimal window can miss that target.
-//! Shrinking it then mostly costs throughput. The window therefore has a floor, which grows with the number of senders: a few flooding
+//! Shrinking it then mostly costs throughput. The window therefore has a floor, which grows with the number of busy senders: a few flooding
 //! accounts get a short queue, and many busy ones get full batches.
 
 use std::time::Duration;
@@ -32,6 +32,9 @@ const TARGET_FACTOR: f64 = 2.5;
 
 /// The fastest commit is that of the last two periods. A period ends only when no sender has waited for [`CALM_TIME`]: in a flood, all
 /// commits include the queue, which the nodes of a cluster share, so the target would keep growing.
+///
+/// A period also ends if the window cannot shrink any further. The store may have become slower, and a minimal window would then
+/// keep senders waiting forever. Since the cause may instead be another node's queue, the window then stays within [`INITIAL_WINDOW`].
 const MIN_PERIOD: Duration = Duration::from_secs(20);
 const CALM_TIME: Duration = Duration::from_secs(1);
 
@@ -48,6 +51,8 @@ pub(super) struct Commit {
 #[derive(Debug)]
 pub(super) struct Window {
     size: u32,
+    /// The largest size in this period.
+    max_size: u32,
     /// Only messages that were submitted since then show the effect of `size`.
     resized: Option<Instant>,
     /// Whether a sender had to wait since then. If none had to, commits say nothing about the window.
@@ -65,6 +70,7 @@ impl Default for Window {
     fn default() -> Self {
         Window {
             size: INITIAL_WINDOW,
+            max_size: MAX_WINDOW,
             resized: None,
             was_full: false,
             is_probing: false,
@@ -78,7 +84,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// The size while this many senders have messages queued or in flight.
+    /// The size while this many busy senders share the window.
     pub(super) fn size(&self, senders: usize) -> u32 {
         let floor = MIN_WINDOW * senders.min(MAX_FLOOR_SENDERS) as u32;
         if self.is_probing { MIN_WINDOW } else { self.size.max(floor) }
@@ -97,7 +103,9 @@ impl Window {
             self.last_full = Some(now);
         }
         let is_calm = self.last_full.is_none_or(|full| commit.submitted >= full + CALM_TIME);
-        if is_calm && self.period_began.is_none_or(|began| now >= began + MIN_PERIOD) {
+        let is_period_over = now >= *self.period_began.get_or_insert(now) + MIN_PERIOD;
+        if is_period_over && (is_calm || self.size == MIN_WINDOW) {
+            self.max_size = if is_calm { MAX_WINDOW } else { INITIAL_WINDOW };
             self.period_began = Some(now);
             self.fastest_of_last_period = std::mem::replace(&mut self.fastest, Duration::MAX);
         }
@@ -111,7 +119,7 @@ impl Window {
         if std::mem::take(&mut self.was_full) && !was_probing {
             let target = self.fastest.min(self.fastest_of_last_period).mul_f64(TARGET_FACTOR).max(MIN_TARGET);
             let factor = target.div_duration_f64(commit.duration).clamp(0.5, 2.0);
-            self.size = ((f64::from(self.size) * factor).round() as u32).clamp(MIN_WINDOW, MAX_WINDOW);
+            self.size = ((f64::from(self.size) * factor).round() as u32).clamp(MIN_WINDOW, self.max_size);
         }
     }
 }
@@ -163,10 +171,10 @@ mod tests {
         assert_eq!(window.size(1), INITIAL_WINDOW);
     }
 
-    /// Records consecutive commits of `millis` each for a minute.
-    fn commit_for_a_minute(window: &mut Window, now: &mut Instant, millis: u64, is_full: bool) {
+    /// Records consecutive commits of `millis` each.
+    fn commit_for(seconds: u64, window: &mut Window, now: &mut Instant, millis: u64, is_full: bool) {
         let duration = Duration::from_millis(millis);
-        for _ in 0..60_000 / millis {
+        for _ in 0..seconds * 1_000 / millis {
             if is_full {
                 window.mark_full();
             }
@@ -178,17 +186,22 @@ mod tests {
     #[test]
     fn many_senders_keep_full_batches_if_the_target_is_out_of_reach() {
         let (mut window, mut now) = (Window::default(), Instant::now());
-        commit_for_a_minute(&mut window, &mut now, 3, false);
-        commit_for_a_minute(&mut window, &mut now, 15, true);
+        commit_for(1, &mut window, &mut now, 3, false);
+        commit_for(10, &mut window, &mut now, 15, true);
         assert_eq!([1, 4, 17, 1_000].map(|senders| window.size(senders)), [8, 32, 128, 128]);
     }
 
     #[test]
     fn the_target_follows_a_store_that_has_become_slower() {
         let (mut window, mut now) = (Window::default(), Instant::now());
-        for (millis, is_full) in [(3, true), (50, false), (60, true)] {
-            commit_for_a_minute(&mut window, &mut now, millis, is_full);
+        for (millis, is_full, size) in [
+            (3, true, MAX_WINDOW),
+            (50, true, INITIAL_WINDOW),
+            (50, false, INITIAL_WINDOW),
+            (60, true, MAX_WINDOW),
+        ] {
+            commit_for(60, &mut window, &mut now, millis, is_full);
+            assert_eq!(window.size(1), size);
         }
-        assert_eq!(window.size(1), MAX_WINDOW);
     }
 }

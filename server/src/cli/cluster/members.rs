@@ -102,6 +102,12 @@ pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     if status.members.len() < usize::from(replicas) {
         print_line(format_args!("the number applies in full once the cluster has {replicas} members"))?;
     }
+    // Kubernetes cannot read the replica count, and the chart's default minimum is three pods.
+    if replicas > 3 && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        print_line(format_args!(
+            "if an autoscaler manages the pods, its minimum must be at least {replicas}: autoscaling.minPods in the chart"
+        ))?;
+    }
     Ok(())
 }
 

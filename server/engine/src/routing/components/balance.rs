@@ -6,6 +6,9 @@
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, Stanza};
+use althing_storage::PUSH_REGISTRATIONS as PUSH;
 
 /// The number of lanes of a domain.
 pub const LANES: u8 = 64;
@@ -15,7 +18,29 @@ pub const LANES: u8 = 64;
 pub fn lane_of(from: Option<&Jid>) -> u8 {
     let bare = from.map_or("", |from| from.as_str().split('/').next().unwrap_or_default());
     // A user who chooses addresses that share a lane has only one connection, as with a single address.
-    (mix(stable_hash(bare)) % u64::from(LANES)) as u8
+    lane_of_key(bare)
+}
+
+/// The lane of a stanza, which is normally its sender's.
+///
+/// All push notifications come from the server's domain (XEP-0357 §7), so one connection and its node would carry them all.
+/// They are spread by their pubsub node instead, which keeps the notifications of one device in order.
+#[must_use]
+pub fn lane_for(stanza: &Stanza) -> u8 {
+    push_node(stanza).map_or_else(|| lane_of(stanza.from()), lane_of_key)
+}
+
+fn push_node(stanza: &Stanza) -> Option<&str> {
+    if stanza.kind() != Kind::Iq(IqType::Set) || stanza.from()?.node().is_some() {
+        return None;
+    }
+    let publish = stanza.payload()?.get_child("publish", ns::PUBSUB)?;
+    publish.get_child("item", ns::PUBSUB)?.get_child("notification", PUSH)?;
+    publish.attr("node")
+}
+
+fn lane_of_key(key: &str) -> u8 {
+    (mix(stable_hash(key)) % u64::from(LANES)) as u8
 }
 
 /// A hash that is the same on every node and in every release (FNV-1a).
@@ -108,6 +133,24 @@ pub(super) mod tests {
         let mut senders = [0_u32; LANES as usize];
         (0..6_400).for_each(|n| senders[usize::from(lane(&format!("user{n}@example.org")))] += 1);
         assert!(senders.iter().all(|count| (50..=150).contains(count)), "{senders:?}");
+    }
+
+    #[test]
+    fn only_push_notifications_of_a_server_are_spread_by_device() {
+        let count_lanes = |from: &str, payload: &str| {
+            let lanes = (0..1_000).map(|device| {
+                let xml = format!(
+                    "<iq xmlns='jabber:client' type='set' id='1' from='{from}' to='push.d'><pubsub xmlns='{}'>\
+                     <publish node='{device}'><item><notification xmlns='{payload}'/></item></publish></pubsub></iq>",
+                    ns::PUBSUB
+                );
+                lane_for(&Stanza::parse(xml.parse().unwrap()).unwrap())
+            });
+            lanes.collect::<std::collections::HashSet<u8>>().len()
+        };
+        assert_eq!(count_lanes("d", PUSH), usize::from(LANES));
+        assert_eq!(count_lanes("d", "urn:other"), 1);
+        assert_eq!(count_lanes("a@d/r", PUSH), 1);
     }
 
     /// Nodes of different releases must select the same connection.

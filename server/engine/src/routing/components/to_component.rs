@@ -17,7 +17,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
 use super::ComponentHandle;
-use super::balance::{lane_named, lane_of};
+use super::balance::{lane_for, lane_named};
 use crate::core::context::NodeContext;
 use crate::routing::receivers::Receiver;
 use crate::session::handle::Refused;
@@ -36,7 +36,7 @@ const CONGESTION_PAUSE: Duration = Duration::from_millis(50);
 #[must_use]
 pub fn find(node: &NodeContext, stanza: &Stanza) -> Option<Receiver> {
     let domain = node.components().domain(node.routes.as_ref(), stanza.to()?.domain())?;
-    let lane = lane_of(stanza.from());
+    let lane = lane_for(stanza);
     let route = node.components().connection(node.routes.as_ref(), &domain, lane)?;
     Some(Receiver { jid: domain.lane(lane).clone(), route })
 }

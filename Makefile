@@ -240,10 +240,11 @@ bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest ho
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
-bench-pods: $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, SECONDS, USERS, CACHE
+bench-pods: $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, PHONES, QUOTA, SECONDS, USERS, CACHE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/pods.py \
-		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
+		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,quota,QUOTA) \
+		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
 bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, with a webhook and with filters (root); SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing

@@ -73,26 +73,26 @@ class Actions:
         id, to = next(self._ids), stanzas.jid(receiver.user)
         async with sender.awake():
             sender.write(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
-        due += TYPING_S
+        due += TYPING_S / self._ledger.speed
         await sleep_until(due)
         await asyncio.gather(self._await_text(receiver, id, due), self._send(sender, receiver, id, stanzas.text(id)))
         await self._send(receiver, sender, f"{id}-receipt", stanzas.receipt(id))
-        await asyncio.sleep(READING_S)
+        await asyncio.sleep(READING_S / self._ledger.speed)
         await self._send(receiver, sender, f"{id}-marker", stanzas.marker(id))
 
     async def _chat_in_room(self, sender: Phone, reader: Phone, due: float) -> None:
         id = next(self._ids)
         await sender.wake()
-        due += TYPING_S
+        due += TYPING_S / self._ledger.speed
         await sleep_until(due)
         arrivals = [self._await_text(self._phones[user], id, due) for user in room_members(sender.user)]
         await asyncio.gather(*arrivals, self._send(sender, None, id, stanzas.text(id)))
-        await asyncio.sleep(READING_S)
+        await asyncio.sleep(READING_S / self._ledger.speed)
         await self._send(reader, None, f"{id}-marker", stanzas.marker(id))
 
     async def _log_in(self, phone: Phone) -> None:
         """The app ends its session and starts anew. The latency lasts until it has caught up."""
-        last_seen = self._subject.archive_id(phone.user, history.PER_USER - history.MISSED - 1)
+        last_seen = self._subject.archive_id(phone.user, self._subject.population.archived - history.MISSED - 1)
         async with phone.awake():
             await phone.log_out()
             start, phone.capabilities = time.monotonic(), stanzas.WITH_NOTIFICATIONS

@@ -56,7 +56,7 @@ def read_rows(file: BinaryIO) -> Iterator[Row]:
 
 def stanza_id(population: Population, user: int, position: int) -> bytes:
     """The ids of an archive are spread over all values, as real ones are."""
-    return ((position * population.size + user) * (2**128 // (history.PER_USER * population.size))).to_bytes(16)
+    return ((position * population.size + user) * (2**128 // (population.archived * population.size))).to_bytes(16)
 
 
 def history_rows(population: Population) -> Iterator[Row]:
@@ -74,7 +74,7 @@ def history_rows(population: Population) -> Iterator[Row]:
         indexes.append(Row(b"e" + keys[user] + number.to_bytes(8), entry))
         indexes.append(Row(b"f" + keys[user] + keys[sender] + number.to_bytes(8), b""))
         sizes[user] += len(xml)
-        if number == history.PER_USER:
+        if number == population.archived:
             totals = (number + 1, millis, number, sizes[user], 0, 0, NEVER, 0, 0)
             indexes.append(Row(b"u" + keys[user], b"".join(map(integer, totals))))
     yield from sorted(indexes, key=lambda row: row.key)

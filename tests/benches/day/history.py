@@ -13,7 +13,6 @@ from typing import NamedTuple
 from day import stanzas
 from day.plan import CONTACTS, PER_HOUR, Action, Population
 
-PER_USER = 200
 # A login fetches so many of them.
 MISSED = 20
 FIRST_DAY_MS = int(datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC).timestamp()) * 1000
@@ -45,7 +44,7 @@ def stamp(millis: int) -> str:
 def messages(population: Population) -> Iterator[Archived]:
     """In the order of their arrival. Each is in the archive of its receiver."""
     rosters = [population.contacts(user) for user in range(population.size)]
-    for position in range(PER_USER):
+    for position in range(population.archived):
         turn, kind = divmod(position, len(CONTENTS))
         for user, contacts in enumerate(rosters):
             sender, id = contacts[turn % CONTACTS], f"old-{user}-{position}"

@@ -15,7 +15,9 @@ class Delivery(NamedTuple):
 
 
 class Ledger:
-    def __init__(self) -> None:
+    def __init__(self, speed: float = 1) -> None:
+        # The phones' clock runs this many times as fast, so each causes the traffic of several.
+        self.speed = speed
         # Counts and latencies cover what was due between these times.
         self.start = self.end = math.inf
         self.counts: collections.Counter[str] = collections.Counter()

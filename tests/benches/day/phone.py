@@ -78,7 +78,10 @@ class Phone:
     async def _authenticate(self) -> None:
         """Each connection goes to the next node, as behind a load balancer."""
         self._connections += 1
-        endpoint = self._endpoints[(self.user + self._connections) % len(self._endpoints)]
+        nodes = len(self._endpoints)
+        # Sleepers have odd numbers. Without the shift, they would use only half of an even number of nodes.
+        shift = self.user // nodes
+        endpoint = self._endpoints[(self.user + shift + self._connections) % nodes]
         stream = Stream(self._handle)
         await stream.connect(endpoint.address, endpoint.c2s)
         self._stream = stream
@@ -132,7 +135,7 @@ class Phone:
                 self._is_active = True
                 self.write(stanzas.ACTIVE)
             yield
-            self._rest_timer = asyncio.get_running_loop().call_later(AWAKE_S, self.rest)
+            self._rest_timer = asyncio.get_running_loop().call_later(AWAKE_S / self._ledger.speed, self.rest)
 
     async def wake(self) -> None:
         async with self.awake():

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 CONTACTS = 50
 ROOM_MEMBERS = 10
+# The messages in each archive before a run.
+ARCHIVED = 200
 # A phone stays active for this time after its last action.
 AWAKE_S = 5
 # From a push notification until the phone connects.
@@ -53,8 +55,8 @@ class Event(NamedTuple):
 class Population:
     """Users have numbers. Each has one phone, mutual contacts, and one room."""
 
-    def __init__(self, size: int) -> None:
-        self.size = size
+    def __init__(self, size: int, archived: int = ARCHIVED) -> None:
+        self.size, self.archived = size, archived
         self._distances = random.Random(0).sample(range(1, size // 2), CONTACTS // 2)
 
     def contacts(self, user: int) -> list[int]:
@@ -71,13 +73,13 @@ def is_sleeper(user: int) -> bool:
     return user % 2 == 1
 
 
-def plan(population: Population, start_s: float, end_s: float, seed: int) -> list[Event]:
-    """Each action happens as often as its rate says, but at least once, at random times."""
+def plan(population: Population, start_s: float, end_s: float, seed: int, speed: float = 1) -> list[Event]:
+    """Each action happens `speed` times as often as its rate says, but at least once, at random times."""
     chance, events = random.Random(f"{seed} {start_s:g}"), []
     everybody = range(population.size)
     connected = [user for user in everybody if not is_sleeper(user)]
     for action, rate in PER_HOUR.items():
-        for _ in range(max(1, round(rate * population.size * (end_s - start_s) / 3600))):
+        for _ in range(max(1, round(speed * rate * population.size * (end_s - start_s) / 3600))):
             user = chance.choice(connected if action is Action.PING else everybody)
             peers = room_members(user) if action is Action.ROOM_TEXT else population.contacts(user)
             peer = chance.choice([peer for peer in peers if peer != user])

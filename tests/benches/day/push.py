@@ -41,5 +41,5 @@ class PushService:
             self._ledger.errors.append(f"the push service has got {element[:500]}")
 
     async def _alert(self, phone: Phone) -> None:
-        await asyncio.sleep(PUSH_DELAY_S)
+        await asyncio.sleep(PUSH_DELAY_S / self._ledger.speed)
         await phone.wake()

@@ -26,14 +26,14 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--servers", nargs="+", choices=SETUPS, default=list(SETUPS), help="the servers")
     parser.add_argument("--prepare", action="store_true", help="only fill the stores")
-    return parse_with_load(parser, users=10_000)
+    return parse_with_load(parser, users=10_000, seconds=45)
 
 
-def parse_with_load(parser: argparse.ArgumentParser, users: int) -> argparse.Namespace:
+def parse_with_load(parser: argparse.ArgumentParser, users: int, seconds: float) -> argparse.Namespace:
     """Adds the options for the load and the directories, and parses the command line."""
     add = parser.add_argument
     add("--users", type=int, default=users, help="active users")
-    add("--seconds", type=float, default=45, help="the measured time")
+    add("--seconds", type=float, default=seconds, help="the measured time")
     add("--seed", type=int, default=1, help="selects who does what when")
     add("--cache", type=pathlib.Path, default=ROOT / "target/bench/day", help="the directory for the filled stores")
     add("--output", type=pathlib.Path, default=ROOT / "target/bench", help="the directory for the results")

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from day.althing import Althing
 from day.ejabberd import Ejabberd
-from day.plan import Population
+from day.plan import ARCHIVED, Population
 from day.progress import phase
 from day.subject import Subject
 from harness.lab import START_S
@@ -48,7 +48,8 @@ def copy(source: pathlib.Path, target: pathlib.Path) -> None:
 class Store:
     def __init__(self, cache: pathlib.Path, name: str, population: Population) -> None:
         self._cache, self._name, self._population = cache, name, population
-        self._folder = cache / f"{population.size}-users-v{VERSION}" / name
+        messages = "" if population.archived == ARCHIVED else f"-{population.archived}-messages"
+        self._folder = cache / f"{population.size}-users{messages}-v{VERSION}" / name
         self._backup = self._folder.with_name("althing.backup")
 
     @contextlib.contextmanager

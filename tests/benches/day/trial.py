@@ -10,7 +10,7 @@ from day import history, stanzas
 from day.actions import ANNOUNCEMENTS, Actions, sleep_until
 from day.ledger import Ledger
 from day.phone import Phone, for_each
-from day.plan import plan
+from day.plan import Event, plan
 from day.progress import outer_pids, phase
 from day.push import PushService
 from day.results import Latency, Load, Result
@@ -34,11 +34,13 @@ class PreciseSelector(selectors.EpollSelector):
 
 
 class Trial:
-    def __init__(self, subject: Subject, load: Load) -> None:
+    def __init__(self, subject: Subject, load: Load, speed: float = 1) -> None:
         population = subject.population
         self._subject, self._population, self._load = subject, population, load
-        self._events = plan(population, -WARM_UP_S, 0, load.seed) + plan(population, 0, load.seconds, load.seed)
-        self._ledger = Ledger()
+        self._warm_up_s = WARM_UP_S / speed
+        self._events = plan(population, -self._warm_up_s, 0, load.seed, speed)
+        self._events += plan(population, 0, load.seconds, load.seed, speed)
+        self._ledger = Ledger(speed)
         self._phones = [Phone(user, subject.server.endpoints, self._ledger) for user in range(population.size)]
         # Neighbours in the numbering differ in their kind of phone, so the step is odd.
         self._sample = self._phones[:: population.size // CHECKED_USERS | 1]
@@ -52,23 +54,27 @@ class Trial:
         ledger, result = self._ledger, Result(self._load)
         with contextlib.ExitStack() as cleanup:
             push = PushService(self._phones, ledger)
-            await push.connect(self._subject.server.endpoints[0])
+            await push.connect(self._subject.server.endpoints[-1])
             cleanup.callback(push.stream.disconnect)
             for phone in self._phones:
                 cleanup.callback(phone.disconnect)
             await self._ramp_up()
             with phase("the load"):
-                ledger.start = self._subject.choose_start(time.monotonic() + WARM_UP_S, self._load.seconds)
+                ledger.start = self._subject.choose_start(time.monotonic() + self._warm_up_s, self._load.seconds)
                 ledger.end = ledger.start + self._load.seconds
-                await asyncio.gather(self._play(), self._measure(result))
+                await asyncio.gather(self._play(self._events), self._measure(result))
             with phase("the checks"):
                 await self._drain()
                 if not ledger.errors:
                     result.expired_percent = await self._count_expired()
                     await for_each(self._sample, self._check_archives)
-        result.latencies = {name: Latency.of(seconds) for name, seconds in ledger.latencies.items()}
-        result.counts, result.errors = dict(ledger.counts), list(ledger.errors)
+            result.latencies = {name: Latency.of(seconds) for name, seconds in ledger.latencies.items()}
+            result.counts, result.errors = dict(ledger.counts), list(ledger.errors)
+            await self._follow_up(result)
         return result
+
+    async def _follow_up(self, result: Result) -> None:
+        """Lets a subclass continue with the same sessions."""
 
     async def _ramp_up(self) -> None:
         """Gives each phone a session, at far less cost than the logins of the load."""
@@ -96,9 +102,9 @@ class Trial:
             await asyncio.to_thread(self._subject.end_ramp_up)
             await asyncio.to_thread(self._subject.wait_until_quiet)
 
-    async def _play(self) -> None:
+    async def _play(self, events: list[Event]) -> None:
         """Starts each action on time, whether or not earlier ones are done."""
-        for event in self._events:
+        for event in events:
             due = self._ledger.start + event.at_s
             await sleep_until(due)
             self._ledger.record("generator's delay", due, time.monotonic())
@@ -148,7 +154,7 @@ class Trial:
                 left.extend(await phone.read_archive(stanzas.archive_query("<max>50</max>", end=history.stamp(limit))))
 
         await for_each(self._sample, read)
-        positions = range(history.PER_USER)
+        positions = range(self._population.archived)
         due = sum(history.millis_of(self._population, one.user, at) < limit for one in self._sample for at in positions)
         return 100 * (1 - len(left) / due)
 

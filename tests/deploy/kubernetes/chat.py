@@ -4,9 +4,12 @@ Each client writes to the next one and to a room, at a fixed rate. A message is 
 sender has no connection. So the time from then to its arrival is the pause that a user would notice.
 """
 
+import random
 import threading
 import time
 from collections import Counter, deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
@@ -19,6 +22,8 @@ INTERVALS_S = {"chat": 0.5, "groupchat": 2.0}
 # A machine that is switched off closes no connection.
 SILENCE_TIMEOUT_S = 6
 RETRY_DELAY_S = 0.2
+# The shortest and longest life of a connection while the clients roam.
+ROAMING_S = (1, 5)
 
 
 @dataclass(frozen=True)
@@ -52,6 +57,7 @@ class Chat:
         self.lock = threading.Lock()
         self.seen = Observations()
         self.log: list[str] = []
+        self.is_roaming = False
         self.clients = [User(self, user) for user in USERS]
         for client in self.clients:
             client.start()
@@ -78,6 +84,15 @@ class Chat:
         """Makes each client drop its connection, so that the Service chooses a pod again."""
         for client in self.clients:
             client.must_reconnect = True
+
+    @contextmanager
+    def roaming(self) -> Iterator[None]:
+        """Meanwhile, each client reconnects every few seconds."""
+        self.is_roaming = True
+        try:
+            yield
+        finally:
+            self.is_roaming = False
 
     def stop(self) -> None:
         self.stopped.set()
@@ -173,6 +188,7 @@ class User(threading.Thread):
 
     def talk(self, stream: Client) -> None:
         last_read = time.monotonic()
+        roams_at = last_read + random.uniform(*ROAMING_S)
         while not self.chat.stopped.is_set():
             for kind, receiver in self.receivers.items():
                 while self.sent[kind] < self.chat.due(kind, time.monotonic()):
@@ -180,7 +196,7 @@ class User(threading.Thread):
                     text = f"{self.chat.name} {self.user} {kind} {self.sent[kind]}"
                     content = f"<body>{text}</body><origin-id xmlns='urn:xmpp:sid:0' id='{text}'/>"
                     self.send(stream, f"<message type='{kind}' to='{receiver}' id='{text}'>{content}</message>")
-            if self.must_reconnect:
+            if self.must_reconnect or (self.chat.is_roaming and last_read > roams_at):
                 self.must_reconnect = False
                 raise ConnectionError("the client has dropped the connection")
             element = stream.poll(0.1)

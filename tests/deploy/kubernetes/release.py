@@ -120,6 +120,10 @@ class Release:
     def status(self, pod: str) -> Any:
         return json.loads(self.althing(pod, "cluster", "status", "--json"))
 
+    def metric(self, pod: str, series: str) -> int:
+        text = self.kubectl("get", f"--raw=/api/v1/namespaces/{self.namespace}/pods/{pod}:5280/proxy/metrics")
+        return sum(int(line.split()[-1]) for line in text.splitlines() if line.startswith(f"{series} "))
+
     def finish_job(self, name: str) -> None:
         """Waits until a Job has succeeded at its first attempt."""
         wait_until(f"the job {name} ends", lambda: {"succeeded", "failed"} & set(self.get("job", name)["status"]))

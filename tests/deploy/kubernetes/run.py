@@ -4,6 +4,7 @@
 """
 
 import argparse
+import json
 import os
 import re
 import secrets
@@ -20,7 +21,8 @@ from dataclasses import dataclass
 from chat import USERS, Chat, Series
 from monitoring import Prometheus
 from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, failure_of, require, run, wait_until
-from service import DOMAIN, ROOM, Server, read_archive, upload
+from service import DOMAIN, ROOM, Server, end, read_archive, upload
+from sleepers import ACCOUNTS, PHONES, ROOMS, Sleepers
 
 LOGS = CHART.parents[1] / "target/kubernetes-test"
 FIRST_POD = f"{NAME}-0"
@@ -35,6 +37,9 @@ FAILURE_PAUSE_S = 45
 # Longer than a pod needs to stop if nothing holds it back.
 ROLLOUT_WAIT_S = 45
 UNINSTALL_S = 60
+# Six new pods have this long to take so many sessions.
+BALANCE_S = 90
+LEAST_MOVED = PHONES // 3
 
 
 class Skipped(Exception):
@@ -72,6 +77,14 @@ class Trial:
         # The first login is no pause.
         require(not (breaches := self.chat.take_observations().breaches), "; ".join(breaches))
 
+    def running_chat(self) -> Chat:
+        assert self.chat is not None
+        return self.chat
+
+    def add_users(self, users: list[str]) -> None:
+        for user in users:
+            self.release.althing(FIRST_POD, "user", "add", "--password-stdin", f"{user}@{DOMAIN}", stdin=self.password)
+
     def catch_up(self) -> None:
         """Waits for all messages that are due, including some that are sent from now on."""
         if (chat := self.chat) is not None:
@@ -90,6 +103,8 @@ class Trial:
     def install_chart(self, *arguments: str) -> None:
         repository, _, tag = setting("IMAGE", "althing:dev").rpartition(":")
         values = f"domain={DOMAIN},singleNode=true,backup.enabled=true,image.repository={repository}"
+        # The sleepers have no push service, and must outlast a slow change of scale.
+        values += ",config.limits.resume_s=3600"
         arguments += ("--set", values, "--set-string", f"image.tag={tag}", *shlex.split(setting("HELM_ARGS")))
         self.release.helm("install", RELEASE, str(CHART), *arguments)
 
@@ -98,8 +113,7 @@ class Trial:
             self.prometheus = self.cleanup.enter_context(Prometheus(self.release.namespace, RELEASE, LOGS))
         self.install_chart()
         self.release.settle(3)
-        for user in USERS:
-            self.release.althing(FIRST_POD, "user", "add", "--password-stdin", f"{user}@{DOMAIN}", stdin=self.password)
+        self.add_users(USERS)
         self.release.althing(FIRST_POD, "room", "create", ROOM, "--owner", f"{USERS[0]}@{DOMAIN}")
         self.start_chat("first")
         self.file_url = upload(self.server(), USERS[0], self.file)
@@ -143,29 +157,55 @@ class Trial:
         def incarnations(count: int) -> dict[str, int]:
             return {pod: self.release.status(pod)["node"]["incarnation"] for pod in pods[:count]}
 
+        self.add_users(ACCOUNTS)
+        sleepers = Sleepers(self.server())
+        sleepers.send("growing")
         before = incarnations(3)
-        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=9")
-        self.release.settle(9)
-        joined = incarnations(9)
+        with self.running_chat().roaming():
+            self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=9")
+            self.release.settle(9)
+            joined = incarnations(9)
+            # A failure is reported after the cluster has shrunk again.
+            with suppress(Failed):
+                wait_until("sessions have moved", lambda: self.count_sessions(pods[3:]) >= LEAST_MOVED, BALANCE_S)
+            moved = self.count_sessions(pods[3:])
+            for metric in ("sessions", "rooms"):
+                print(f"        {metric} per pod: {[self.release.metric(pod, f'althing_{metric}') for pod in pods]}")
+            rooms = sum(self.release.metric(pod, "althing_rooms") for pod in pods[3:])
+            sleepers.for_each(lambda phone: phone.wake("growing").drop())
+        sleepers.send("shrinking")
         self.put_sessions_on(pods[3:], 3)
         require(incarnations(9) == joined, "one of nine pods has lost its lease")
-        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
-        self.release.settle(3)
+        with self.running_chat().roaming():
+            self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
+            self.release.settle(3)
+            sleepers.for_each(lambda phone: end(phone.wake("shrinking")))
         require(incarnations(3) == before, "a replica has lost its lease")
+        require(moved >= LEAST_MOVED and rooms >= ROOMS // 3, f"the new pods took {moved} sessions and {rooms} rooms")
+
+    def count_sessions(self, pods: list[str]) -> int:
+        members = self.release.status(FIRST_POD)["members"]
+        return sum(member["sessions"] for member in members if member["name"] in pods)
 
     def put_sessions_on(self, pods: list[str], count: int) -> None:
-        """Makes the clients reconnect until these pods have so many sessions. Otherwise their stop tests little."""
+        """Restarts the chat until these pods have so many of its sessions. Otherwise their stop tests little."""
 
-        def have_sessions() -> bool:
-            members = self.release.status(FIRST_POD)["members"]
-            if sum(member["sessions"] for member in members if member["name"] in pods) >= count:
-                return True
-            if self.chat is not None:
-                self.chat.reconnect()
+        def count_placed() -> int:
+            routes = [self.release.althing(FIRST_POD, "route", "--json", f"{user}@{DOMAIN}") for user in USERS]
+            return sum(session["node"] in pods for route in routes for session in json.loads(route)["sessions"])
+
+        deadline = time.monotonic() + DEADLINE_S
+        # A resumption would leave each session on its pod.
+        while count_placed() < count:
+            require(time.monotonic() < deadline, f"{', '.join(pods)} get no sessions")
             self.catch_up()
-            return False
-
-        wait_until(f"{', '.join(pods)} have sessions", have_sessions)
+            seen = self.running_chat().seen
+            self.stop_chat()
+            self.start_chat(f"again-{secrets.token_hex(3)}")
+            self.running_chat().seen = seen
+        # From now on, most connections are relayed.
+        self.running_chat().reconnect()
+        self.catch_up()
 
     def rollout(self) -> None:
         before = {pod.uid for pod in self.release.pods().values()}
@@ -221,8 +261,8 @@ class Trial:
         try:
             wait_until("the cluster misses the pod", lambda: self.release.status(others[0].name)["may_fail"] == 0)
             self.release.kubectl("rollout", "restart", f"statefulset/{NAME}")
-            end = time.monotonic() + ROLLOUT_WAIT_S
-            while time.monotonic() < end:
+            deadline = time.monotonic() + ROLLOUT_WAIT_S
+            while time.monotonic() < deadline:
                 self.catch_up()
             if (prometheus := self.prometheus) is not None:
                 wait_until(

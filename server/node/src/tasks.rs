@@ -360,7 +360,7 @@ impl NodeExecutor {
             ClusterTask::GiveStream(task) => TaskReply::GiveStream(handoff::take(node, task).await),
             ClusterTask::DescribeSession(task) => TaskReply::DescribeSession(describe(node, &task).await),
             ClusterTask::DescribeSessions(task) => {
-                TaskReply::DescribeSessions(overview::describe_here(node, &task.sessions))
+                TaskReply::DescribeSessions(overview::describe_settled(node, &task.sessions).await)
             }
             ClusterTask::PushRosterItem(PushRosterItem { account: owner, item }) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("roster item: {error}"));

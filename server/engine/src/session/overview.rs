@@ -160,6 +160,20 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
     sessions.iter().filter_map(describe).collect()
 }
 
+/// Executes [`DescribeSessions`]. The acknowledgements of disconnected sessions are stored first, because the caller may give
+/// their pending messages to another device.
+pub async fn describe_settled(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
+    let (found, mut accounts) = (describe_here(node, sessions), Vec::new());
+    for details in found.iter().filter(|details| details.is_detached) {
+        accounts.extend(node.sessions.get(details.owner).map(|session| session.jid.to_bare()));
+    }
+    let acks = &node.routing().acks;
+    let flushes: Vec<_> = accounts.iter().map(|account| acks.flush(account)).collect();
+    // If the store is slow, a duplicate is better than no response.
+    let _in_time = tokio::time::timeout(DETACHED_TIMEOUT / 2, join_all(flushes)).await;
+    found
+}
+
 fn by_node(routes: impl IntoIterator<Item = Route>) -> HashMap<NodeId, Vec<BindIndex>> {
     let mut owned: HashMap<_, Vec<_>> = HashMap::new();
     for route in routes {
@@ -172,7 +186,7 @@ fn by_node(routes: impl IntoIterator<Item = Route>) -> HashMap<NodeId, Vec<BindI
 pub async fn find_detached(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
     let asked = by_node(routes).into_iter().map(|(owner, sessions)| async move {
         if owner == node.node_id {
-            return describe_here(node, &sessions);
+            return describe_settled(node, &sessions).await;
         }
         match node.links.ask(owner, DescribeSessions { sessions }.into(), DETACHED_TIMEOUT).await {
             Ok(TaskReply::DescribeSessions(found)) => found,

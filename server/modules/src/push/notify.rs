@@ -33,8 +33,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{
-    DeletePrivate, GetInboxSummary, GetPrivate, PushMark, PushOutcome, PushPosition, PushResult,
-    PushServiceId, StorageError,
+    DeletePrivate, GetPrivate, PushMark, PushOutcome, PushPosition, PushResult, PushServiceId, StorageError,
 };
 
 use super::failures::{add_failure, is_unknown_node};
@@ -232,8 +231,11 @@ impl Drop for Waiting {
 async fn publish(mut waiting: Waiting) -> Effects {
     let news = waiting.take();
     let (node, (account, services)) = (Arc::clone(&waiting.node), &waiting.who);
-    let recipient = if let Services::Absent { recipient } = services { recipient.as_deref() } else { None };
-    let mut found = match Registrations::read_unless_all_of(&node, account, recipient).await {
+    if matches!(services, Services::Of(_)) {
+        // The count must not include messages that the device acknowledged just before it disconnected.
+        node.routing().acks.flush(account).await;
+    }
+    let mut found = match Registrations::read(&node, account).await {
         Ok(found) => found,
         Err(error) => {
             warn!(jid = %account, %error, "the push registrations of an account cannot be read");
@@ -248,10 +250,8 @@ async fn publish(mut waiting: Waiting) -> Effects {
         Services::Of(resource) => {
             found.services.retain(|it| it.registration.resource.as_ref() == Some(resource))
         }
-        Services::Absent { .. } => {
-            found
-                .services
-                .retain(|it| recipient.is_none() || it.registration.resource.as_deref() != recipient);
+        Services::Absent { recipient } => {
+            found.services.retain(|it| recipient.is_none() || it.registration.resource != *recipient);
             connected = found.take_connected(&node).await;
             // A session without a connection asks for its notification itself.
             found.services.retain(|it| it.route(&node, account).is_none());
@@ -271,7 +271,7 @@ async fn publish(mut waiting: Waiting) -> Effects {
     }
     // A notification without an alert leaves the messages owed, because the node that was to alert of one may have failed.
     let through = news.is_urgent.then_some(found.position);
-    let effects = send(&node, account, found.services, &news, through).await;
+    let effects = send(&node, account, found.services, &news, through, found.pending);
     if !results.is_empty() {
         let account = account.clone();
         // The wait must not occupy the module's queue. The store's queue bounds these tasks.
@@ -289,33 +289,21 @@ async fn publish(mut waiting: Waiting) -> Effects {
 }
 
 /// Returns the notifications for these services, which the caller has to route. After its answer, nothing up to `through` is owed
-/// to a service, except for a repetition.
-pub(super) async fn send(
+/// to a service, except for a repetition. `pending` is the number of pending messages.
+pub(super) fn send(
     node: &Arc<NodeContext>,
     account: &BareJid,
     services: Vec<Registered>,
     news: &MessageSummary,
     through: Option<PushPosition>,
+    pending: u32,
 ) -> Effects {
     if services.is_empty() {
         return Effects::new();
     }
-    let waits = node.storage.ask(GetInboxSummary { user: account.clone() }).await.ok().map(|it| it.messages);
-    send_with_count(node, account, services, news, through, waits)
-}
-
-/// As [`send`], with the number of pending messages.
-pub(super) fn send_with_count(
-    node: &Arc<NodeContext>,
-    account: &BareJid,
-    services: Vec<Registered>,
-    news: &MessageSummary,
-    through: Option<PushPosition>,
-    waits: Option<u32>,
-) -> Effects {
     let mut effects = Effects::new();
     let Ok(server) = Jid::new(account.domain().as_str()) else { return effects };
-    let (form, pushes) = (summary(&node.config().push, waits, news), node.state::<Pushes>());
+    let (form, pushes) = (summary(&node.config().push, Some(pending), news), node.state::<Pushes>());
     for registered in services {
         if !pushes.begin(account, registered.id, news) {
             continue;
@@ -398,7 +386,10 @@ impl Attempt {
     }
 
     async fn record(&self, node: &NodeContext, answer: Result<Stanza, NoAnswer>) -> Result<(), StorageError> {
+        let has_no_retry = self.registered.record.as_ref().is_some_and(|record| record.failure.is_none());
         let outcome = match answer {
+            // The ledger would stay as it is.
+            Ok(_) if self.through.is_none() && !self.is_urgent && has_no_retry => return Ok(()),
             Ok(_) if self.is_urgent => PushOutcome::Done,
             Ok(_) => PushOutcome::DoneSilently,
             Err(NoAnswer::Error(error)) if is_unknown_node(&error) => {

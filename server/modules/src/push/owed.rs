@@ -115,7 +115,8 @@ async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> R
         let Some(record) = &registered.record else { continue };
         match find_news(node, account, record, due.position.message).await? {
             Some(news) => {
-                drive(node, send(node, account, vec![registered], &news, Some(due.position)).await).await;
+                drive(node, send(node, account, vec![registered], &news, Some(due.position), due.pending))
+                    .await;
             }
             None => unneeded.push(registered.id),
         }

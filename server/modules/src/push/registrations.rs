@@ -15,8 +15,9 @@ use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_storage::{
-    GetPushLedger, GetPushStatus, ListPrivate, PushOrigin, PushOutcome, PushPosition, PushRecord, PushResult,
-    PushSelection, PushServiceId, PushStatus, RecordPushResults, SettlePushes, StorageError,
+    GetInboxSummary, GetPushLedger, GetPushStatus, ListPrivate, PushOrigin, PushOutcome, PushPosition,
+    PushRecord, PushResult, PushSelection, PushServiceId, PushStatus, RecordPushResults, SettlePushes,
+    StorageError,
 };
 
 use super::notify::Pushes;
@@ -120,56 +121,69 @@ pub(super) struct Registrations {
     pub(super) lost: Vec<PushServiceId>,
     /// The registrations, if the account is disabled or its domain is removed.
     suspended: Vec<Registered>,
-    /// Whether the account has registrations, including damaged ones.
-    has_rows: bool,
+    /// The number of pending messages.
+    pub(super) pending: u32,
     /// Revoked API keys whose registrations are still stored.
     revoked_keys: Vec<u64>,
 }
 
 impl Registrations {
-    /// The registrations of `account` that may be notified. It costs two queries, or one for an account without registrations.
+    /// The registrations of `account` that may be notified. It costs one request, and another if they depend on API keys.
     pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
-        Self::read_unless_all_of(node, account, None).await
+        let found = Self::read_each(node, &[account]).await?.pop();
+        Ok(found.unwrap_or_else(|| Self::of_rows(account, Vec::new(), 0)))
     }
 
-    /// As [`read`](Self::read), but finds none, and saves the second query, if `resource` has made all of them.
-    pub(super) async fn read_unless_all_of(
-        node: &NodeContext,
-        account: &BareJid,
-        resource: Option<&str>,
-    ) -> Result<Self, StorageError> {
-        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
-        let mut found = Self::of_rows(node, account, rows);
-        if resource.is_some()
-            && found.services.iter().all(|it| it.registration.resource.as_deref() == resource)
-        {
-            found.services.clear();
-        } else if found.has_rows {
-            Self::read_statuses(node, std::slice::from_mut(&mut found)).await?;
-        }
-        Ok(found)
-    }
-
-    /// As [`read`](Self::read), with two requests for all `accounts`. Those without registrations are left out.
+    /// As [`read`](Self::read), with the same requests for all `accounts`. Those without registrations are left out.
     pub(super) async fn read_each(
         node: &NodeContext,
         accounts: &[&BareJid],
     ) -> Result<Vec<Self>, StorageError> {
-        let lists: Vec<_> = accounts.iter().map(|account| ListPrivate::of(account, PUSH, MOST)).collect();
-        let (pages, mut found) = (node.storage.ask(lists.clone()).await?, Vec::new());
-        for (list, page) in lists.into_iter().zip(pages) {
-            let rows = if page.more { node.storage.list(list.clone()).await? } else { page.rows };
-            if !rows.is_empty() {
-                found.push(Self::of_rows(node, &list.user, rows));
+        let (storage, mut queries) = (&node.storage, Vec::new());
+        for &account in accounts {
+            let (mut status, mut ledger) = (Vec::new(), Vec::new());
+            if storage.has_push_origins(account) {
+                status.push(GetPushStatus { user: account.clone(), keys: Vec::new() });
+            } else if storage.has_push_ledgers() {
+                ledger.push(GetPushLedger { user: account.clone() });
+            }
+            let inbox = GetInboxSummary { user: account.clone() };
+            queries.push(((ListPrivate::of(account, PUSH, MOST), inbox), (status, ledger)));
+        }
+        let (mut all, mut with_keys, mut key_queries) = (Vec::new(), Vec::new(), Vec::new());
+        let answers = storage.ask(queries).await?;
+        for (index, ((page, inbox), (mut status, mut ledger))) in answers.into_iter().enumerate() {
+            let account = accounts[index];
+            let rows =
+                if page.more { storage.list(ListPrivate::of(account, PUSH, MOST)).await? } else { page.rows };
+            if rows.is_empty() {
+                continue;
+            }
+            node.state::<Pushes>().unregistered.forget(account);
+            let mut found = Self::of_rows(account, rows, inbox.messages);
+            let keys: Vec<_> = found.services.iter().filter_map(|it| it.registration.origin.key).collect();
+            if keys.is_empty() || status.is_empty() {
+                let of_older_release = PushStatus { ledger: ledger.pop().flatten(), ..PushStatus::default() };
+                found.set_status(node, status.pop().unwrap_or(of_older_release));
+                all.push(found);
+            } else {
+                key_queries.push(GetPushStatus { user: account.clone(), keys });
+                with_keys.push(found);
             }
         }
-        Self::read_statuses(node, &mut found).await?;
-        Ok(found)
+        if !with_keys.is_empty() {
+            let statuses = storage.ask(key_queries).await?;
+            for (mut found, status) in with_keys.into_iter().zip(statuses) {
+                found.set_status(node, status);
+                all.push(found);
+            }
+        }
+        Ok(all)
     }
 
-    /// Decodes registrations. They must not be notified before [`read_statuses`](Self::read_statuses) has checked their access.
-    fn of_rows(node: &NodeContext, account: &BareJid, rows: Vec<(String, Vec<u8>)>) -> Self {
-        let (has_rows, mut services) = (!rows.is_empty(), Vec::new());
+    /// Decodes registrations. They must not be notified before [`set_status`](Self::set_status) has checked their access.
+    fn of_rows(account: &BareJid, rows: Vec<(String, Vec<u8>)>, pending: u32) -> Self {
+        let mut services = Vec::new();
         for (key, row) in rows {
             let (Some(service), Ok(registration)) = (PushService::of_key(&key), Registration::decode(&row))
             else {
@@ -184,42 +198,8 @@ impl Registrations {
                 record: None,
             });
         }
-        if has_rows {
-            node.state::<Pushes>().unregistered.forget(account);
-        }
         let (position, lost, suspended, revoked_keys) = Default::default();
-        Registrations {
-            account: account.clone(),
-            position,
-            services,
-            lost,
-            suspended,
-            has_rows,
-            revoked_keys,
-        }
-    }
-
-    async fn read_statuses(node: &NodeContext, all: &mut [Self]) -> Result<(), StorageError> {
-        let Some(first) = all.first() else { return Ok(()) };
-        let statuses: Vec<PushStatus> = if node.storage.has_push_origins(&first.account) {
-            let queries: Vec<_> = all.iter().map(Self::status_query).collect();
-            node.storage.ask(queries).await?
-        } else if node.storage.has_push_ledgers() {
-            let queries: Vec<_> = all.iter().map(|it| GetPushLedger { user: it.account.clone() }).collect();
-            let ledgers = node.storage.ask(queries).await?;
-            ledgers.into_iter().map(|ledger| PushStatus { ledger, ..PushStatus::default() }).collect()
-        } else {
-            vec![PushStatus::default(); all.len()]
-        };
-        for (found, status) in all.iter_mut().zip(statuses) {
-            found.set_status(node, status);
-        }
-        Ok(())
-    }
-
-    fn status_query(&self) -> GetPushStatus {
-        let keys = self.services.iter().filter_map(|it| it.registration.origin.key).collect();
-        GetPushStatus { user: self.account.clone(), keys }
+        Registrations { account: account.clone(), position, services, lost, suspended, pending, revoked_keys }
     }
 
     fn set_status(

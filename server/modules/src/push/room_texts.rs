@@ -21,9 +21,9 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
-use althing_storage::{GetInboxSummary, ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
+use althing_storage::{ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
 
-use super::notify::{MessageSummary, Pushes, Services, notify_at, send_with_count, submit};
+use super::notify::{MessageSummary, Pushes, Services, notify_at, send, submit};
 use super::registrations::Registrations;
 use crate::pubsub::bookmarks::NODE as BOOKMARKS;
 
@@ -202,20 +202,15 @@ impl AbsentDevices {
         alerts: Vec<(Self, Option<Stanza>)>,
     ) -> Result<(), StorageError> {
         let Some(last) = alerts.len().checked_sub(1) else { return Ok(()) };
-        let queries: Vec<_> =
-            alerts.iter().map(|(it, _)| GetInboxSummary { user: it.account().clone() }).collect();
-        // The number of pending messages is optional (XEP-0357 §8).
-        let inboxes = node.storage.ask(queries).await.unwrap_or_default();
         let owing: Vec<_> =
             alerts.iter().enumerate().map(|(index, (it, _))| it.owe(node, index == last)).collect();
         let numbers: Vec<_> = join_all(owing).await.into_iter().collect::<Result<_, _>>()?;
         for (index, (devices, message)) in alerts.into_iter().enumerate() {
             let Some(room_text) = numbers[index] else { continue };
-            let Registrations { account, position, services, .. } = devices.0;
+            let Registrations { account, position, services, pending, .. } = devices.0;
             let through = Some(PushPosition { room_text, ..position });
             let news = MessageSummary { message, is_urgent: true };
-            let waits = inboxes.get(index).map(|inbox| inbox.messages);
-            drive(node, send_with_count(node, &account, services, &news, through, waits)).await;
+            drive(node, send(node, &account, services, &news, through, pending)).await;
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::OwnerOutcome;
 
 /// `"` user: the number of receipts in the inbox, unless it is 0.
-const COUNTS: Keyspace = Keyspace::of_users(b'"', Holds::Data);
+pub(super) const COUNTS: Keyspace = Keyspace::of_users(b'"', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[COUNTS];
 
 /// Maximum size of a receipt in bytes. A larger one counts as a message.

@@ -69,6 +69,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetPrivate(_)
         | Query::GetPubsubPosition(_)
         | Query::GetPubsubPositions(_)
+        | Query::GetPushLedger(_)
         | Query::GetPushStatus(_)
         | Query::GetRosterItem(_)
         | Query::GetSend(_)
@@ -187,7 +188,11 @@ impl<'a> Reader<'a> {
                     counters.query_round_trips += 1;
                     counters.misses += u64::from(trips > 0);
                 });
-                let fetched = tables::fetch_and_end(connection, begin, &wanted, commits)?;
+                // Behind a pooler, only a transaction has the planner settings.
+                let fetched = match commits && wanted.scans.is_empty() && !connection.is_pooled() {
+                    true => tables::fetch_keys(connection, writing, &wanted)?,
+                    false => tables::fetch_and_end(connection, begin, &wanted, commits)?,
+                };
                 if !is_open {
                     Writing::check(fetched.answers.last())?;
                 }

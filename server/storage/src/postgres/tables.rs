@@ -9,12 +9,23 @@ use tokio_postgres::Row;
 use super::connection::{COMMIT, Call, Connection};
 use super::error::Failure;
 use super::layout::{KeyRange, MAX_INDEXED_BYTES, Table, indexed, is_long, successor};
+use super::writers::{Writing, signed};
 
 /// The values after the first `$3` bytes are null: a run asks for all keys that it may need, without knowing their sizes.
-const GET: &str = "SELECT COALESCE(long_key, k), \
-                   CASE WHEN sum(octet_length(v)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(v) < $3::bigint THEN v END \
-                   FROM (SELECT k, long_key, v FROM althing_hot WHERE k = ANY($1) \
-                   UNION ALL SELECT k, long_key, v FROM althing_cold WHERE k = ANY($2)) AS found";
+macro_rules! get {
+    () => {
+        "SELECT COALESCE(long_key, k), \
+         CASE WHEN sum(octet_length(v)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(v) < $3::bigint THEN v END \
+         FROM (SELECT k, long_key, v FROM althing_hot WHERE k = ANY($1) \
+         UNION ALL SELECT k, long_key, v FROM althing_cold WHERE k = ANY($2)) AS found"
+    };
+}
+
+const GET: &str = get!();
+
+/// Adds a row without a key if the server has this node's commits, like [`Writing::find_batch`].
+const GET_AND_FIND_BATCH: &str =
+    concat!(get!(), " UNION ALL SELECT NULL, NULL FROM althing_writers WHERE node = $4 AND batch >= $5");
 
 /// The bytes of values that one round trip fetches by key, apart from the last value.
 const MAX_VALUE_BYTES: i64 = 8 << 20;
@@ -156,6 +167,20 @@ pub(super) struct Fetched {
     pub(super) pages: Vec<Page>,
 }
 
+impl Fetched {
+    fn of_keys(answers: Vec<Vec<Row>>, found: &[Row]) -> Result<Self, Failure> {
+        let (mut rows, mut postponed) = (Vec::new(), Vec::new());
+        for row in found {
+            let key = Bytes::copy_from_slice(row.try_get(0)?);
+            match row.try_get::<_, Option<&[u8]>>(1)? {
+                Some(value) => rows.push((key, Bytes::copy_from_slice(value))),
+                None => postponed.push(key),
+            }
+        }
+        Ok(Fetched { answers, rows, postponed, pages: Vec::new() })
+    }
+}
+
 /// Sends `calls` and then reads what is wanted, in one round trip. Pages that end among long keys need another.
 pub(super) fn fetch<'a>(
     connection: &Connection,
@@ -174,10 +199,7 @@ pub(super) fn fetch_and_end<'a>(
 ) -> Result<Fetched, Failure> {
     let before = calls.len();
     if !wanted.keys.is_empty() {
-        let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
-            wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
-        };
-        calls.push(Call::new(GET).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES));
+        calls.push(get_call(GET, wanted));
     }
     for scan in &wanted.scans {
         calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
@@ -185,24 +207,38 @@ pub(super) fn fetch_and_end<'a>(
     calls.extend(commits.then(|| Call::new(COMMIT)));
     let mut answers = connection.round_trip(&calls)?;
     let mut reads = answers.split_off(before).into_iter();
-    let (mut rows, mut postponed) = (Vec::new(), Vec::new());
-    for row in if wanted.keys.is_empty() { Vec::new() } else { reads.next().unwrap_or_default() } {
-        let key = Bytes::copy_from_slice(row.try_get(0)?);
-        match row.try_get::<_, Option<&[u8]>>(1)? {
-            Some(value) => rows.push((key, Bytes::copy_from_slice(value))),
-            None => postponed.push(key),
-        }
-    }
-    let mut pages = Vec::with_capacity(wanted.scans.len());
+    let by_key = if wanted.keys.is_empty() { Vec::new() } else { reads.next().unwrap_or_default() };
+    let mut fetched = Fetched::of_keys(answers, &by_key)?;
     for scan in &wanted.scans {
         let tables = scan.range.tables();
         let found =
             reads.by_ref().take(tables.len()).map(|rows| decode(&rows)).collect::<Result<Vec<_>, _>>()?;
         if !commits || found.iter().all(|rows| scan.long_end(rows).is_none()) {
-            pages.push(read_page(connection, scan, tables, found)?);
+            fetched.pages.push(read_page(connection, scan, tables, found)?);
         }
     }
-    Ok(Fetched { answers, rows, postponed, pages })
+    Ok(fetched)
+}
+
+/// Reads the wanted keys without a transaction: a single statement sees one snapshot anyway. The last of the
+/// [answers](Fetched::answers) is for [`Writing::check`].
+pub(super) fn fetch_keys(
+    connection: &Connection,
+    writing: Writing,
+    wanted: &Wanted,
+) -> Result<Fetched, Failure> {
+    let call =
+        get_call(GET_AND_FIND_BATCH, wanted).with(signed(writing.identity.node.get())).with(writing.batch);
+    let has_no_key = |row: &Row| matches!(row.try_get::<_, Option<&[u8]>>(0), Ok(None));
+    let (batch, by_key): (Vec<Row>, Vec<Row>) = connection.query(call)?.into_iter().partition(has_no_key);
+    Fetched::of_keys(vec![batch], &by_key)
+}
+
+fn get_call<'a>(sql: &'static str, wanted: &'a Wanted) -> Call<'a> {
+    let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
+        wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
+    };
+    Call::new(sql).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES)
 }
 
 /// Reads one page.

@@ -9,6 +9,7 @@ use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
 use crate::concerns::inbox::{AcknowledgeEarlyMessages, InboxAck, check_ids};
 use crate::concerns::messages::number_of;
 use crate::concerns::private::namespace_key;
+use crate::concerns::receipts;
 
 /// An acknowledgement, and the session that it comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +73,7 @@ impl Apply for AcknowledgeAndSettle {
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
         for ack in &self.acks {
             keys.extend(ack.message.keys());
-            keys.push(LEDGERS.of(&ack.message.user));
+            keys.extend([LEDGERS.of(&ack.message.user), receipts::COUNTS.of(&ack.message.user)]);
         }
     }
 

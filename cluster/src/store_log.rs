@@ -65,6 +65,18 @@ pub trait StoreLog: Send + Sync {
     /// [`StoreLogError`].
     async fn write_in_order(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreLogError>;
 
+    /// Combines [`StoreLog::write_in_order`] and [`StoreLog::write_unhurried`].
+    ///
+    /// # Errors
+    /// [`StoreLogError`].
+    async fn write_in_order_unhurried(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, StoreLogError> {
+        self.write_in_order(command, deadline).await
+    }
+
     /// Returns when this replica has applied all entries that were committed when the call began. Later reads are
     /// linearizable. Concurrent calls share one request to the leader.
     ///

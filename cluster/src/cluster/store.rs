@@ -27,6 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// has no effect.
 const IN_ORDER_TIMEOUT: Duration = Duration::from_secs(25);
 
+fn in_order_timeout(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now()).min(IN_ORDER_TIMEOUT)
+}
+
 pub(super) struct ClusterStore {
     pub(super) group: GroupHandle<StoreGroup, StoreMachine>,
     pub(super) routes: GroupHandle<RouteGroup, RouteStateMachine>,
@@ -81,12 +85,15 @@ impl StoreLog for ClusterStore {
     }
 
     async fn write_in_order(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreLogError> {
-        self.propose(
-            Urgency::Now,
-            command,
-            deadline.saturating_duration_since(Instant::now()).min(IN_ORDER_TIMEOUT),
-        )
-        .await
+        self.propose(Urgency::Now, command, in_order_timeout(deadline)).await
+    }
+
+    async fn write_in_order_unhurried(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, StoreLogError> {
+        self.propose(Urgency::Unhurried, command, in_order_timeout(deadline)).await
     }
 
     fn is_behind(&self) -> bool {

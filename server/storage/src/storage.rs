@@ -48,6 +48,19 @@ impl StoreOptions {
         StoreOptions { handled: None, is_durable: true, shares: InboxShares::UNLIMITED };
 }
 
+/// Polls a message's future once, which queues its command.
+fn take_position(
+    storing: impl Future<Output = Result<Vec<OwnerOutcome>, StorageError>> + Send + 'static,
+) -> StoreMessageFuture {
+    // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
+    // the future would yield before the message is queued, and the message would lose its position.
+    let mut storing: StoreMessageFuture = Box::pin(unconstrained(storing));
+    match storing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(kept) => Box::pin(std::future::ready(kept)),
+        Poll::Pending => storing,
+    }
+}
+
 /// The store of a node, independent of the backend.
 #[derive(Clone)]
 pub struct Storage {
@@ -222,7 +235,7 @@ impl Storage {
         message: StoreMessage,
         options: StoreOptions,
     ) -> StoreMessageFuture {
-        if message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.has_version(RECEIPTS_VERSION) {
+        if self.counts_as_receipt(&message) {
             let StoreOptions { handled, is_durable, shares } = options;
             return self.submit_message(StoreReceipt { message, handled, key, shares }.into(), is_durable);
         }
@@ -230,6 +243,20 @@ impl Storage {
             Some(key) => self.store_message_once(key, message, options.shares),
             None => self.store_stream_message(message, options),
         }
+    }
+
+    /// As [`store_receipt`](Self::store_receipt), in the node's [next commit](Self::run_unhurried).
+    pub fn store_receipt_unhurried(&self, message: StoreMessage, options: StoreOptions) -> StoreMessageFuture {
+        if !self.counts_as_receipt(&message) {
+            return self.store_stream_message(message, options);
+        }
+        let (storage, StoreOptions { handled, shares, .. }) = (self.clone(), options);
+        let change = StoreReceipt { message, handled, key: None, shares };
+        take_position(async move { storage.run_unhurried(change).await })
+    }
+
+    fn counts_as_receipt(&self, message: &StoreMessage) -> bool {
+        message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.has_version(RECEIPTS_VERSION)
     }
 
     /// How much of its quotas the inbox of `user` uses.
@@ -255,16 +282,10 @@ impl Storage {
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
         let command = self.wrap(command);
-        // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
-        // the future would yield before the message is queued, and the message would lose its position.
-        let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {
+        take_position(async move {
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
             Vec::<OwnerOutcome>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
-        }));
-        match storing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(kept) => Box::pin(std::future::ready(kept)),
-            Poll::Pending => storing,
-        }
+        })
     }
 
     /// Waits until all earlier messages of `sender` are stored or refused.

@@ -52,7 +52,7 @@ use crate::core::effect::{Effect, Later};
 use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
-use messages::{in_flight, inbox, inbox_acks, turns};
+use messages::{deferred_receipts, in_flight, inbox, inbox_acks, turns};
 use nodes::{account_events, overflow, transit};
 use presence::{broadcast, probes};
 use router::Origin;
@@ -71,6 +71,8 @@ pub struct RoutingState {
     pub permits: in_flight::StorePermits,
     /// Messages that are being stored.
     pub in_flight: Arc<in_flight::InFlight>,
+    /// Decides whether receipts share commits.
+    receipts: deferred_receipts::ReceiptRate,
     /// Acknowledgements of receiving clients that are not stored yet.
     pub acks: inbox_acks::InboxAcks,
     /// Limits the claims of pending messages.

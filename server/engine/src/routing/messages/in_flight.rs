@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use althing_base::runtime::wait;
@@ -43,6 +43,8 @@ struct Sender {
     last_committed: Option<u64>,
     /// Whether a message is being retried: new ones wait for it.
     is_retrying: bool,
+    /// Dropping it starts the commit that a receipt is waiting for.
+    deferral: Option<oneshot::Sender<()>>,
 }
 
 /// Marks one message as in flight until dropped.
@@ -125,11 +127,23 @@ impl InFlight {
 
     /// Waits until [`contains`](Self::contains) is `false`. The caller sets the timeout, if any.
     pub async fn wait_until_clear(&self, sender: Option<&Jid>, receiver: Option<&BareJid>) {
+        if let Some(of) = self.senders.lock().get_mut(&sender.cloned()) {
+            of.deferral = None;
+        }
         wait::until(&self.changed, || !self.contains(sender, receiver)).await;
     }
 }
 
 impl InFlightGuard {
+    /// Returns a channel that closes when another stanza or the session [waits](InFlight::wait_until_clear) for the message.
+    pub(super) fn awaited(&self) -> oneshot::Receiver<()> {
+        let (deferral, awaited) = oneshot::channel();
+        if let Some(of) = self.all.senders.lock().get_mut(&self.sender) {
+            of.deferral = Some(deferral);
+        }
+        awaited
+    }
+
     /// Records that the message is committed.
     pub fn mark_committed(&self) {
         if let Some(of) = self.all.senders.lock().get_mut(&self.sender) {

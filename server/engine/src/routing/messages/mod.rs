@@ -7,8 +7,10 @@
 //! | `stored_messages.rs`, `in_flight.rs` | stores a message, in the order of its sender |
 //! | `notifications.rs` | notifies the sessions of an account of it |
 //! | `waiting_messages.rs`, `inbox.rs` | messages that no session has received |
+//! | `deferred_receipts.rs` | lets receipts and markers share commits |
 //! | `inbox_acks.rs` | removes the messages that a client has received |
 
+pub(super) mod deferred_receipts;
 pub mod in_flight;
 pub mod inbox;
 pub mod inbox_acks;

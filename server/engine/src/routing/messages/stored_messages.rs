@@ -36,6 +36,7 @@ use althing_storage::{
     StoreOutbound,
 };
 
+use super::deferred_receipts;
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, notify_sessions};
 use super::turns::Turn;
@@ -317,6 +318,14 @@ impl PreparedMessage {
             || delivery_rules::is_receipt(self.stanza.element())
     }
 
+    /// Whether this is a client's single receipt. The second one of a burst starts the commit, so a burst is never slowed down.
+    fn can_defer(&self, node: &NodeContext, origin: Origin<'_>) -> bool {
+        matches!(origin, Origin::Client(_))
+            && self.outbox.is_none()
+            && delivery_rules::is_receipt(self.stanza.element())
+            && !node.routing().in_flight.contains(self.stanza.from(), None)
+    }
+
     /// The inbox shares for this sender. The users behind a bridge are rarely in a roster, but the operator has chosen to run it,
     /// so they are not limited as strangers. What they store beyond the strangers' share does not count against contacts.
     fn shares(&self, node: &NodeContext) -> InboxShares {
@@ -360,16 +369,26 @@ impl PreparedMessage {
         let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_) | Origin::AfterTurn(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
         node.routing().in_flight.begin_announcement();
-        let first = self.submit(node, message, StoreOptions { handled, ..options });
+        let is_deferred =
+            options.is_durable && self.can_defer(node, origin) && !node.routing().receipts.admit();
+        let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
+        let options = StoreOptions { handled, ..options };
+        let first = match is_deferred {
+            true => deferred_receipts::submit(&node.storage, message, options, &guard),
+            false => self.submit(node, message, options),
+        };
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
         {
             ack_guard.mark_committed();
         }
-        let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let (own, losses) = (Arc::clone(node), node.lease.losses());
         let task = async move {
             let outcome = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
+            if is_deferred {
+                // Fair queuing must not take the intended wait for a slow store.
+                self.turn = None;
+            }
             if own.lease.losses() != losses {
                 // The sender's session ended with the lease, and the other nodes look for new messages themselves.
                 if let (Err(_), Some(ack_guard)) = (outcome, ack_guard) {

@@ -91,6 +91,15 @@ async fn the_relay_closes_the_connection_of_a_killed_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_relay_closes_the_connection_of_a_paused_owner() {
+    let (cluster, mut phone, _friend) = start().await;
+    cluster.node(OWNER).pause().unwrap();
+    while !matches!(phone.client.event().await.unwrap(), Event::Eof) {}
+    let (_, failed) = phone.reconnect(&cluster.endpoint(RELAY)).await.unwrap();
+    assert!(failed.is("failed", SM), "{failed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_between_relay_and_owner_is_a_lost_connection() {
     let Some(lab) = Lab::inside() else {
         match Lab::missing() {

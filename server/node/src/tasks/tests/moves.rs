@@ -5,8 +5,14 @@ use std::time::Duration;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::Bind;
 use althing_cluster::task::{ClusterTask, DescribeSession};
+use althing_engine::core::rights::Rights;
+use althing_engine::session::handle::ClientConnection;
 use althing_engine::session::handoff::Handoff;
+use althing_engine::session::resume;
+use althing_engine::session::stream_management::{handover, stream_records};
 use althing_proto::jid::FullJid;
+use althing_proto::stream::Framing;
+use althing_proto::stream::management::Count;
 
 use super::support::{Client, Node, cluster, message};
 
@@ -128,4 +134,26 @@ async fn a_drain_does_not_end_a_session_that_is_being_resumed() {
     };
     let (resumed, ()) = tokio::join!(nodes[1].resume("a", &id, 0), draining);
     assert!(resumed.unwrap().0.outbox.is_open());
+}
+
+/// A node that cannot reach a session closes its record. The store then refuses the stream's messages until a move reopens it.
+#[actix_rt::test]
+async fn no_connection_attaches_to_a_stream_with_a_closed_record() {
+    let (_log, nodes) = cluster(1).await;
+    let (node, mut alice) = (&nodes[0].context, nodes[0].bind("a", "r").await);
+    let (id, jid) = (alice.enable(200).await, alice.session.jid.clone());
+    let connection = ClientConnection {
+        address: [127, 0, 0, 1].into(),
+        port: None,
+        framing: Framing::Tcp,
+        is_encrypted: true,
+        device: None,
+        grant: None,
+        rights: Rights::default(),
+    };
+    let (user, claim) = (jid.to_bare(), (id.as_str(), Count(0)));
+    node.records.flush(node).await.unwrap();
+    assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_some());
+    stream_records::close(node, &jid, &handover::hash(&id, &jid)).await.unwrap();
+    assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_none());
 }

@@ -93,7 +93,7 @@ impl Reloader {
         let change = node.config().without_added().changed_to(&wanted).map_err(|findings| {
             let lines = findings.iter().map(|finding| format!("\n  {}: {}", finding.key, finding.what()));
             let lines: String = lines.collect();
-            anyhow::anyhow!("it does not go with what takes a restart:{lines}")
+            anyhow::anyhow!("it conflicts with settings that only change on restart:{lines}")
         })?;
         let config = domains::add_to_reloaded(node, &change.config, stored)?;
         althing_services::acme::check_files(&config)?;
@@ -103,7 +103,7 @@ impl Reloader {
             && !tls.is_valid(althing_base::runtime::clock::now())
         {
             let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
-            bail!("[tls]: the certificate is valid from {from} to {until}, not now");
+            bail!("[tls]: the certificate is only valid from {from} to {until}");
         }
         let stream = stream_config(&config, REGISTRY, tls.is_some(), node.decoy_secret)?;
         let external = component_config(&config)?;

@@ -58,10 +58,10 @@ impl LogFilter {
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// `log.filter` is invalid.
-    #[error("log.filter is no filter: {0}")]
+    #[error("log.filter is not a valid filter: {0}")]
     Filter(String),
     /// Logging is already set up. This is possible only once for each process.
-    #[error("logging is set up already")]
+    #[error("logging is already set up")]
     AlreadySet(#[from] tracing_subscriber::util::TryInitError),
 }
 

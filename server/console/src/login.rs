@@ -72,7 +72,7 @@ pub(crate) async fn log_in(
         Ok(secret)
     };
     let result = timeout(LOGIN_TIMEOUT, Box::pin(begin)).await;
-    let result = result.unwrap_or_else(|_| Err(Error::unavailable("the store does not answer")));
+    let result = result.unwrap_or_else(|_| Err(Error::unavailable("the store is not responding")));
     // Wrong links are not slowed down, so they could fill the log.
     result.inspect_err(|error| match link {
         Some(_) => debug!(peer = %client, reason = error.kind.name(), "console login failed"),
@@ -135,7 +135,7 @@ pub(crate) async fn log_out(visit: &Visit) -> Result<(), Error> {
     let hash = visit.session.hash();
     let removal =
         timeout(STORE_TIMEOUT, visit.node.storage.run(RemoveConsoleLogins { hash: Some(hash) })).await;
-    removal.map_err(|_| Error::unavailable("the store does not answer"))??;
+    removal.map_err(|_| Error::unavailable("the store is not responding"))??;
     visit.console.sessions.note(hash, None);
     Ok(())
 }

@@ -148,7 +148,7 @@ async fn dispatch(
     // In a task, so that a browser that goes away does not end a form between two of its operations.
     let task = (route.handler)(visit.clone()).instrument(info_span!("request", by = %visit.caller.name));
     let answer =
-        tokio::spawn(task).await.unwrap_or_else(|_| Err(Error::unavailable("the request was cut off")));
+        tokio::spawn(task).await.unwrap_or_else(|_| Err(Error::unavailable("the request was interrupted")));
     Ok(show(&visit, section.path, answer))
 }
 

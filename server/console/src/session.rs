@@ -107,7 +107,7 @@ impl KnownSessions {
             }
             _ if known.is_some() => known,
             Ok(Err(error)) => return Err(Error::unavailable(error)),
-            Err(_) => return Err(Error::unavailable("the store does not answer")),
+            Err(_) => return Err(Error::unavailable("the store is not responding")),
         };
         let is_valid = |login: &ConsoleLogin| {
             login.expires > node.now()

@@ -222,7 +222,7 @@ pub fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
         let secret = secret.with_context(key)?.map_or_else(String::new, |secret| secret.expose().to_owned());
         anyhow::ensure!(
             secret.chars().count() >= LEAST_SECRET,
-            "{}: its secret can be guessed: at least {LEAST_SECRET} characters, drawn at random",
+            "{}: its secret can be guessed: use at least {LEAST_SECRET} random characters",
             key()
         );
         Ok((domain, Secret::new(secret)))

@@ -57,7 +57,7 @@ impl Module for Multicast {
             // R10: an older server multiplied IQs too. An IQ never contains addresses (§3), because a request has only
             // one answer.
             Kind::Iq(_) => {
-                return refuse(packet, StanzaCondition::BadRequest, "an iq has no addresses");
+                return refuse(packet, StanzaCondition::BadRequest, "an iq cannot be multicast");
             }
             Kind::Message(MessageType::Error) => return Outcome::Pass,
             Kind::Message(_) | Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {}
@@ -75,7 +75,7 @@ impl Module for Multicast {
             return refuse(
                 packet,
                 StanzaCondition::Forbidden,
-                "users of other servers send one stanza to each receiver",
+                "remote users must send a separate stanza to each recipient",
             );
         }
         let local = stanza.from().is_some_and(|from| from.node().is_some() && is_here(from, view));
@@ -120,27 +120,30 @@ fn targets(addresses: &Element, most: usize) -> Result<Vec<Target>, StanzaError>
             let text = format!("more than {most} addresses");
             return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
         }
-        let kind = address.attr("type").ok_or_else(|| bad("an address has a type"))?;
+        let kind = address.attr("type").ok_or_else(|| bad("an address must have a type"))?;
         let jid = address.attr("jid");
         match (jid, address.attr("uri")) {
-            (Some(_), Some(_)) => return Err(bad("an address has a jid or a uri, not both")),
+            (Some(_), Some(_)) => return Err(bad("an address may have a jid or a uri, not both")),
             // §4.2: URIs are optional, and this server cannot deliver to them.
             (None, Some(_)) => {
-                return Err(StanzaError::new(StanzaCondition::JidMalformed, "no uri is understood"));
+                return Err(StanzaError::new(
+                    StanzaCondition::JidMalformed,
+                    "uri addresses are not supported",
+                ));
             }
             _ => {}
         }
         let jid = jid
             .map(jid::parse)
             .transpose()
-            .map_err(|_| StanzaError::new(StanzaCondition::JidMalformed, "the jid of an address is none"))?;
+            .map_err(|_| StanzaError::new(StanzaCondition::JidMalformed, "an address has an invalid jid"))?;
         let list = match kind {
             "to" | "cc" => &mut open,
             "bcc" => &mut blind,
             // Other types, such as `replyto`, are information for the receivers.
             _ => continue,
         };
-        let jid = jid.ok_or_else(|| bad("an address to deliver to has a jid"))?;
+        let jid = jid.ok_or_else(|| bad("a delivery address must have a jid"))?;
         if address.attr("delivered") != Some("true") {
             list.push((jid, address));
         }
@@ -198,7 +201,7 @@ fn deliver(packet: &Packet, targets: Vec<Target>, view: &View<'_>) -> Outcome {
             return refuse(
                 packet,
                 StanzaCondition::ResourceConstraint,
-                "too many have got directed presence",
+                "directed presence was sent to too many recipients",
             );
         }
         let changes = targets.iter().map(|target| target.jid.clone());

@@ -120,10 +120,12 @@ impl BatchRequest {
         if query.is_ns(START) {
             let page = match query.get_child("pagesize", START) {
                 None => PAGE,
-                Some(size) => size.text().trim().parse().map_err(|_| bad("a page size is a number"))?,
+                Some(size) => {
+                    size.text().trim().parse().map_err(|_| bad("the page size must be a number"))?
+                }
             };
             return if page == 0 {
-                Err(bad("a page has messages"))
+                Err(bad("the page size must be at least 1"))
             } else {
                 Ok(BatchRequest::Start(page.min(MOST)))
             };

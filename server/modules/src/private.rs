@@ -65,10 +65,10 @@ fn namespace(query: &Element, get: bool) -> Result<String, StanzaError> {
     };
     let namespace = first.ns();
     if get && children.next().is_some() {
-        return Err(StanzaError::new(StanzaCondition::BadRequest, "a get is for one element"));
+        return Err(StanzaError::new(StanzaCondition::BadRequest, "a get must request exactly one element"));
     }
     if children.any(|child| !child.is_ns(&namespace)) {
-        return Err(StanzaError::new(StanzaCondition::NotAcceptable, "a set is for one namespace"));
+        return Err(StanzaError::new(StanzaCondition::NotAcceptable, "a set must use a single namespace"));
     }
     let reserved = namespace.starts_with("jabber:")
         || namespace.starts_with("http://jabber.org/")

@@ -38,12 +38,7 @@ pub(super) struct Receipts;
 
 impl Module for Receipts {
     fn spec(&self) -> Spec {
-        Spec {
-            name: "receipts",
-            document: RECEIPTS,
-            version: "",
-            title: "Receipts of clients for each message",
-        }
+        Spec { name: "receipts", document: RECEIPTS, version: "", title: "Per-message client receipts" }
     }
 
     fn interests(&self) -> &'static [Interest] {

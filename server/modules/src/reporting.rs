@@ -247,7 +247,7 @@ fn message(report: &Report, from: &BareJid, reader: &BareJid) -> Stanza {
         .build();
     let item = Element::builder("item", ns::BLOCKING).set(name!("jid"), &report.about).append(payload);
     let message = Element::builder("message", ns::CLIENT)
-        .append(Element::builder("subject", ns::CLIENT).append("Report of abuse"))
+        .append(Element::builder("subject", ns::CLIENT).append("Abuse report"))
         .append(Element::builder("body", ns::CLIENT).append(words))
         .append(item)
         .build();

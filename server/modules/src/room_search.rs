@@ -177,7 +177,7 @@ impl Dialect {
                 ErrorType::Modify,
                 StanzaCondition::FeatureNotImplemented,
                 detail,
-                "no such order",
+                "unknown sort order",
             ));
         }
         // The example of §4.2.1 has `sinaddr`, and the table of §6.1 `sinaddress`.
@@ -260,7 +260,7 @@ impl Search {
             }
             // §4.2.2.3.
             (false, false) if terms.is_empty() || text.len() > MAX_TERMS_BYTES => {
-                let text = format!("search for words of up to {MAX_TERMS_BYTES} bytes together");
+                let text = format!("search terms may have at most {MAX_TERMS_BYTES} bytes in total");
                 return Err(refuse(ErrorType::Modify, "invalid-search-terms", &text));
             }
             // §4.2.2.7. In the older namespace, this asks for all rooms.
@@ -273,7 +273,7 @@ impl Search {
         if page.before.is_some() || page.index.is_some() {
             return Err(StanzaError::new(
                 StanzaCondition::FeatureNotImplemented,
-                "pages only follow each other",
+                "only sequential paging is supported",
             ));
         }
         let after = page.after.map(|after| Position::parse(&after).ok_or(StanzaCondition::ItemNotFound));
@@ -286,7 +286,7 @@ impl Search {
             in_name: is_on("sinname"),
             in_description: is_on("sindescription"),
             in_address: is_on("sinaddr") && is_on("sinaddress"),
-            min_occupants: min_occupants.map_err(|_| bad_request("min_users is no number"))?,
+            min_occupants: min_occupants.map_err(|_| bad_request("min_users is not a number"))?,
             is_by_address: answers.get("key") == Some(dialect.by_address),
             after: after.transpose()?,
             max: if wants_rooms {

@@ -188,7 +188,10 @@ fn query_element(items: &[RosterItem], version: &str) -> Element {
 fn set(packet: &Packet, owner: &BareJid, contact: BareJid, change: RosterChange, view: &View<'_>) -> Outcome {
     if contact == *owner {
         // Not forbidden by the RFC, but a subscription to oneself has no meaning (§3.1.1).
-        return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, "one's own address"));
+        return Outcome::refuse(
+            packet,
+            StanzaError::new(StanzaCondition::NotAllowed, "you cannot be your own contact"),
+        );
     }
     let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
     Outcome::later(async move {
@@ -231,7 +234,7 @@ pub fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
     let mut items = query.children().filter(|child| child.is("item", ns::ROSTER));
     let (Some(item), None) = (items.next(), items.next()) else {
-        return Err(bad("a roster set has exactly one <item/>"));
+        return Err(bad("a roster set must have exactly one <item/>"));
     };
     let jid = item.attr("jid").ok_or_else(|| bad("the <item/> has no 'jid'"))?;
     let jid = jid::parse(jid)
@@ -249,7 +252,7 @@ pub fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError
         return Err(bad("a group is given twice"));
     }
     if is_too_long(name.as_ref(), &groups) {
-        let text = format!("a contact's name and groups have at most {MAX_ITEM_TEXT_BYTES} bytes");
+        let text = format!("a contact's name and groups may have at most {MAX_ITEM_TEXT_BYTES} bytes");
         return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
     }
     Ok((contact, RosterChange::Set { name, groups }))

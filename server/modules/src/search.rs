@@ -102,7 +102,7 @@ impl Module for Search {
         let settings = &view.node.config().search;
         let rate = Rate::per_hour(settings.per_hour, settings.burst);
         if !view.node.state::<Searches>().0.admit(from.to_bare(), rate) {
-            let text = "too many searches: wait";
+            let text = "too many searches: try again later";
             return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
         }
         find(packet, to.domain().as_str().to_owned(), wanted, view.node)
@@ -138,11 +138,11 @@ struct SearchRequest {
 enum RequestError {
     #[error(transparent)]
     Form(#[from] FormError),
-    #[error("a form is submitted")]
+    #[error("the form must be of type submit")]
     NotSubmitted,
-    #[error("{field}: an asterisk alone finds nobody")]
+    #[error("{field}: cannot search for an asterisk alone")]
     OnlyAsterisk { field: &'static str },
-    #[error("nothing is searched for")]
+    #[error("the search is empty")]
     Empty,
 }
 

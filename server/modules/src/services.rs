@@ -217,10 +217,10 @@ impl Known {
         let mut named = Vec::new();
         for service in asked.children().filter(|child| child.is("service", ns::EXTERNAL_SERVICES)) {
             let (Some(host), Some(kind)) = (service.attr("host"), service.attr("type")) else {
-                return Err(bad("a service has host and type"));
+                return Err(bad("a service must have a host and a type"));
             };
             let port = service.attr("port").map(str::parse::<u16>).transpose();
-            named.push((host, kind, port.map_err(|_| bad("a port is a number"))?));
+            named.push((host, kind, port.map_err(|_| bad("the port must be a number"))?));
         }
         if named.is_empty() {
             return Err(bad("no service is named"));
@@ -235,7 +235,10 @@ impl Known {
         };
         let mut found = self.services.iter().filter(is_named).filter(|service| !service.is_open()).peekable();
         if found.peek().is_none() {
-            return Err(StanzaError::new(StanzaCondition::ItemNotFound, "no credentials are known of it"));
+            return Err(StanzaError::new(
+                StanzaCondition::ItemNotFound,
+                "there are no credentials for this service",
+            ));
         }
         let found = found.map(|service| service.element(asker, now, self.valid));
         Ok(Element::builder("credentials", ns::EXTERNAL_SERVICES).append_all(found).build())

@@ -20,7 +20,7 @@ impl Module for StanzaId {
             name: "stanza_id",
             document: "XEP-0359",
             version: "0.7.0",
-            title: "Unique and Stable Stanza IDs: forged ones are taken out",
+            title: "Unique and Stable Stanza IDs: forged ones are removed",
         }
     }
 

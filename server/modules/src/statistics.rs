@@ -180,7 +180,7 @@ fn list_all(call: Call, _: Answers) -> NextStep {
         let step = Step::done_with(table);
         Ok(match figures.silent {
             0 => step,
-            silent => step.note(NoteKind::Warn, format!("{silent} nodes have not answered")),
+            silent => step.note(NoteKind::Warn, format!("{silent} nodes did not respond")),
         })
     })
 }

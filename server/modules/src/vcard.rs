@@ -87,7 +87,7 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
     writer::write_element(vcard, ns::CLIENT, &mut content);
     let limit = view.node.config().limits.vcard_bytes;
     if content.len() > limit {
-        let text = format!("a vCard has at most {limit} bytes, this one has {}", content.len());
+        let text = format!("a vCard may have at most {limit} bytes, this one has {}", content.len());
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
     }
     let request = Request::new(packet, owner, view);

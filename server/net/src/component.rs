@@ -383,7 +383,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
 }
 
 fn invalid_from() -> StreamError {
-    StreamError::new(StreamCondition::InvalidFrom, "the 'from' attribute is not of the component's domain")
+    StreamError::new(StreamCondition::InvalidFrom, "the 'from' attribute is not in the component's domain")
 }
 
 /// The writing side of an attached connection.
@@ -455,7 +455,7 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
         if error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none() {
             self.node.metrics.slow_consumer();
             warn!(jid = %self.handle.jid, "component takes nothing: its connection is closed");
-            let text = "the component reads too slowly: limits.outbox_stall_s";
+            let text = "the component is reading too slowly: limits.outbox_stall_s";
             return Ending::Error(StreamError::new(StreamCondition::PolicyViolation, text));
         }
         debug!(jid = %self.handle.jid, %error, "connection lost");
@@ -496,7 +496,7 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
             }
             // RFC 6120 §4.9.3.16: the secret with which the component has authenticated is revoked.
             Some(Changed::Secret) => {
-                StreamError::new(StreamCondition::Reset, "the component has another secret now")
+                StreamError::new(StreamCondition::Reset, "the component's secret has changed")
             }
         };
         Err(Ending::Error(error))

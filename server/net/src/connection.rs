@@ -357,7 +357,7 @@ impl Connection {
                 () = sleep(time_limit) => self.machine.handle(Input::Timer, self.node.now(), &mut actions),
                 () = self.node.lease.lost() => {
                     // At once, so that the client tries another node.
-                    let text = "this server has lost the other servers of its cluster: try another";
+                    let text = "this node has lost contact with its cluster: try another node";
                     let error = StreamError::new(StreamCondition::SystemShutdown, text);
                     self.machine.handle(Input::Fail(error), self.node.now(), &mut actions);
                 }

@@ -121,7 +121,7 @@ impl Node {
         if config.storage.backend != Backend::Memory {
             let dir = &config.node.data_dir;
             create_private(dir)
-                .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
+                .with_context(|| format!("node.data_dir: {} cannot be created", dir.display()))?;
         }
         rejoin::discard_if_marked(&config)?;
         recovery::prepare(&config)?;
@@ -339,7 +339,7 @@ impl Node {
         }
         // Last: until here, `/readyz` explains why the node accepts no clients.
         self.http.stop().await;
-        self.context.storage.close().await.context("the store could not be closed in order")?;
+        self.context.storage.close().await.context("the store could not be closed cleanly")?;
         info!("node has stopped");
         Ok(())
     }
@@ -402,7 +402,7 @@ fn start_database(
         Some(problem) => Err(problem),
         // The start has not waited for it if the database was away.
         None if node.upgrade().is_some_and(|node| node.stream_secret.get().is_none()) => {
-            Err("the secret of message ids is not read yet".to_owned())
+            Err("the message id secret has not been loaded yet".to_owned())
         }
         None => Ok(()),
     });
@@ -421,7 +421,7 @@ fn start_domains(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGr
     health.add_condition("domains", move || match node.upgrade() {
         // Without a lease, another condition names the cause.
         Some(node) if node.lease.holds() && !domains::are_known(&node) => {
-            Err("the added domains are not read yet".to_owned())
+            Err("the added domains have not been loaded yet".to_owned())
         }
         _ => Ok(()),
     });

@@ -51,7 +51,7 @@ impl CoreServices {
             let mut fresh = [0; 16];
             anyhow::ensure!(
                 SystemRandom::new().fill(&mut fresh).is_ok(),
-                "the system has no randomness to give"
+                "the system's random number generator failed"
             );
             let fresh = ClusterId(u128::from_be_bytes(fresh));
             let part = ClusterPart::start(config, node, fresh, registry).await?;

@@ -176,7 +176,7 @@ pub fn add_to_reloaded(
     let (config, refused) = reloaded.with_added(stored);
     match refused.iter().find(|refused| node.config().host(&refused.domain).is_some()) {
         Some(RefusedDomain { domain, error }) => {
-            bail!("it does not go with the added domain {domain}: {error}")
+            bail!("it conflicts with the added domain {domain}: {error}")
         }
         None => Ok(config.with_stored_isolation(node.config().stored_isolation().to_vec())),
     }

@@ -124,7 +124,7 @@ impl Health {
     #[must_use]
     pub fn liveness(&self) -> Vec<Check> {
         let age = (self.now)().since(Timestamp::from_millis(self.last_tick.load(Ordering::Acquire)));
-        let why = format!("the runtime has not moved for {} s", age.as_secs());
+        let why = format!("the runtime has been stalled for {} s", age.as_secs());
         vec![Check::new("runtime", age < STUCK_AFTER, &why), self.fatal_check()]
     }
 
@@ -133,11 +133,15 @@ impl Health {
     pub fn readiness(&self) -> Vec<Check> {
         let until = Timestamp::from_millis(self.certificate_until.load(Ordering::Acquire));
         let mut checks = self.startup();
-        checks.push(Check::new("listening", self.listening.load(Ordering::Acquire), "no client is accepted"));
+        checks.push(Check::new(
+            "listening",
+            self.listening.load(Ordering::Acquire),
+            "clients are not being accepted",
+        ));
         checks.push(Check::new(
             "not_draining",
             !self.draining.load(Ordering::Acquire),
-            "the node is going down",
+            "the node is shutting down",
         ));
         let expired = format!("expired at {}", until.to_xep0082());
         checks.push(Check::new("certificate", (self.now)() <= until, &expired));

@@ -57,7 +57,8 @@ impl Identity {
             Ok(bytes) => match <[u8; BYTES]>::try_from(bytes) {
                 Ok(bytes) => Ok(Identity::from_bytes(&bytes)),
                 Err(bytes) => bail!(
-                    "{}: {} bytes where an identity has {BYTES}: restore the file, or move it away for a new one",
+                    "{}: {} bytes, but an identity has {BYTES}: restore the file, or move it away to \
+                     generate a new one",
                     path.display(),
                     bytes.len()
                 ),
@@ -91,7 +92,7 @@ impl Identity {
 
 fn random() -> anyhow::Result<[u8; BYTES]> {
     let mut bytes = [0; BYTES];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system has no randomness to give");
+    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
     Ok(bytes)
 }
 

@@ -83,8 +83,8 @@ impl AccountAccess {
         let source = match AdminClient::connect(&config.node.data_dir).await? {
             Some(client) => AccountSource::Node(client),
             None if config.cluster.enabled => bail!(
-                "{} does not run, and its accounts are the cluster's: start it, or give the configuration of a \
-                 node that runs on this machine",
+                "{} is not running, and its accounts are stored in the cluster: start it, or use the \
+                 configuration of a node that is running on this machine",
                 config.node.name
             ),
             None => AccountSource::Store(Box::new(Accounts::open(config).await?)),
@@ -211,7 +211,7 @@ impl AccountAccess {
                 return Ok(());
             }
             after = users.into_iter().next_back();
-            ensure!(after.is_some(), "the node says that more follows nothing");
+            ensure!(after.is_some(), "the node reported more results after an empty page");
         }
     }
 
@@ -290,7 +290,7 @@ mod tests {
         config.cluster.enabled = true;
         actix_rt::System::new().block_on(async {
             let error = AccountAccess::by(&config).await.err().unwrap().to_string();
-            assert!(error.contains("node-0 does not run"), "{error}");
+            assert!(error.contains("node-0 is not running"), "{error}");
         });
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -47,21 +47,22 @@ impl Accounts {
                 return Ok((Storage::open_embedded(dir, options)?, None));
             };
             create_private(dir)
-                .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
+                .with_context(|| format!("node.data_dir: {} cannot be created", dir.display()))?;
             let node = NodeId::new(Identity::load_or_create(config)?.node_id);
             let database = Database::of_single(config, postgres, node)?;
             Ok((Storage::postgres(database.engine(), None), Some(database)))
         });
         let (storage, database) = opened.map_err(|error| match error.downcast_ref::<StorageError>() {
             Some(StorageError::Locked { .. }) => error.context(
-                "a running node has the store open, but does not answer on its admin socket; stop it first",
+                "a running node has the store open, but is not responding on its admin socket; stop it first",
             ),
             _ => error,
         })?;
         if let Some(database) = &database {
             let connected = Box::pin(database.connect_single()).await;
-            connected
-                .with_context(|| format!("the node does not run, and {} cannot be used", database.name()))?;
+            connected.with_context(|| {
+                format!("the node is not running, and {} cannot be used", database.name())
+            })?;
         }
         let (stored, isolated) = althing_services::domains::read(&storage).await?;
         let config = config.with_added(&stored).0.with_stored_isolation(isolated);

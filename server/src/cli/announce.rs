@@ -51,8 +51,8 @@ pub(super) async fn announce(args: AnnounceArgs) -> anyhow::Result<()> {
     })?;
     match reached.unanswered {
         0 => Ok(()),
-        1 => bail!("one node does not answer: its users may not have the message"),
-        nodes => bail!("{nodes} nodes do not answer: their users may not have the message"),
+        1 => bail!("one node did not respond: its users may not have received the message"),
+        nodes => bail!("{nodes} nodes did not respond: their users may not have received the message"),
     }
 }
 

@@ -91,7 +91,7 @@ async fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::R
 fn note_unanswered(nodes: usize) {
     if nodes > 0 {
         note(format_args!(
-            "{nodes} nodes have not answered; they apply the change when they next read the bans"
+            "{nodes} nodes did not respond; they will apply the change when they next read the bans"
         ));
     }
 }

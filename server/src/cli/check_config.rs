@@ -91,7 +91,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     if let Some(context) = TlsContext::of(&config, std::sync::Arc::default())? {
         if !context.is_valid(althing_base::runtime::clock::now()) {
             anyhow::bail!(
-                "the certificate is valid from {} to {}, not now",
+                "the certificate is only valid from {} to {}",
                 context.not_before.to_xep0082(),
                 context.not_after.to_xep0082()
             );

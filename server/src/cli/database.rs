@@ -39,7 +39,7 @@ pub(super) async fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     };
     drop(progress);
     Ok(print_line(match changed {
-        true => "the database is taken over: the nodes begin to serve",
-        false => "the database belongs to this server already",
+        true => "the database was taken over: the nodes will start serving",
+        false => "the database already belongs to this server",
     })?)
 }

@@ -44,7 +44,7 @@ pub(super) struct RevokeArgs {
 }
 
 fn device_id(text: &str) -> anyhow::Result<DeviceId> {
-    DeviceId::parse(text).context("an id has 16 hexadecimal digits; `althing user devices` shows it")
+    DeviceId::parse(text).context("an id must have 16 hexadecimal digits; `althing user devices` shows it")
 }
 
 /// The output of `user revoke --json`.
@@ -78,7 +78,7 @@ pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow:
         note(format_args!("{jid} also has {sessions} without a token: `althing session list {jid}`"));
     }
     if list.unanswered > 0 {
-        note(format_args!("the nodes of {} do not answer: they may belong to devices", list.unanswered));
+        note(format_args!("the nodes of {} did not respond: they may belong to devices", list.unanswered));
     }
     Ok(())
 }
@@ -97,7 +97,8 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     };
     ensure!(
         unanswered == 0,
-        "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions do not answer; repeat the command"
+        "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions did not respond; repeat the \
+         command"
     );
     ensure!(
         args.all || devices > 0 || sessions > 0,

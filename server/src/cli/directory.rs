@@ -89,12 +89,14 @@ async fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
         has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
         print_next(if args.format.json { serde_json::to_string(&directory)? } else { describe(&directory) })?;
     }
-    ensure!(!has_failed, "the last round has failed");
+    ensure!(!has_failed, "the last synchronization failed");
     Ok(())
 }
 
 fn describe(Directory { domain, admins, last_round, last_success }: &Directory) -> String {
-    let Some(round) = last_round else { return format!("{domain}: the first round has not ended yet") };
+    let Some(round) = last_round else {
+        return format!("{domain}: the first synchronization has not finished yet");
+    };
     let DirectoryRound { users, joined, left, profiles, memberships, skipped, .. } = round;
     let mut lines = vec![
         format!("{domain}: {users} users at {}", round.ended.0.to_xep0082()),

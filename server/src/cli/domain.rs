@@ -120,11 +120,12 @@ async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
     }
     let change = settings.node_options.connect().await?.run::<PutDomain>(input).await?;
     let name = &change.domain.domain;
-    ensure!(change.created || !is_new, "{name} is added already; `althing domain change` changes it");
+    ensure!(change.created || !is_new, "{name} has already been added; `althing domain change` changes it");
     note_unanswered(change.unanswered);
     if !change.domain.has_certificate {
         note(format!(
-            "no certificate is for {name}, so clients will refuse it: add one to tls.certificates, and reload"
+            "no certificate covers {name}, so clients will refuse it: add one to tls.certificates, and \
+             reload"
         ));
     }
     if is_new {
@@ -161,7 +162,7 @@ async fn remove(
 
 fn note_unanswered(nodes: usize) {
     if nodes > 0 {
-        note(format!("{nodes} nodes have not answered; they read the change from the store"));
+        note(format!("{nodes} nodes did not respond; they will read the change from the store"));
     }
 }
 

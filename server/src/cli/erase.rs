@@ -56,7 +56,7 @@ struct MessageArgs {
 
 impl MessageArgs {
     fn print(&self, result: Changed) -> anyhow::Result<()> {
-        let text = if result.changed { "removed" } else { "was removed before" };
+        let text = if result.changed { "removed" } else { "was already removed" };
         self.format.print(&result, || format!("{}: {text}", self.id))
     }
 }
@@ -67,7 +67,7 @@ pub(super) async fn erase(EraseArgs { jid, node_options, format }: &EraseArgs) -
     loop {
         let step = node.run::<EraseUser>(json!({ "user": jid, "after": all.next })).await;
         let step =
-            step.with_context(|| format!("{jid} is not erased completely; the command can be repeated"))?;
+            step.with_context(|| format!("{jid} was not completely erased; the command can be repeated"))?;
         all = UserErasure {
             messages: all.messages + step.messages,
             room_messages: all.room_messages + step.room_messages,

@@ -98,7 +98,7 @@ impl TestArgs {
                 .append(Element::builder("x", ns::DIRECT_INVITATION).set(name!("reason"), &self.text)),
             Kind::Subscription => stanza("presence", "subscribe").append(text("status")),
         };
-        let stanza = Stanza::parse(element.build()).ok().context("this is no stanza")?;
+        let stanza = Stanza::parse(element.build()).ok().context("this is not a stanza")?;
         Ok(stanza.with_from(self.from.clone()).with_to(self.to.clone()))
     }
 }

@@ -124,7 +124,7 @@ async fn delete(args: GroupArgs) -> anyhow::Result<()> {
         != (GroupAnswer::Done { changed: true })
     {
         let before = std::mem::replace(&mut left, members(&mut node, group).await?.len());
-        ensure!(left < before, "the group is not deleted, because it still has members; repeat the command");
+        ensure!(left < before, "the group was not deleted, because it still has members; repeat the command");
         progress.report(|| format!("{left} members are left"));
     }
     drop(progress);

@@ -65,7 +65,7 @@ use console::{OutputClosed, print_line};
 const DEFAULT_CONFIG: &str = "/etc/althing/althing.toml";
 
 /// The error if the node's answer belongs to another request.
-const OTHER_ANSWER: &str = "the node answers something else than was asked";
+const OTHER_ANSWER: &str = "the node's response does not match the request";
 
 /// Runs and administers Althing, a clustered XMPP server.
 #[derive(Debug, Parser)]
@@ -233,7 +233,7 @@ impl NodeOptions {
         };
         AdminClient::connect_to(&path)
             .await?
-            .with_context(|| format!("nobody answers on {}: the node does not run", path.display()))
+            .with_context(|| format!("nothing is listening on {}: the node is not running", path.display()))
     }
 }
 

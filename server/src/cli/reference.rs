@@ -60,7 +60,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("RFC 4511", "LDAP, as a client that checks passwords", "server/engine/src/auth/sources/ldap.rs"),
     ("RFC 7519", "JSON Web Tokens in place of passwords", "server/engine/src/auth/sources/jwt.rs"),
     ("RFC 7628", "SASL OAUTHBEARER, with JSON Web Tokens", "proto/src/sasl/oauth.rs"),
-    ("RFC 4505", "SASL ANONYMOUS, as XEP-0175 has it; off by default", "server/engine/src/auth/anonymous.rs"),
+    ("RFC 4505", "SASL ANONYMOUS, as in XEP-0175; off by default", "server/engine/src/auth/anonymous.rs"),
     (
         "XEP-0060",
         "Publish-Subscribe: the service of each domain, and the nodes of accounts",
@@ -69,7 +69,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/modules/src/invitations/subscription.rs"),
     ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/modules/src/invitations/registration.rs"),
     ("XEP-0227", "Portable Import/Export Format", "server/src/cli/moving"),
-    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/services/src/acme"),
+    ("RFC 8555", "ACME, with the HTTP-01 challenge", "server/services/src/acme"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/base/src/tls/mod.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),
@@ -108,12 +108,12 @@ const CORE: &[(&str, &str, &str)] = &[
     ),
     (
         "XEP-0106",
-        "JID Escaping: in registration and search; else a client's affair",
+        "JID Escaping: in registration and search; otherwise up to clients",
         "proto/src/jid/escaping.rs",
     ),
     ("XEP-0126", "Invisibility, by privacy lists", "server/engine/src/session/state/privacy.rs"),
     ("XEP-0128", "Service Discovery Extensions, of the server", "proto/src/disco.rs"),
-    ("XEP-0172", "User Nickname: passes untouched", "tests/wire/nickname.wire"),
+    ("XEP-0172", "User Nickname: passed through unchanged", "tests/wire/nickname.wire"),
     (
         "XEP-0203",
         "Delayed Delivery, by the server alone for its own domain",
@@ -122,7 +122,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("XEP-0334", "Message Processing Hints", "server/base/src/rules/delivery_rules.rs"),
     (
         "XEP-0368",
-        "Direct TLS for clients and servers; the own SRV records are the operator's",
+        "Direct TLS for clients and servers; the operator publishes the SRV records",
         "server/base/src/tls/mod.rs",
     ),
     ("XEP-0386", "Bind 2; offline messages are still delivered", "proto/src/stream/bind2.rs"),

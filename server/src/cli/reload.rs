@@ -29,7 +29,8 @@ pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
 /// The text of `check-config` and `reload` about domains that the certificate does not cover.
 pub(super) fn uncovered_text(domains: &[String]) -> String {
     format!(
-        "tls.certificate is not for {}: clients there will refuse it; get one that names all of xmpp.domains",
+        "tls.certificate does not cover {}: clients there will refuse it; get one that names all of \
+         xmpp.domains",
         domains.join(", ")
     )
 }
@@ -37,7 +38,7 @@ pub(super) fn uncovered_text(domains: &[String]) -> String {
 fn text(report: &ReloadReport) -> String {
     let mut out = match report.changed.as_slice() {
         [] => "no key has changed\n".to_owned(),
-        keys => format!("in force now: {}\n", keys.join(", ")),
+        keys => format!("now in effect: {}\n", keys.join(", ")),
     };
     if let Some(until) = &report.certificate_until {
         out += &format!("certificate read: valid until {until}\n");
@@ -49,7 +50,7 @@ fn text(report: &ReloadReport) -> String {
         out += &format!("warning: {warning}\n");
     }
     if !report.restart.is_empty() {
-        out += &format!("changed, but only a restart brings it: {}\n", report.restart.join(", "));
+        out += &format!("changed, but requires a restart: {}\n", report.restart.join(", "));
     }
     out
 }

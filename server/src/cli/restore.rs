@@ -69,8 +69,8 @@ fn restore_from(mut file: impl Read + Seek, args: &RestoreArgs) -> anyhow::Resul
     file.rewind()?;
     actix_rt::System::new().block_on(async {
         let mut node = args.node_options.connect().await?;
-        take_in(&mut node, file, totals, args).await.context("the backup is not restored")?;
-        note("restored: the server serves");
+        take_in(&mut node, file, totals, args).await.context("the backup was not restored")?;
+        note("restored: the server is ready");
         if args.format.json {
             args.format.print(&Checked { head: &head, totals }, String::new)?;
         }
@@ -135,7 +135,8 @@ fn spool(
     loop {
         ensure!(
             free()? >= SPARE + STEP,
-            "it waits beside the node's data until it was checked, and there is not enough space for that: give it as a file"
+            "it is buffered in the node's data directory until it has been verified, and there is not enough \
+             space for that: pass it as a file"
         );
         match io::copy(&mut from.by_ref().take(STEP), to)? {
             0 => return Ok(()),

@@ -45,7 +45,7 @@ pub(super) fn run(args: &RunArgs) -> anyhow::Result<()> {
     if service.is_some() {
         info!("the node runs as the user althing, who owns the data directory");
     }
-    end_at_second_interrupt().context("signals cannot be caught")?;
+    end_at_second_interrupt().context("cannot install signal handlers")?;
     if let Err(error) = descriptors::raise_limit() {
         warn!(%error, "the limit of open files cannot be raised");
     }
@@ -85,8 +85,8 @@ fn warn_of_settings(config: &Config, file: &Path) {
 
 async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow::Result<()> {
     // Caught before the start, so that a signal during the start also stops the node in order.
-    let mut signals = EndSignals::catch().context("signals cannot be caught")?;
-    let mut hang_ups = hang_ups().context("signals cannot be caught")?;
+    let mut signals = EndSignals::catch().context("cannot install signal handlers")?;
+    let mut hang_ups = hang_ups().context("cannot install signal handlers")?;
     let parent = async {
         if exit_with_parent {
             let _ = parent_gone().await;
@@ -108,13 +108,13 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
         std::future::pending::<()>().await;
     };
     let reason = tokio::select! {
-        () = reload => "no signals come any more",
+        () = reload => "the signal handler has stopped",
         () = node.drain_on_request() => "the node is drained",
         marked = node.must_rejoin() => {
-            let cure = "this node was removed from its cluster: start it again, and it joins as a new member";
+            let cure = "this node was removed from its cluster: start it again to join as a new member";
             return marked.and_then(|()| start_again().context(cure));
         }
-        () = node.must_recover() => return start_again().context("start this node again, and it recovers its cluster"),
+        () = node.must_recover() => return start_again().context("start this node again to recover its cluster"),
         signal = signals.next() => signal,
         () = parent => "the parent process has ended it",
         why = node.failed() => {

@@ -50,13 +50,17 @@ fn row(link: &Link) -> Vec<String> {
 fn text(report: &ServersReport) -> String {
     let head = ["SERVER", "OWN DOMAIN", "INCOMING", "STORED", "IN MEMORY", "NODE", "OUTGOING"];
     let links = match report.links.is_empty() {
-        true => "No stream is open, and nothing waits.".to_owned(),
+        true => "No streams are open, and nothing is queued.".to_owned(),
         false => table(&head, report.links.iter().map(row)),
     };
     match report.silent_nodes.is_empty() {
         true => links,
         false => {
-            format!("{}\nThese nodes do not answer: {}", links.trim_end(), report.silent_nodes.join(", "))
+            format!(
+                "{}\nThese nodes are not responding: {}",
+                links.trim_end(),
+                report.silent_nodes.join(", ")
+            )
         }
     }
 }

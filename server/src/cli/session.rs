@@ -79,13 +79,13 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
             break;
         }
         after = sessions.into_iter().next_back().map(|session| session.jid);
-        ensure!(after.is_some(), "the node says that more follows nothing");
+        ensure!(after.is_some(), "the node reported more results after an empty page");
     }
     all_silent.sort_unstable();
     all_silent.dedup();
     for member in all_silent {
         note(format_args!(
-            "{member} has not described its sessions: it does not answer, or runs an older release"
+            "{member} has not reported its sessions: it is not responding, or runs an older release"
         ));
     }
     Ok(())
@@ -127,7 +127,7 @@ async fn kick(args: KickArgs) -> anyhow::Result<()> {
     };
     if ended.unanswered > 0 {
         bail!(
-            "{jid}: {} sessions ended, but the nodes of {} do not answer: these may have ended too",
+            "{jid}: {} sessions ended, but the nodes of {} did not respond: these may have ended too",
             ended.sessions,
             ended.unanswered
         );

@@ -50,7 +50,7 @@ fn top_text(report: &TopAccountsReport) -> String {
         ]
     });
     let rows = table(&["ACCOUNT", "STANZAS/S", "BYTES/S", "WORK MS/S", "SLOWED"], rows);
-    format!("Accounts that cost most on {}. Other nodes are not included.\n{rows}", report.node)
+    format!("Accounts causing the most load on {}. Other nodes are not included.\n{rows}", report.node)
 }
 
 /// The rows without `--all`: the label, and the name in the statistics of a node.

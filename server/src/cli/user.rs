@@ -154,7 +154,7 @@ pub(super) async fn user(command: &UserCommand) -> anyhow::Result<()> {
             };
             access.close().await?;
             if !outcome? {
-                bail!("{jid} exists already; `althing user passwd` sets its password");
+                bail!("{jid} already exists; `althing user passwd` sets its password");
             }
             print_line(format_args!("{jid}: made"))?;
         }
@@ -204,7 +204,7 @@ async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow:
         print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
         if ended.unanswered > 0 {
             bail!(
-                "the nodes of {} sessions do not answer; repeat `althing session kick {jid}`",
+                "the nodes of {} sessions did not respond; repeat `althing session kick {jid}`",
                 ended.unanswered
             );
         }
@@ -331,7 +331,7 @@ pub(super) fn read_password(from_stdin: bool) -> anyhow::Result<String> {
         return first_line(std::io::stdin().lock());
     }
     if !std::io::stdin().is_terminal() {
-        bail!("no terminal to ask for the password on; use --password-stdin");
+        bail!("no terminal for the password prompt; use --password-stdin");
     }
     let ask = |prompt: &str| rpassword::prompt_password(prompt).context("the password cannot be read");
     let password = ask("Password: ")?;

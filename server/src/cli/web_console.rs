@@ -25,7 +25,7 @@ pub(super) async fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
     let mut node = args.node_options.connect().await?;
     if args.end_sessions {
         node.run::<EndConsoleSessions>(json!({})).await?;
-        return Ok(print_line("all sessions of the console have ended")?);
+        return Ok(print_line("all console sessions have ended")?);
     }
     Ok(print_line(node.run::<CreateConsoleLink>(json!({ "read_only": args.read_only })).await?.url)?)
 }

@@ -157,7 +157,7 @@ async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
         .await
         .unwrap();
     let (code, output) = status(&cluster).await;
-    assert!(code == 1 && output.contains("1 of 3 members up, 1 of 3 replicas; no majority"), "{output}");
+    assert!(code == 1 && output.contains("1 of 3 members up, 1 of 3 replicas; no quorum"), "{output}");
     assert_eq!(cluster.status(0).await.unwrap().up(), 1, "{output}");
 
     // Everything stops: nobody waits for the others.

@@ -66,9 +66,9 @@ async fn the_last_replica_continues_and_the_empty_nodes_join() {
         std::fs::remove_dir_all(cluster.node(node).setup().data()).unwrap();
         cluster.node_mut(node).spawn().unwrap();
     }
-    let output = survey(&cluster, 2, "node-0: is empty, and joins by itself\nnode-1: is empty").await;
+    let output = survey(&cluster, 2, "node-0: is empty, and will join automatically\nnode-1: is empty").await;
     assert!(output.contains("node-3: has no copy"), "{output}");
-    assert_eq!(output.contains("also acknowledged ones"), !postgres::is_chosen().unwrap(), "{output}");
+    assert_eq!(output.contains("including acknowledged ones"), !postgres::is_chosen().unwrap(), "{output}");
     cluster.wait_until(step(), "the admin socket", |view: &View| view[0].is_some()).await.unwrap();
     assert_refused(&cluster, 0, "no copy of the store").await;
 
@@ -96,7 +96,7 @@ async fn nodes_with_the_old_data_never_merge_with_the_recovered_cluster() {
     cluster.wait_until(step(), "the admin socket", |view: &View| view[0].is_some()).await.unwrap();
     let output = cluster.operate(0, RECOVER).await.unwrap();
     assert!(
-        output.contains("node-1: does not answer") && output.contains("before its last start"),
+        output.contains("node-1: is not responding") && output.contains("before its last start"),
         "{output}"
     );
 

@@ -198,7 +198,7 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
         .unwrap();
     let mut visitor = anonymous_client(&north).await;
     visitor.send(&chat(&to, "anonymous")).await.unwrap();
-    assert!(error_for(&mut visitor, "anonymous").await.starts_with("not-allowed: users without an account"));
+    assert!(error_for(&mut visitor, "anonymous").await.starts_with("not-allowed: anonymous users"));
     let mut gateway = component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
     let message =
         format!("<message from='bot@gateway.north.test' to='{to}' id='bot'><body>hi</body></message>");

@@ -161,7 +161,7 @@ def test_founding_and_recovering_a_cluster_are_recorded(tmp_path):
     try:
         for one in cluster.nodes:
             one.spawn()
-        until(lambda: node.execute("cluster", "init", code=None).returncode == 0, "the cluster is founded")
+        until(lambda: node.execute("cluster", "init", code=None).returncode == 0, "the cluster is initialized")
         cluster.start()
         assert "init_cluster ok" in until(lambda: [it for it in records(node, "init_cluster") if it.endswith("ok")])
         until(lambda: "1 replica may fail" in node.execute("cluster", "status", code=None).stdout, "three replicas")

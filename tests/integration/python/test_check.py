@@ -44,7 +44,7 @@ def test_a_new_server_passes_and_keeps_no_account(server):
 
 
 def test_a_certificate_that_expires_soon_or_has_another_name_is_named(server):
-    for name, expected, code in [("localhost", "expires soon", 0), ("other.example", "does not have this name", 1)]:
+    for name, expected, code in [("localhost", "expires soon", 0), ("other.example", "does not cover this name", 1)]:
         server.ca.issue([name], days=(-85, 5))
         server.end()
         server.start()

@@ -116,7 +116,7 @@ def test_an_added_domain_has_all_services_on_all_nodes(cluster, api, domain):
     rooms, news, files = f"groups.{domain}", f"news-of-{domain}", f"files-of-{domain}"
     done = first.execute("domain", "add", domain.upper(), "--rooms", rooms, "--pubsub", news, "--upload", files)
     assert done.stdout == f"{domain}: added\n" and "no certificate" in done.stderr
-    assert "is added already" in second.run("domain", "add", domain, fails=True)
+    assert "has already been added" in second.run("domain", "add", domain, fails=True)
 
     ann = online(second, third.add_user(Account(f"ann@{domain}", "a password")))
     ben = online(third, account(api, f"ben@{domain}"))

@@ -84,7 +84,7 @@ def test_a_mistake_leaves_no_configuration(tmp_path):
     ]
     for words, password, reason in [
         *(([domain, *ACME], "secret", "is not a domain") for domain in domains),
-        (["localhost", *ACME], "secret", "no authority issues"),
+        (["localhost", *ACME], "secret", "no CA issues"),
         (["a.example", *ACME[1:]], "secret", "--accept-terms"),
         (["a.example", *ACME, "--admin", "kim@b.example"], "secret", "--admin cannot be used"),
         (["a.example", "--certificate", "none.pem", "--key", "none.key"], "secret", "none.pem"),

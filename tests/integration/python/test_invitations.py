@@ -230,7 +230,7 @@ def test_the_operator_reserves_lists_and_revokes(cluster):
     assert named["uri"] == f"xmpp:{ADMIN}?register;preauth={named['token']}"
     for words, reason in [
         (["--user", "root"], "open invitation"),
-        (["--user", "a b"], "no user can have that name"),
+        (["--user", "a b"], "that user name is not allowed"),
         (["--domain", "example.org"], "not a domain of this server"),
         (["--contact", f"nobody@{DOMAIN}"], "has no account"),
         (["--group", "Nobody"], "althing group create"),

@@ -205,7 +205,7 @@ def test_what_is_not_imported_is_named(own_node, tmp_path):
     )
     path = source(tmp_path / "old.xml", users)
     done = node.execute("import", path, code=3)
-    assert re.search(r"old\.xml:3 .*is no address", done.stderr), done.stderr
+    assert re.search(r"old\.xml:3 .*is not a valid address", done.stderr), done.stderr
     assert "example.net is not in xmpp.domains" in done.stdout and "--merge" in done.stdout
     assert list(User(node).try_log_in("romeo", "PLAIN").roster()) == [JULIET]
 

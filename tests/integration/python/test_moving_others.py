@@ -393,7 +393,7 @@ def tigase_files():
 
 def test_an_export_of_tigase_has_rooms_and_disabled_accounts(server, tmp_path):
     folder, room = write(tmp_path, tigase_files()), f"hall@groups.{DOMAIN}"
-    assert "has no waiting messages" in server.execute("import", folder).stdout
+    assert "has no offline messages" in server.execute("import", folder).stdout
     assert not any(can_log_in(server, name) for name in ("off", "spammer", "unconfirmed"))
     tia, other = User(server, "tia"), User(server, "a%62")
     assert tia.archive() == [("t1", "friend@example.net", "hi")]

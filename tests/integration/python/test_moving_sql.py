@@ -124,7 +124,7 @@ def test_a_later_import_keeps_passwords_and_locks_and_removes_nothing_after_dama
     report = report_of(stopped, source, code=3)
     assert effects(report) == {"waiting_messages removed": 1}
     assert disabled_users(stopped) == [f"banned@{DOMAIN}", f"typed@{DOMAIN}"]
-    assert any("stays, because" in warning for warning in report["warnings"])
+    assert any("is kept, because" in warning for warning in report["warnings"])
     export = ET.fromstring(stopped.run("export", "-"))
     assert len(export.findall(".//{*}user[@name='alice']/{jabber:iq:roster}query/*")) == 1
     assert [body.text for body in export.iterfind(".//{*}offline-messages//{*}body")] == ["waiting 1"]
@@ -155,7 +155,7 @@ def test_a_later_import_gives_nothing_to_the_wrong_person(tmp_path):
         )
         report = report_of(node, source, "--merge", code=4)
         assert effects(report) == {}
-        assert left_behind(report) == {"messages in rooms: what this server has in their place stays": 1}
+        assert left_behind(report) == {"messages in rooms: this server's existing data is kept": 1}
         shown = node.run("room", "show", room, "--json")
         assert bob not in shown and "outcast" in shown
 

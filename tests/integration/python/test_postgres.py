@@ -254,7 +254,7 @@ def test_a_database_has_one_owner(postgres, nodes, run_async):
     new.spawn()
     waits_for(new, "`althing database take-over`")
     assert "--force" in run(new, "database", "take-over", code=1)
-    assert "is taken over" in run(new, "database", "take-over", "--force")
+    assert "was taken over" in run(new, "database", "take-over", "--force")
     new.until_ready()
     ends_with(copy, "was taken over")
     run_async(finds_message(new, receiver, "before the loss"))
@@ -315,7 +315,7 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
             gone = bob.disconnected
             await asyncio.to_thread(postgres.stop, "immediate")
             await asyncio.to_thread(standby.start)
-            assert "no host accepts changes" in await asyncio.to_thread(run, node, "check", "database", code=1)
+            assert "no host accepts writes" in await asyncio.to_thread(run, node, "check", "database", code=1)
             await asyncio.to_thread(standby.sql, "SELECT pg_promote()")
             await asyncio.wait_for(gone, TIMEOUT_S)
             await leave_message(node, receiver, "after the failover")

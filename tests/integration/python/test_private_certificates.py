@@ -141,7 +141,7 @@ def test_a_database_may_have_the_certificates_that_psql_accepts(check):
 def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
     root = "sslrootcert=$root.crt"
     for chain, options, cause in [
-        (["self"], root, "not from a trusted authority"),
+        (["self"], root, "not from a trusted CA"),
         (["self"], "sslrootcert=$self.crt host=other.test", "not valid for name"),
         (["old", "middle"], "sslrootcert=$namesake.crt", "the trusted CA's key"),
         (["forged", "user"], root, "may not issue"),

@@ -465,7 +465,7 @@ def test_mistakes_in_the_configuration_are_named(node):
     for text, words in [
         (good.replace('"secret"', '"gone"'), "secret_file"),
         (good.replace('"key.json"', '"secret"'), "there is no JWK"),
-        (good.replace('"certs/ca.pem"', '"empty"'), "has no certificate"),
+        (good.replace('"certs/ca.pem"', '"empty"'), "has no PEM certificate"),
         (good.replace("https://localhost", "https://user:pass-word@localhost"), "url is invalid"),
         (good.replace('audience = "chat"', ""), "audience"),
         (good + ldap.replace(DOMAIN, WEB), "two sources"),

@@ -103,8 +103,8 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
     let bytes = std::fs::read(&file).unwrap();
     let damaged = keep.path().join("damaged");
     for (what, why) in [
-        (bytes[..bytes.len() / 2].to_vec(), "before its end"),
-        (b"something else".to_vec(), "no backup of Althing"),
+        (bytes[..bytes.len() / 2].to_vec(), "is truncated"),
+        (b"something else".to_vec(), "not an Althing backup"),
         ([&bytes[..bytes.len() - 200], &[0], &bytes[bytes.len() - 199..]].concat(), "damaged"),
         ([&bytes[..18], &[9], &bytes[19..]].concat(), "and this release"),
     ] {

@@ -103,7 +103,7 @@ async fn a_member_without_a_majority_logs_whom_it_does_not_reach() {
     cluster.node_mut(1).spawn().unwrap();
     let peer = |index: usize| {
         format!(
-            "node-{index} is not reached at {}:5275: Connection refused",
+            "node-{index} is unreachable at {}:5275: Connection refused",
             cluster.node(index).setup().address
         )
     };

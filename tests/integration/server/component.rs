@@ -162,7 +162,7 @@ async fn t15_a_new_secret_ends_the_components_with_the_old_one() {
     std::fs::write(&file, "another secret, known to nobody yet").unwrap();
     let (code, output) = node.reload().await.unwrap();
     assert_eq!(code, 0, "{output}");
-    assert!(output.starts_with("in force now: components.external\n"), "{output}");
+    assert!(output.starts_with("now in effect: components.external\n"), "{output}");
     assert_eq!(end(&mut attached).await.as_deref(), Some("reset"));
     waits.send(&format!("<handshake>{}</handshake>", answer_to(&id))).await.unwrap();
     assert_eq!(end(&mut waits).await.as_deref(), Some("not-authorized"));

@@ -77,7 +77,7 @@ async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round()
 #[tokio::test]
 async fn a_domain_that_the_certificate_is_not_for_is_named() {
     let mut node = TestNode::start("[xmpp]\ndomains = [\"localhost\", \"chat.example\"]\n").await.unwrap();
-    let warning = "tls.certificate is not for chat.example: ";
+    let warning = "tls.certificate does not cover chat.example: ";
     for command in ["check-config", "reload"] {
         let (code, output) = althing(&node, &[command]).await;
         assert_eq!((code, output.contains(warning)), (0, true), "{output}");

@@ -215,7 +215,7 @@ fn an_older_server_is_named_as_such() {
     });
     let output = command(directory.path(), &["session", "list", "--socket"]).arg(&socket).output().unwrap();
     let errors = String::from_utf8(output.stderr).unwrap();
-    assert!(errors.contains("the running server is of an older release"), "{errors}");
+    assert!(errors.contains("the running server is an older release"), "{errors}");
 }
 
 #[test]
@@ -353,7 +353,7 @@ async fn room_commands_explain_mistakes_and_print_no_password_or_control_charact
     for (words, why) in [
         (&["show", "hall"][..], "NAME@conference.localhost"),
         (&["show", "yard@conference.localhost"], "does not exist"),
-        (&["create", ROOM, "--owner", alice.bare()], "exists already"),
+        (&["create", ROOM, "--owner", alice.bare()], "already exists"),
         (&["create", "yard@conference.localhost", "--owner", "nobody@localhost"], "has no account"),
         (&["set", ROOM], "OPTION=VALUE"),
         (&["set", ROOM, "colour=red"], "use roomname, "),

@@ -59,7 +59,7 @@ async fn t15_limits_change_for_clients_that_stay() {
     let (code, output) = node.reload().await.unwrap();
     assert_eq!(code, 0, "{output}");
     assert!(
-        output.starts_with("in force now: limits.stanza_bytes, limits.sessions_per_account\n"),
+        output.starts_with("now in effect: limits.stanza_bytes, limits.sessions_per_account\n"),
         "{output}"
     );
     fits(&mut bob, 10_000).await.unwrap();
@@ -240,7 +240,7 @@ async fn t15_a_hosts_durability_changes_or_is_refused() {
     }
     node.rewrite(&overlay(both, &host("localhost"))).unwrap();
     let (code, output) = node.reload().await.unwrap();
-    assert_eq!((code, output.starts_with("in force now: messages.hosts\n")), (0, true), "{output}");
+    assert_eq!((code, output.starts_with("now in effect: messages.hosts\n")), (0, true), "{output}");
 }
 
 #[tokio::test]
@@ -249,8 +249,8 @@ async fn keys_that_need_a_restart_are_named() {
     node.rewrite("[listen]\nweb = []\n[log]\nfilter = \"debug\"\n[storage]\ncache_mib = 64\n").unwrap();
     let (code, output) = node.reload().await.unwrap();
     assert_eq!(code, 0, "{output}");
-    assert!(output.starts_with("in force now: log.filter\n"), "{output}");
-    assert!(output.ends_with("only a restart brings it: listen.web, storage.cache_mib\n"), "{output}");
+    assert!(output.starts_with("now in effect: log.filter\n"), "{output}");
+    assert!(output.ends_with("requires a restart: listen.web, storage.cache_mib\n"), "{output}");
     // The new log filter is in force, and the port is still open.
     let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
     alice.ping().await.unwrap();

@@ -53,13 +53,13 @@ def test_each_name_gets_its_certificate_although_others_fail(lab):
         **dict.fromkeys(["until", "next_order", "error"]),
         **{"name": "chat.test", "valid": True, "source": "acme", "sha256": first, "ordering": False},
     }
-    assert "conference.chat.test: the authority cannot verify" in server.run("cert", "status", code=1)
+    assert "conference.chat.test: the CA cannot verify" in server.run("cert", "status", code=1)
     assert server.node.log.count("certificate not issued") == 3
     until(lambda: server.node.metric("althing_acme_names_failing") == 3, "three failing names")
     assert server.node.metric("althing_acme_names_missing") == 3
     assert server.node.metric('althing_acme_orders_total{result="issued"}') == 2
     checked = server.run("check", "certificates", "--ca", str(authority.root))
-    assert "ok: next order for chat.test" in checked and "conference.chat.test: the authority cannot verify" in checked
+    assert "ok: next order for chat.test" in checked and "conference.chat.test: the CA cannot verify" in checked
     assert "users can log in and chat" in server.run("check", "chat")
     for path in ("/", "/metrics", "/xmpp-websocket", "/.well-known/acme-challenge/", "/.well-known/acme-challenge/x"):
         assert get(server, path) == 404
@@ -186,7 +186,7 @@ def test_wrong_answers_of_the_authority_are_explained(lab):
     for body, words in (
         (b"<html/>", "directory of an ACME"),
         (b" " * 100_000, "exceeds 49152 bytes"),
-        (plain.encode(), "with https"),
+        (plain.encode(), "not an https URL"),
     ):
         answers.append((200, [], body))
         assert words in server.run("cert", "renew", code=1)

@@ -46,7 +46,7 @@ def test_wrong_srv_records_get_the_right_ones(machine):
         (srv("xmpp-client", "xmpp.example.org", 5223), "STARTTLS fails", right),
         (srv("xmpps-client", "xmpp.example.org", 5222), "direct TLS fails", right),
         (srv("xmpp-client", "xmpp.example.org", 5269), "STARTTLS fails", right),
-        (srv("xmpp-client", "xmpp.example.org.example.org", 5222), "lacks its last dot", right),
+        (srv("xmpp-client", "xmpp.example.org.example.org", 5222), "lacks its trailing dot", right),
         (srv("xmpp-client", OWN, 5222), "instead of a host name", "SRV 5 0 5222 example.org."),
         ("srv-host=_xmpp-client._tcp.example.org", "has no service", "SRV 5 0 5222 example.org."),
     ]:

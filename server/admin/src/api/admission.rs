@@ -113,7 +113,7 @@ impl Usage {
             // A client that repeats its request at once would keep a core busy.
             sleep(RATE_WINDOW).await;
             let detail =
-                format!("api.requests_per_second permits {per_second} requests of a key on each node");
+                format!("api.requests_per_second permits {per_second} requests per key on each node");
             return Err(Error::new(ErrorKind::TooManyRequests, detail));
         };
         if !delay.is_zero() {
@@ -126,7 +126,10 @@ impl Usage {
         };
         match timeout(PERMIT_TIMEOUT, Arc::clone(permits).acquire_many_owned(count)).await {
             Ok(Ok(permits)) => Ok(permits),
-            _ => Err(Error::new(ErrorKind::TooManyRequests, "earlier requests of this key are not done yet")),
+            _ => Err(Error::new(
+                ErrorKind::TooManyRequests,
+                "earlier requests with this key are still in progress",
+            )),
         }
     }
 
@@ -159,7 +162,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<&str, Error> {
     value.and_then(|value| credentials(value, "Bearer")).ok_or_else(|| {
         Error::new(
             ErrorKind::Unauthorized,
-            "send the header \"Authorization: Bearer KEY\", with a key of `althing api-key create`",
+            "send the header \"Authorization: Bearer KEY\", with a key from `althing api-key create`",
         )
     })
 }

@@ -82,7 +82,7 @@ fn answer_unrouted(node: &NodeContext, Unrouted { allowed }: Unrouted) -> Respon
     let allowed = allowed.join(", ");
     let error = match allowed.is_empty() {
         true => Error::not_found(format!("no operation has this path; {} lists them", openapi::PATH)),
-        false => Error::new(ErrorKind::WrongMethod, format!("this path has the methods {allowed}")),
+        false => Error::new(ErrorKind::WrongMethod, format!("this path supports the methods {allowed}")),
     };
     node.metrics.operations.refuse(OperationMetrics::NO_OPERATION, error.kind.name());
     let mut response = responses::problem(&error);
@@ -120,7 +120,8 @@ async fn answer_operation(
 /// # Errors
 /// It is too large or too slow.
 pub async fn read_body(body: Incoming) -> Result<Bytes, Error> {
-    let too_large = || Error::new(ErrorKind::TooLarge, format!("a body has at most {MAX_BODY_BYTES} bytes"));
+    let too_large =
+        || Error::new(ErrorKind::TooLarge, format!("the request body exceeds {MAX_BODY_BYTES} bytes"));
     if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
         return Err(too_large());
     }
@@ -157,7 +158,7 @@ async fn perform<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send 
     let kind = if is_change { ErrorKind::Unknown } else { ErrorKind::Unavailable };
     match timeout(OPERATION_TIMEOUT, task).await {
         Ok(Ok(result)) => result,
-        Ok(Err(_)) => Err(Error::new(kind, "the operation was cut off")),
+        Ok(Err(_)) => Err(Error::new(kind, "the operation was interrupted")),
         Err(_) => Err(Error::new(kind, format!("not done within {} s", OPERATION_TIMEOUT.as_secs()))),
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 pub(super) enum SyntaxError {
     #[error("the URL is not in UTF-8")]
     Url,
-    #[error("the body is no JSON object: {0}")]
+    #[error("the body is not a JSON object: {0}")]
     Body(serde_json::Error),
 }
 

@@ -62,7 +62,10 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::UserDelete { jid } => {
             let deleted = timeout(DELETION_TIMEOUT, delete_user(gate, jid.clone())).await;
             deleted.ok().with_context(|| {
-                format!("the deletion of {jid} takes longer and goes on; `althing user show {jid}` shows what is left")
+                format!(
+                    "the deletion of {jid} is continuing in the background; `althing user show {jid}` shows \
+                     what is left"
+                )
             })??
         }
         Request::UserList { after, disabled } => {
@@ -125,7 +128,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         }
         Request::Reload => {
             let reloader = gate.audited("reload", Done).reloader.as_ref();
-            Answer::Reloaded(reloader.context("nobody knows where the configuration came from")?.reload()?)
+            Answer::Reloaded(reloader.context("the source of the configuration is unknown")?.reload()?)
         }
         Request::RenewCertificates { name } => {
             let node = &gate.audited("renew_certificates", Done).context;
@@ -134,7 +137,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::LogFilter { filter } => {
             let admin =
                 if filter.is_some() { gate.audited("set_log_filter", Done) } else { gate.read_only() };
-            let log = admin.reloader.as_ref().context("the log is not this node's own")?.log();
+            let log = admin.reloader.as_ref().context("this node does not control the logger")?.log();
             if let Some(filter) = filter {
                 log.set(LogFilter::parse(&filter)?);
                 tracing::info!(filter, "log filter changed by an operator");
@@ -194,7 +197,8 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::Done { changed: false }
         }
         Request::StoreQuery { query } => {
-            let query = Query::decode(&query).context("the command is of another release than the node")?;
+            let query =
+                Query::decode(&query).context("the command and the node are from different releases")?;
             let (name, success) =
                 if moving::is_for_import(&query) { ("import", Step) } else { ("export", Pending) };
             moving::read(&gate.audited(name, success).context, query).await?

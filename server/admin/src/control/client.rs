@@ -58,7 +58,10 @@ impl AdminClient {
             // A socket cannot have this path, so no node runs there.
             Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(None),
             Err(error) => Err(error).with_context(|| {
-                format!("the admin socket {} cannot be used; ask as the node's own user", path.display())
+                format!(
+                    "the admin socket {} cannot be used; run the command as the node's own user",
+                    path.display()
+                )
             }),
         }
     }
@@ -73,9 +76,9 @@ impl AdminClient {
     {
         let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
         let Answer::Operation { output } = self.ask(&request).await? else {
-            bail!("the node answers something else than was asked")
+            bail!("the node's response does not match the request")
         };
-        serde_json::from_value(output).context("the node's answer is of another release")
+        serde_json::from_value(output).context("the node's response is from a different release")
     }
 
     /// Returns the items of all pages of the operation `O`. `input` is an object with its fields other than `after`.
@@ -114,11 +117,13 @@ impl AdminClient {
             line::write(&mut self.stream, request).await?;
             line::read(&mut self.stream, limit).await
         });
-        let answer = answer.await.context("the node does not answer")?.context("the node does not answer")?;
-        let answer = answer.context("the node ended before it answered")?;
-        match serde_json::from_slice(&answer).context("the node's answer is of another release")? {
+        let answer =
+            answer.await.context("the node is not responding")?.context("the node is not responding")?;
+        let answer = answer.context("the node stopped before it responded")?;
+        match serde_json::from_slice(&answer).context("the node's response is from a different release")? {
             Answer::Failed { reason } if reason.starts_with(UNKNOWN_REQUEST) => bail!(
-                "the running server is of an older release than this command and does not know it: restart the server"
+                "the running server is an older release that does not support this command: restart the \
+                 server"
             ),
             Answer::Failed { reason } => bail!("{reason}"),
             answer => Ok(answer),

@@ -81,7 +81,7 @@ pub(super) async fn run(
     let first = config.xmpp.domains.iter().find(|domain| !config.auth.anonymous_hosts.contains(domain));
     let from = from.or(first.map(String::as_str)).context("anonymous users do not federate")?;
     let (local, remote) = (parse(from)?, parse(domain)?);
-    ensure!(config.is_own_domain(local.as_str()), "{from} is no domain of this server");
+    ensure!(config.is_own_domain(local.as_str()), "{from} is not a domain of this server");
     ensure!(!config.is_own_domain(remote.as_str()), "{domain} is a domain of this server: name another one");
     ensure!(
         config.federation.permits(remote.as_str()),
@@ -104,7 +104,7 @@ pub(super) async fn run(
 }
 
 fn parse(domain: &str) -> anyhow::Result<DomainPart> {
-    Ok(DomainPart::new(domain).with_context(|| format!("\"{domain}\" is no domain"))?.into_owned())
+    Ok(DomainPart::new(domain).with_context(|| format!("\"{domain}\" is not a valid domain"))?.into_owned())
 }
 
 fn describe(source: Source, hosts: &[Host]) -> String {
@@ -147,7 +147,7 @@ async fn targets(node: &NodeContext, domain: &DomainRef) -> Vec<Step> {
     let is_reached = tried.iter().any(|step| step.verdict == Verdict::Ok);
     steps.extend(tried);
     if has_address && !is_reached {
-        let text = "no address accepts a connection: that server is down, or a firewall is in between";
+        let text = "no address accepts a connection: that server is down, or a firewall is blocking it";
         steps.push(step("connection", Verdict::Failed, text));
     }
     steps
@@ -158,14 +158,15 @@ async fn target(node: &NodeContext, host: Host) -> Step {
     match timeout(ADDRESS_TIMEOUT, Targets::of(node, vec![host]).connect_next()).await {
         Ok(Some(Ok(_))) => step("target", Verdict::Ok, format!("{name} ({method}) accepts a connection")),
         Ok(Some(Err(failure))) => step("target", Verdict::Warning, failure.text),
-        Ok(None) | Err(_) => step("target", Verdict::Warning, format!("{name} does not answer")),
+        Ok(None) | Err(_) => step("target", Verdict::Warning, format!("{name} is not responding")),
     }
 }
 
 async fn stream(node: &Arc<NodeContext>, pair: &Pair) -> Vec<Step> {
     let Ok(probed) = timeout(TIMEOUT, Box::pin(outgoing::probe(node, pair))).await else {
         let text = format!(
-            "not authenticated after {} s: the other server is silent, or cannot reach {} for dialback",
+            "not authenticated after {} s: the remote server is not responding, or cannot reach {} for \
+             dialback",
             TIMEOUT.as_secs(),
             pair.local().as_str()
         );
@@ -194,15 +195,15 @@ async fn way_back(node: &Arc<NodeContext>, pair: &Pair) -> anyhow::Result<Step> 
             Some(StanzaCondition::ServiceUnavailable | StanzaCondition::FeatureNotImplemented) => None,
             other => {
                 let condition = other.map_or("an error", |condition| condition.name());
-                Some(format!("the ping ends with {condition}: see `althing servers` and the log"))
+                Some(format!("the ping failed with {condition}: see `althing servers` and the log"))
             }
         },
         Err(NoAnswer::TimedOut) => Some(format!(
-            "{remote} does not answer a ping, so it cannot connect to {local} or is refused here. Check the records \
-             below, that the ports of federation.listen and listen_tls are open, and the log"
+            "{remote} did not answer a ping, so it cannot connect to {local} or is refused here. Check the \
+             records below, that the ports of federation.listen and listen_tls are open, and the log"
         )),
     };
-    let answered = format!("{remote} has answered a ping in {} ms", began.elapsed().as_millis());
+    let answered = format!("{remote} answered a ping in {} ms", began.elapsed().as_millis());
     Ok(text.map_or_else(
         || step("way back", Verdict::Ok, answered),
         |text| step("way back", Verdict::Failed, text),
@@ -226,7 +227,7 @@ async fn own_records(node: &NodeContext, domain: &DomainRef) -> Step {
         Err(failure) => failure,
     };
     let cure =
-        format!("Other servers need `_xmpp-server._tcp.{name}. SRV 0 0 5269 HOST.`, with a public HOST");
+        format!("Remote servers need `_xmpp-server._tcp.{name}. SRV 0 0 5269 HOST.`, with a public HOST");
     step("own DNS", Verdict::Warning, format!("{failure}. {cure}"))
 }
 
@@ -236,7 +237,7 @@ fn own_certificate(node: &NodeContext, domain: &DomainRef) -> Step {
     match PeerChain(chain.unwrap_or_default()).verify(node, domain) {
         Ok(()) => step("own certificate", Verdict::Ok, format!("valid for {name}")),
         Err(reason) => {
-            let text = format!("{name}: {reason}. Many servers refuse that: get one from a public authority");
+            let text = format!("{name}: {reason}. Many servers refuse that: get one from a public CA");
             step("own certificate", Verdict::Warning, text)
         }
     }

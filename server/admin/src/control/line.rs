@@ -19,7 +19,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncBufRead + Unpin), limit: usize)
         return Ok(Some(line));
     }
     if line.len() + 1 >= limit {
-        return Err(Error::new(ErrorKind::InvalidData, format!("a line has at most {limit} bytes")));
+        return Err(Error::new(ErrorKind::InvalidData, format!("the line exceeds {limit} bytes")));
     }
     Err(ErrorKind::UnexpectedEof.into())
 }

@@ -159,7 +159,8 @@ impl ImportSettings {
 fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
     ensure!(
         node.storage.engine.has_version(since),
-        "the cluster has a node of an older release: upgrade all nodes first; `althing cluster status` lists them"
+        "the cluster has a node running an older release: upgrade all nodes first; `althing cluster status` \
+         lists them"
     );
     Ok(())
 }
@@ -195,7 +196,7 @@ pub(super) async fn run<C: Change + Clone>(node: &NodeContext, change: C) -> any
 
 /// Makes an encoded [`UpdateImport`](althing_storage::UpdateImport), or the [`Import`](althing_storage::Import) of an earlier release.
 pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::Result<Answer> {
-    let command = Command::decode(command).context("the command is of another release than the node")?;
+    let command = Command::decode(command).context("the command and the node are from different releases")?;
     check_version(node, command.since())?;
     let (outcomes, steps): (_, Vec<_>) = match command {
         Command::Import(import) => {
@@ -214,7 +215,7 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
                 extended.import.updates.into_iter().map(|update| (update.owner, update.action)).collect(),
             )
         }
-        _ => bail!("the change is no import"),
+        _ => bail!("the change is not an import"),
     };
     let mut disabled = Vec::new();
     let (mut has_keys, mut changed_rooms) = (false, Vec::new());

@@ -95,7 +95,7 @@ impl RemoteServer {
     /// Tries all addresses at once, so that a machine that is off causes no delay.
     async fn try_all(&self) -> anyhow::Result<RemoteNode> {
         let attempt = |address| async move {
-            let late = |_| Err(Unreachable(format!("no answer in {} s", ADDRESS_TIMEOUT.as_secs())).into());
+            let late = |_| Err(Unreachable(format!("no response in {} s", ADDRESS_TIMEOUT.as_secs())).into());
             (address, timeout(ADDRESS_TIMEOUT, self.try_address(address)).await.unwrap_or_else(late))
         };
         let mut attempts: FuturesUnordered<_> = self.resolve().await?.into_iter().map(attempt).collect();
@@ -116,7 +116,8 @@ impl RemoteServer {
         match fallback {
             Some(node) => Ok(node),
             None if is_reachable => bail!(
-                "{problems}. The port must be that of listen.admin, and cluster.ca and the key must be those of this cluster"
+                "{problems}. The port must match listen.admin, and cluster.ca and the key must belong to \
+                 this cluster"
             ),
             None => {
                 bail!(Unreachable(format!("{problems}. Check listen.admin of the nodes, and the firewall")))
@@ -131,7 +132,7 @@ impl RemoteServer {
         let mut client = AdminClient::over(handshake.await.context("TLS")?);
         // In TLS 1.3, a client learns only with the first answer whether its certificate was accepted.
         let Answer::ClusterStatus(status) = client.ask(&Request::ClusterStatus).await? else {
-            bail!("the answer is not a status");
+            bail!("the response is not a status");
         };
         Ok(RemoteNode { client, address, status: *status })
     }

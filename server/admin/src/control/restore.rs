@@ -35,8 +35,8 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
         .collect();
     if !missing.is_empty() {
         bail!(
-            "the backup is of {}, which this node does not serve, and its accounts could not log in: set xmpp.domains on all \
-             nodes",
+            "the backup is for {}, which this node does not serve, so its accounts could not log in: set \
+             xmpp.domains on all nodes",
             missing.join(", ")
         );
     }

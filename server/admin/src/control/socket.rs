@@ -86,7 +86,7 @@ impl Drop for AdminSocket {
 /// before the permissions are set, and an old socket is replaced atomically.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        bail!("another node answers on it; two nodes cannot share node.data_dir");
+        bail!("another node is listening on it; two nodes cannot share node.data_dir");
     }
     let fresh = path.with_extension("new");
     match fs::remove_file(&fresh) {
@@ -295,7 +295,7 @@ mod tests {
             let socket = AdminSocket::open(dir.path(), Arc::new(Echo::default())).unwrap();
             assert!(AdminClient::connect(dir.path()).await.unwrap().is_some());
             let second = AdminSocket::open(dir.path(), Arc::new(Echo::default())).unwrap_err();
-            assert!(format!("{second:#}").contains("another node answers"), "{second:#}");
+            assert!(format!("{second:#}").contains("another node is listening"), "{second:#}");
             drop(socket);
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
             assert!(AdminClient::connect(dir.path()).await.unwrap().is_none());

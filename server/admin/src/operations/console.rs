@@ -24,7 +24,9 @@ const LINK_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// # Errors
 /// The system has no randomness.
 pub fn new_secret(node: &NodeContext) -> Result<String, Error> {
-    let bytes = node.random::<32>().ok_or_else(|| Error::unavailable("the system gives no random bytes"))?;
+    let bytes = node
+        .random::<32>()
+        .ok_or_else(|| Error::unavailable("the system's random number generator failed"))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
@@ -78,7 +80,7 @@ impl Operation for CreateConsoleLink {
     async fn run(self, call: &Call<'_>) -> Result<ConsoleLink, Error> {
         call.name_target(if self.read_only { "read-only" } else { "read-write" });
         let origin = origin(&call.node.config()).ok_or_else(|| {
-            Error::conflict("the console needs the port of the API: set listen.api = [\"127.0.0.1:5285\"]")
+            Error::conflict("the console needs the API port: set listen.api = [\"127.0.0.1:5285\"]")
         })?;
         let (name, key) = match call.caller.role {
             Role::Key { id } => (format!("key:{}", call.caller.name), Some(id)),

@@ -38,22 +38,22 @@ macro_rules! kinds {
 }
 
 kinds! {
-    Malformed = "malformed", 400, "The request does not have the form of the operation";
+    Malformed = "malformed", 400, "The request is malformed";
     Unauthorized = "unauthorized", 401, "The key is missing, wrong, revoked or expired";
     Forbidden = "forbidden", 403, "The key lacks a scope or a domain";
-    NotFound = "not-found", 404, "Something that the request names does not exist";
+    NotFound = "not-found", 404, "The requested resource does not exist";
     WrongMethod = "wrong-method", 405, "The path has no operation with this method";
-    SlowRequest = "slow-request", 408, "The body has not arrived in time";
+    SlowRequest = "slow-request", 408, "The request body did not arrive in time";
     Conflict = "conflict", 409, "The state or the configuration of the server does not permit this";
-    Full = "full", 409, "A limit of the account, the room or the server is reached";
+    Full = "full", 409, "An account, room or server limit was reached";
     Gone = "gone", 410, "Events after this cursor are no longer in the log";
     TooLarge = "too-large", 413, "The request is too large";
-    Invalid = "invalid", 422, "A value cannot be used";
+    Invalid = "invalid", 422, "A value is invalid";
     KeyReused = "idempotency-key-reused", 422, "The idempotency key was used for another request";
     TooManyRequests = "too-many-requests", 429, "Too many requests; nothing was done";
-    Internal = "internal", 500, "The server has a defect; its log says more";
-    Unavailable = "unavailable", 503, "The server cannot do this now; repeat the request";
-    Unknown = "outcome-unknown", 504, "The change may or may not be made; repeat the request";
+    Internal = "internal", 500, "Internal server error; see the server log";
+    Unavailable = "unavailable", 503, "The server is temporarily unavailable; retry the request";
+    Unknown = "outcome-unknown", 504, "The change may or may not have been applied; retry the request";
 }
 
 impl ErrorKind {

@@ -115,7 +115,9 @@ impl Operations {
     /// The node has not started yet, or has stopped.
     pub fn of(node: &NodeContext) -> Result<Arc<Self>, Error> {
         let current = node.state::<CurrentOperations>().0.get().and_then(Weak::upgrade);
-        current.ok_or_else(|| Error::unavailable("this node starts or stops: try again, or ask another one"))
+        current.ok_or_else(|| {
+            Error::unavailable("this node is starting or stopping: try again, or use another node")
+        })
     }
 
     /// Performs an operation for `caller`.

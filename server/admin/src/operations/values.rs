@@ -16,7 +16,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_word || name.len() > MAX_NAME_BYTES {
         return Err(Error::invalid(format!(
-            "a name has up to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and begins with a letter or digit"
+            "a name may have up to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and must begin with a \
+             letter or digit"
         )));
     }
     Ok(())

@@ -15,14 +15,13 @@ pub(super) async fn send(delegate: &Delegate, outer: &Stanza) -> Result<(), Stan
         return Err(forbidden("the component has no privilege for messages"));
     }
     let inner = wrapper(outer).and_then(forwarded);
-    let inner = inner.ok_or_else(|| bad_request("the <privilege/> forwards no message of jabber:client"))?;
+    let inner = inner.ok_or_else(|| bad_request("<privilege/> must forward a jabber:client message"))?;
     let mut message = parse(inner)?;
     // §5.1.
     let is_managed =
         |from: &&Jid| from.is_bare() && outer.to().is_some_and(|to| to.domain() == from.domain());
     let from = message.from().filter(is_managed).cloned();
-    let from =
-        from.ok_or_else(|| forbidden("the sender must be a bare address of the domain that is asked"))?;
+    let from = from.ok_or_else(|| forbidden("the sender must be a bare address in the addressed domain"))?;
 
     // A carbon copy reports a message that the user has sent in the other network, which must not get it again.
     let original = sent_original(inner);
@@ -39,7 +38,7 @@ pub(super) async fn send(delegate: &Delegate, outer: &Stanza) -> Result<(), Stan
     // Rooms, services and other components would obey an administrator.
     if delegate.node.is_any_admin(&from) && !delegate.owns(to) {
         return Err(forbidden(
-            "in the name of an administrator, a component writes only to its own addresses",
+            "on behalf of an administrator, a component can only send to its own addresses",
         ));
     }
     let kind = match message.kind() {
@@ -47,7 +46,7 @@ pub(super) async fn send(delegate: &Delegate, outer: &Stanza) -> Result<(), Stan
         Kind::Message(MessageType::Normal) => SendType::Normal,
         Kind::Message(MessageType::Headline) => SendType::Headline,
         Kind::Message(MessageType::Groupchat) => SendType::Groupchat,
-        _ => return Err(bad_request("an error cannot be sent in a user's name")),
+        _ => return Err(bad_request("an error cannot be sent on a user's behalf")),
     };
     let operation = SendMessage {
         from: from.to_string(),

@@ -72,7 +72,7 @@ impl Module for PrivilegesModule {
         let Some(user) = packet.account().cloned() else {
             return Outcome::refuse(
                 packet,
-                forbidden("a privileged request goes to the address of an account"),
+                forbidden("a privileged request must be addressed to an account"),
             );
         };
         Outcome::background(async move {
@@ -120,7 +120,7 @@ impl Delegate {
         };
         Operations::of(&self.node)?.run(&caller, operation).await.map_err(|error| match error.kind {
             // The text of this error is about API keys.
-            ErrorKind::Forbidden => forbidden("the component has no privileges for the receiver's domain"),
+            ErrorKind::Forbidden => forbidden("the component has no privileges for the recipient's domain"),
             _ => error.into(),
         })
     }

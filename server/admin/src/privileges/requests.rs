@@ -37,7 +37,7 @@ pub(super) async fn forward(
     let inner = Stanza::parse(inner.clone()).map_err(|_| malformed())?;
     if inner.kind() != outer.kind() || inner.from().is_some_and(|sender| *sender != from) {
         return Err(forbidden(
-            "the inner request must have the type of the outer one, and be from its receiver",
+            "the inner request must have the type of the outer one, and be from its recipient",
         ));
     }
     let (Kind::Iq(kind), Some(payload)) = (inner.kind(), inner.payload()) else { return Err(malformed()) };
@@ -47,7 +47,7 @@ pub(super) async fn forward(
     let to = inner.to().unwrap_or(&from).clone();
     if node.is_any_admin(&from) && !is_without_authority(&from, &to, payload) {
         return Err(forbidden(
-            "for an administrator, a component uses only the account's own nodes, and uploads",
+            "for an administrator, a component can only use the account's own nodes, and uploads",
         ));
     }
     check_sender(node, user, &to, inner.kind()).await?;

@@ -38,7 +38,7 @@ async fn get(delegate: &Delegate, user: &BareJid) -> Result<Element, Error> {
 async fn set(delegate: &Delegate, user: &BareJid, query: &Element) -> Result<(), StanzaError> {
     let (contact, change) = requested(query)?;
     if !delegate.owns(&contact) {
-        return Err(forbidden("a component changes only the contacts of its own domain"));
+        return Err(forbidden("a component can only change contacts in its own domain"));
     }
     let (user, contact) = (user.to_string(), contact.to_string());
     let RosterChange::Set { name, groups } = change else {
@@ -50,7 +50,7 @@ async fn set(delegate: &Delegate, user: &BareJid, query: &Element) -> Result<(),
         Some("to") => Some(ContactSubscription::To),
         Some("from") => Some(ContactSubscription::From),
         Some("both") => Some(ContactSubscription::Both),
-        Some(_) => return Err(bad_request("a subscription is none, to, from, both or remove")),
+        Some(_) => return Err(bad_request("a subscription must be none, to, from, both or remove")),
     };
     // RFC 6121 §2.4.1: the item is replaced, so an absent name is removed.
     let (name, groups) = (Some(name.unwrap_or_default()), Some(groups));

@@ -48,7 +48,7 @@ section! {
         /// Lifetime of a login token (XEP-0484), in seconds. A device that logs in gets a new token daily, or after half of
         /// this time. With 0, the server issues and accepts no tokens.
         token_lifetime_s: u64 = 2_592_000, in 0..=315360000;
-        /// Domains of `xmpp.domains` where anyone can log in without an account (SASL ANONYMOUS, XEP-0175). Such a user
+        /// Domains in `xmpp.domains` where anyone can log in without an account (SASL ANONYMOUS, XEP-0175). Such a user
         /// gets a random name, and cannot register, change a password or log in under this name again. When the user's last
         /// session ends, all their data is deleted.
         anonymous_hosts: Vec<String> = Vec::new();

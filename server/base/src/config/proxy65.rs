@@ -10,7 +10,7 @@ section! {
     /// The SOCKS5 proxy `proxy.DOMAIN` of each domain (XEP-0065). It relays files between two clients that cannot reach each
     /// other. The limits apply to each node.
     Proxy65 = "proxy65" {
-        /// Whether the domains of `xmpp.domains` have the proxy. A component with the address `proxy.DOMAIN` replaces it. Keep
+        /// Whether the domains in `xmpp.domains` have the proxy. A component with the address `proxy.DOMAIN` replaces it. Keep
         /// this the same on all nodes of a cluster.
         enabled: bool = false;
         /// Addresses for the connections of both clients. A node of a cluster with an empty list relays no files.

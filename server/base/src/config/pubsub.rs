@@ -17,7 +17,7 @@ section! {
     /// The publish-subscribe service of each domain, at `pubsub.DOMAIN` or the address in `xmpp.hosts` (XEP-0060). Keep the
     /// section the same on all nodes of a cluster.
     Pubsub = "pubsub" {
-        /// Whether the domains of `xmpp.domains` have the service. A component with the address `pubsub.DOMAIN` replaces it.
+        /// Whether the domains in `xmpp.domains` have the service. A component with the address `pubsub.DOMAIN` replaces it.
         service: bool = true;
         /// Who can create nodes there: all `users` of this server, or only the `admins`. The limits for the nodes of an account
         /// also apply to what one user creates there.

@@ -7,7 +7,7 @@ section! {
     /// The chat rooms of each domain, at `conference.DOMAIN` or the address in `xmpp.hosts` (XEP-0045). Keep the section the same on
     /// all nodes of a cluster.
     Rooms = "rooms" {
-        /// Whether the domains of `xmpp.domains` have rooms. A component with the address `conference.DOMAIN` replaces them.
+        /// Whether the domains in `xmpp.domains` have rooms. A component with the address `conference.DOMAIN` replaces them.
         service: bool = true;
         /// Who can create rooms: all `users` of the domain, or only the `admins`.
         creators: Creators = Creators::Users;

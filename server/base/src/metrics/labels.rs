@@ -216,7 +216,7 @@ Refused = "refused",
     }
     /// The result of a request to a source of accounts.
     pub SourceAnswer {
-        /// The password or token is right, or the recipient exists.
+        /// The password or token is correct, or the recipient exists.
         Accepted = "accepted",
         /// The user is unknown, or the password or token is wrong.
         Refused = "refused",
@@ -265,13 +265,13 @@ Refused = "refused",
     }
     /// The result of a report of abuse (XEP-0377).
     pub Report {
-        /// A report of unwanted messages was accepted.
+        /// A spam report was accepted.
         Spam = "spam",
         /// A report of other abuse was accepted.
         Abuse = "abuse",
         /// A report with a reason that this server does not know was accepted.
         Other = "other",
-        /// The report of a filter rule was accepted.
+        /// A report from a filter rule was accepted.
         Rule = "rule",
         /// The report was refused, because it had no reason or was about the reporter's own account.
         Malformed = "malformed",
@@ -309,11 +309,11 @@ Refused = "refused",
     }
     /// Why a stanza was dropped.
     pub Dropped {
-        /// The delivery rules demand that the stanza is ignored (RFC 6121 §8.5).
+        /// The delivery rules require the stanza to be ignored (RFC 6121 §8.5).
         Rule = "rule",
-        /// The receiver or the sender has blocked the other, and an error is not permitted.
+        /// The recipient or the sender has blocked the other, and an error is not permitted.
         Blocked = "blocked",
-        /// The filter of a module has stopped the stanza.
+        /// A module's filter stopped the stanza.
         Filter = "filter",
         /// The stanza violated RFC 6120 §8 and was itself a response, so an error is not permitted.
         Malformed = "malformed",

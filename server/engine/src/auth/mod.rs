@@ -30,7 +30,7 @@ const MAX_OWN_PASSWORDS: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
     /// The name is taken.
-    #[error("the account exists already")]
+    #[error("the account already exists")]
     Exists,
     /// The password cannot be prepared (RFC 4013), or is empty.
     #[error("the password cannot be used: {0}")]
@@ -42,7 +42,7 @@ pub enum CreateError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The system has no random bytes, or the server is stopping.
-    #[error("the server cannot make credentials now")]
+    #[error("the server cannot generate credentials now")]
     Unavailable,
 }
 

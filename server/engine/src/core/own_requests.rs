@@ -98,7 +98,7 @@ struct Shared {
 
 /// Too many requests are waiting for an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{MAX_PENDING} requests of the server wait for an answer")]
+#[error("{MAX_PENDING} server requests are already awaiting a response")]
 pub struct TooMany;
 
 /// Why a request has no result.

@@ -30,19 +30,19 @@ pub fn congested(node: &Arc<NodeContext>, stanza: &Stanza) -> Effects {
         // The message was stored at the first attempt. It must not stay pending, because its sender gets an error now.
         InboxAcks::queue(node, InboxAck { user: account, id, device: None });
     }
-    let text = "the recipient receives faster than it can handle";
+    let text = "the recipient is receiving stanzas faster than it can handle them";
     answer_unless_chat_state(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 
 /// No session is available, and the message is too large to be stored.
 pub fn too_large(node: &NodeContext, stanza: &Stanza, most: usize) -> Effects {
-    let text = format!("nobody is there, and messages of more than {most} bytes are not kept");
+    let text = format!("the recipient is offline, and messages of more than {most} bytes are not stored");
     answer(node, stanza, StanzaError::new(StanzaCondition::PolicyViolation, text))
 }
 
 /// The message cannot be stored now, so it is not delivered either.
 pub fn storage_full(node: &NodeContext, stanza: &Stanza) -> Effects {
-    let text = "the server keeps no more messages now: its disks are nearly full";
+    let text = "the server cannot store more messages: its disks are nearly full";
     answer(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 
@@ -51,7 +51,7 @@ pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> 
     let error = match error {
         // XEP-0160 §2 step 3 proposes `service-unavailable`, but a sender could not tell this from a permanent error.
         StorageError::Full { .. } => {
-            let text = "nobody is there, and no more messages are kept";
+            let text = "the recipient is offline, and no more messages can be stored";
             StanzaError::new(StanzaCondition::ResourceConstraint, text)
         }
         StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull => {
@@ -65,7 +65,7 @@ pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> 
                 }
                 StorageError::TooLarge { .. } => StanzaCondition::PolicyViolation.into(),
                 StorageError::Unknown => {
-                    let text = "the store does not answer: the message may still be delivered";
+                    let text = "the store is not responding: the message may still be delivered";
                     StanzaError::new(StanzaCondition::InternalServerError, text)
                 }
                 _ => StanzaCondition::InternalServerError.into(),
@@ -82,7 +82,7 @@ pub fn detached(node: &NodeContext, stanza: &Stanza) -> Effects {
         node.metrics.dropped(Dropped::Rule);
         return Vec::new();
     }
-    let text = "the component of this domain is not connected";
+    let text = "the component for this domain is not connected";
     answer_unless_chat_state(node, stanza, StanzaError::new(StanzaCondition::ServiceUnavailable, text))
 }
 

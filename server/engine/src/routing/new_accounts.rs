@@ -116,7 +116,7 @@ pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
 pub fn unavailable() -> StanzaError {
     StanzaError::new(
         StanzaCondition::ResourceConstraint,
-        "the directory of the recipient's domain does not answer",
+        "the directory of the recipient's domain is not responding",
     )
 }
 

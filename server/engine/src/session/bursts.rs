@@ -51,7 +51,7 @@ async fn enforce_budget(node: Arc<NodeContext>) {
         if let Some(session) = node.sessions.get(index).filter(|session| session.pressure().begin_closing()) {
             warn!(jid = %session.jid, bytes, "closing a slow client: the node's buffer for bursts is full");
             node.metrics.slow_consumer();
-            let text = "the client reads too slowly, and the server's buffers are full";
+            let text = "the client is reading too slowly, and the server's buffers are full";
             let error = StreamError::new(StreamCondition::PolicyViolation, text);
             tokio::spawn(async move { session.end(EndReason::Error(error)).await });
         }

@@ -101,7 +101,7 @@ impl Module for Archive {
                 Err(error) => Outcome::refuse(packet, error),
             },
             _ => {
-                let text = "neither a query nor metadata nor preferences";
+                let text = "expected a query, metadata or preferences request";
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text))
             }
         }

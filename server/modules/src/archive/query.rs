@@ -37,7 +37,7 @@ impl Query {
         let (mut archive, mut words) = (ArchiveQuery::default(), Words::default());
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
             if form.kind != FormKind::Submit || form.form_type() != Some(ns::MAM) {
-                return Err(bad(format!("the form is no submitted one of {}", ns::MAM)));
+                return Err(bad(format!("expected a submitted form of type {}", ns::MAM)));
             }
             filter(&form, &mut archive, &mut words)?;
         }
@@ -45,7 +45,7 @@ impl Query {
         let page = PageRequest::find(query).map_err(|error| bad(error.to_string()))?;
         if page.index.is_some() {
             // XEP-0059 §2.6: pages cannot be requested by their index.
-            let text = "pages are not numbered";
+            let text = "paging by index is not supported";
             return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text));
         }
         archive.after.extend(page.after.as_deref().map(StanzaId::named));
@@ -65,7 +65,9 @@ impl Query {
 /// §4.1: reads the fields of the form. All fields are optional, and unknown ones are refused (§4.1.5).
 fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<(), StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
-    let time = |text: &str| Timestamp::from_xep0082(text).ok_or_else(|| bad("a time is not as in XEP-0082"));
+    let time = |text: &str| {
+        Timestamp::from_xep0082(text).ok_or_else(|| bad("a timestamp is not in XEP-0082 format"))
+    };
     for field in &form.fields {
         let Some(var) = field.var.as_deref() else { continue };
         let mut values = field.values.iter().map(String::as_str);
@@ -79,7 +81,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
             ("FORM_TYPE", _) => {}
             ("ids", _) => archive.ids = values.map(StanzaId::named).collect(),
             ("with", Some(with)) => {
-                archive.with = Some(jid::parse(with).map_err(|_| bad("'with' is no address"))?)
+                archive.with = Some(jid::parse(with).map_err(|_| bad("'with' is not a valid address"))?)
             }
             ("start", Some(start)) => archive.start = Some(time(start)?),
             ("end", Some(end)) => archive.end = Some(time(end)?),
@@ -89,7 +91,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
                 *words = Words::parse(text.unwrap_or_default()).map_err(|error| bad(&error.to_string()))?;
             }
             ("include-groupchat", Some("true" | "false" | "1" | "0")) => {}
-            ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' is true or false")),
+            ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' must be true or false")),
             ("with" | "start" | "end" | "after-id" | "before-id" | "include-groupchat", None) => {}
             _ => {
                 let text = format!("the field {var:?} is not known");

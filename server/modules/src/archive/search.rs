@@ -25,7 +25,7 @@ const MAX_WORDS: usize = 16;
 
 /// The text of a search is too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a search has at most {MAX_WORDS} words and {MAX_TEXT_BYTES} bytes")]
+#[error("a search may have at most {MAX_WORDS} words and {MAX_TEXT_BYTES} bytes")]
 pub struct SearchTooLong;
 
 /// The words that a body must all contain, also within longer words. Case and accents do not matter.

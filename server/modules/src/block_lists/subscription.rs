@@ -39,13 +39,13 @@ const MAX_ENTRIES: usize = 100_000;
 /// Why a list was not read completely.
 #[derive(Debug, thiserror::Error)]
 enum ListError {
-    #[error("the answer is the error {0}")]
+    #[error("the service returned the error {0}")]
     Refused(String),
-    #[error("its service does not answer")]
+    #[error("its service is not responding")]
     TimedOut,
-    #[error("the answer has no items")]
+    #[error("the response has no items")]
     Malformed,
-    #[error("the subscription waits for the approval of the list's owner")]
+    #[error("the subscription is awaiting approval by the list's owner")]
     NotApproved,
     #[error("it has more than {MAX_ENTRIES} entries, or its pages do not end")]
     Incomplete,

@@ -112,7 +112,7 @@ fn parse_change(payload: &Element) -> Result<PrivacyChange, StanzaError> {
         _ => return Err(bad("neither <block/> nor <unblock/>")),
     };
     if change.size() > PrivacyChange::MAX_BYTES {
-        return Err(StanzaError::new(StanzaCondition::NotAcceptable, "too much for one request"));
+        return Err(StanzaError::new(StanzaCondition::NotAcceptable, "the request is too large"));
     }
     Ok(change)
 }

@@ -166,7 +166,7 @@ fn begin(node: &Arc<NodeContext>, asked: &Stanza) -> Result<RequestOutcome, Stan
 /// PURE: returns the answers with which the command continues, or `None` if it is canceled.
 fn next_answers(request: &Request<'_>, waiting: &Waiting) -> Result<Option<Vec<Answers>>, StanzaError> {
     if waiting.command != request.node {
-        return Err(refused(CommandError::BadSessionId, "the session is of another command"));
+        return Err(refused(CommandError::BadSessionId, "the session belongs to another command"));
     }
     let mut answers = waiting.answers.clone();
     let onward = match request.action {
@@ -210,7 +210,7 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
                 if keep(waiting) {
                     Ok(told(&step))
                 } else {
-                    let text = "too many commands are under way on this server";
+                    let text = "too many commands are in progress on this server";
                     Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
                 }
             } else {

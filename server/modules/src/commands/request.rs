@@ -43,8 +43,9 @@ pub(super) struct Request<'a> {
 impl<'a> Request<'a> {
     pub(super) fn parse(element: &'a Element) -> Result<Self, StanzaError> {
         let node = element.attr("node").filter(|_| element.is("command", ns::COMMANDS));
-        let node =
-            node.ok_or_else(|| StanzaError::new(StanzaCondition::BadRequest, "a command has a node"))?;
+        let node = node.ok_or_else(|| {
+            StanzaError::new(StanzaCondition::BadRequest, "the command's 'node' is missing")
+        })?;
         let action = Action::parse(element.attr("action"));
         let action = action.ok_or_else(|| refused(CommandError::MalformedAction, "no such action"))?;
         Ok(Request { node, session: element.attr("sessionid"), action, element })

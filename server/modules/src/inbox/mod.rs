@@ -91,17 +91,17 @@ impl Query {
     fn read(inbox: &Element, max_bytes: usize) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
         if inbox.name() != "inbox" {
-            return Err(bad("the request is <inbox/>".to_owned()));
+            return Err(bad("expected <inbox/>".to_owned()));
         }
         let flag = |name: &'static str, default| match inbox.attr(name) {
             None => Ok(default),
             Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(_) => Err(bad(format!("'{name}' is true or false"))),
+            Some(_) => Err(bad(format!("'{name}' must be true or false"))),
         };
         let page = PageRequest::find(inbox).map_err(|error| bad(error.to_string()))?;
         if page.index.is_some() || page.before.is_some() {
-            let text = "pages are read from the first one on, with <after/>";
+            let text = "only forward paging with <after/> is supported";
             return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text));
         }
         let after = page.after.map(|after| after.parse()).transpose();

@@ -14,7 +14,7 @@ pub struct Position {
 
 /// The error for a text that is not a [`Position`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no page of conversations has this cursor")]
+#[error("invalid conversation cursor")]
 pub struct NoPosition;
 
 impl fmt::Display for Position {

@@ -35,12 +35,12 @@ impl RetrievalRequest {
         match (kind, items.is_empty()) {
             (IqType::Get, true) if has("fetch") && !has("purge") => return Ok(RetrievalRequest::Fetch),
             (IqType::Set, true) if has("purge") && !has("fetch") => return Ok(RetrievalRequest::Purge),
-            (_, true) => return Err(bad("neither items nor <fetch/> in a get nor <purge/> in a set")),
+            (_, true) => return Err(bad("expected items, <fetch/> in a get, or <purge/> in a set")),
             (_, false) => {}
         }
         let action = if kind == IqType::Get { "view" } else { "remove" };
         if items.iter().any(|item| item.attr("action") != Some(action)) {
-            return Err(bad("a get is for items to view, a set for items to remove"));
+            return Err(bad("use a get to view items, and a set to remove them"));
         }
         if items.len() > MAX_ITEMS {
             let text = format!("more than {MAX_ITEMS} items in one request");
@@ -49,7 +49,7 @@ impl RetrievalRequest {
         let position = |item: &&Element| item.attr("node").and_then(|node| node.parse().ok());
         let positions: Option<Vec<InboxPosition>> = items.iter().map(position).collect();
         let positions = positions
-            .ok_or_else(|| StanzaError::new(StanzaCondition::ItemNotFound, "no such message waits"))?;
+            .ok_or_else(|| StanzaError::new(StanzaCondition::ItemNotFound, "no such offline message"))?;
         Ok(if kind == IqType::Get {
             RetrievalRequest::View(positions)
         } else {
@@ -75,10 +75,10 @@ impl Headers {
         let page = PageRequest::find(query)
             .map_err(|error| StanzaError::new(StanzaCondition::BadRequest, error.to_string()))?;
         if page.before.is_some() || page.index.is_some() {
-            let text = "pages go forwards only";
+            let text = "only forward paging is supported";
             return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text));
         }
-        let unknown = |_| StanzaError::new(StanzaCondition::ItemNotFound, "no place of this list");
+        let unknown = |_| StanzaError::new(StanzaCondition::ItemNotFound, "invalid position in this list");
         let after = page.after.as_deref().map(str::parse::<InboxPosition>).transpose().map_err(unknown)?;
         let paged = page != PageRequest::default();
         let max = page.max.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));

@@ -319,7 +319,7 @@ fn copy(stanza: &Stanza, position: InboxPosition) -> Stanza {
 }
 
 fn unknown(packet: &Packet) -> Effects {
-    refusal(packet, StanzaError::new(StanzaCondition::ItemNotFound, "no such message waits"))
+    refusal(packet, StanzaError::new(StanzaCondition::ItemNotFound, "no such offline message"))
 }
 
 #[cfg(test)]

@@ -55,11 +55,11 @@ impl Module for Presence {
             (Pass::Outbound, PresenceType::Available | PresenceType::Unavailable) => {
                 let Some(session) = view.session else { return Outcome::Pass };
                 if packet.stanza.priority().is_none() {
-                    let text = "a priority is an integer from -128 to 127";
+                    let text = "the priority must be an integer from -128 to 127";
                     return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text));
                 }
                 if packet.stanza.to().is_none() && packet.stanza.to_bytes().len() > MAX_BROADCAST_BYTES {
-                    let text = format!("presence for all contacts has at most {MAX_BROADCAST_BYTES} bytes");
+                    let text = format!("broadcast presence may have at most {MAX_BROADCAST_BYTES} bytes");
                     return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
                 }
                 let Some(to) = packet.stanza.to() else {

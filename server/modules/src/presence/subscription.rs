@@ -26,7 +26,7 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
     };
     let owner = session.account().clone();
     let Some(contact) = packet.stanza.to().map(|to| to.to_bare()).filter(|contact| *contact != owner) else {
-        let text = "a subscription is to the bare JID of somebody else";
+        let text = "a subscription must be addressed to someone else's bare JID";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text));
     };
     let stanza = packet.stanza.with_from(owner.clone()).with_to(contact.clone());
@@ -191,7 +191,7 @@ async fn count_component_requests(node: &NodeContext, owner: &BareJid) -> Result
 /// §3.1.3: a request is stored with all its content until the user answers it, so one that is too large is refused.
 fn check_size(kind: SubscriptionKind, stanza: &Stanza) -> Result<(), StanzaError> {
     if kind == SubscriptionKind::Subscribe && stanza.to_standalone().len() > MAX_REQUEST_BYTES {
-        let text = format!("a subscription request has at most {MAX_REQUEST_BYTES} bytes");
+        let text = format!("a subscription request may have at most {MAX_REQUEST_BYTES} bytes");
         return Err(StanzaError::new(StanzaCondition::PolicyViolation, text));
     }
     Ok(())

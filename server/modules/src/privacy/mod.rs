@@ -131,7 +131,7 @@ fn change(
         SetRequest::NoList(name) => PrivacyChange::RemoveList { name, sessions },
     };
     if change.size() > PrivacyChange::MAX_BYTES {
-        let error = StanzaError::new(StanzaCondition::NotAcceptable, "too much for one request");
+        let error = StanzaError::new(StanzaCondition::NotAcceptable, "the request is too large");
         return Outcome::refuse(packet, error);
     }
     let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());

@@ -57,7 +57,7 @@ pub(super) fn asked(query: &Element) -> Result<GetRequest, StanzaError> {
     match (children.next(), children.next()) {
         (None, _) => Ok(GetRequest::Names),
         (Some(list), None) if list.is("list", ns::PRIVACY) => Ok(GetRequest::List(named(list)?)),
-        (Some(_), None) => Err(bad("a <list/> can be asked for")),
+        (Some(_), None) => Err(bad("only a <list/> can be requested")),
         (Some(_), Some(_)) => Err(bad("one list at a time")),
     }
 }
@@ -110,7 +110,7 @@ fn named(list: &Element) -> Result<String, StanzaError> {
 
 fn rule(item: &Element) -> Result<Item, StanzaError> {
     if !item.is("item", ns::PRIVACY) {
-        return Err(bad("a list consists of <item/>s"));
+        return Err(bad("a list may only contain <item/> elements"));
     }
     let allow = match item.attr("action") {
         Some("allow") => true,
@@ -118,14 +118,14 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
         _ => return Err(bad("an item's 'action' is \"allow\" or \"deny\"")),
     };
     let order = item.attr("order").and_then(|order| order.trim().parse().ok());
-    let order = order.ok_or_else(|| bad("an item's 'order' is a non-negative integer of 32 bits"))?;
+    let order = order.ok_or_else(|| bad("an item's 'order' must be an unsigned 32-bit integer"))?;
     let value = item.attr("value").unwrap_or_default();
     let subject = match item.attr("type") {
         None => Subject::Any,
         Some("jid") => Subject::Jid(jid::parse(value).map_err(|_| {
             StanzaError::new(StanzaCondition::JidMalformed, "the 'value' of an item is not a JID")
         })?),
-        Some("group") if value.is_empty() => return Err(bad("an item for a group does not name it")),
+        Some("group") if value.is_empty() => return Err(bad("a group item must name the group")),
         Some("group") => Subject::Group(value.to_owned()),
         Some("subscription") => {
             let known = SUBSCRIPTIONS.iter().find(|(word, _)| *word == value);
@@ -137,7 +137,7 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
     for child in item.children() {
         // Refuse unknown kinds. If they were ignored, a rule for one kind could become a rule for all kinds.
         let known = KINDS.iter().find(|(word, _)| child.is(*word, ns::PRIVACY));
-        kinds = kinds.or(known.ok_or_else(|| bad("an item names a kind of stanza that there is not"))?.1);
+        kinds = kinds.or(known.ok_or_else(|| bad("an item names an unknown stanza type"))?.1);
     }
     // §2.13: a rule without kinds applies to all stanzas.
     let kinds = if kinds.is_empty() { Kinds::ALL } else { kinds };

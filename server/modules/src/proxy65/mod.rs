@@ -160,10 +160,7 @@ async fn activate(node: &NodeContext, requester: &Jid, query: &Element) -> Resul
     } else if count(Some(Activation::OneParty)) == 1 {
         (StanzaCondition::NotAllowed, "only one party is connected to the proxy")
     } else if count(None) > 0 {
-        (
-            StanzaCondition::InternalServerError,
-            "a node of the server does not answer: begin the transfer again",
-        )
+        (StanzaCondition::InternalServerError, "a cluster node is not responding: restart the transfer")
     } else {
         (StanzaCondition::ItemNotFound, "no connection has the hash of this sid, your address and the target")
     };

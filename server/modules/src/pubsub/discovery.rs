@@ -115,7 +115,7 @@ fn node_item(owner: &BareJid, name: &str, state: &PubsubNode) -> Item {
 async fn nodes(request: &Request, query: &Element) -> Result<Element, Refused> {
     let page = page(query)?;
     if page.before.is_some() || page.index.is_some() {
-        let text = "nodes are listed forwards only";
+        let text = "only forward paging is supported for nodes";
         return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text).into());
     }
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE) as usize;

@@ -102,7 +102,7 @@ pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) 
 /// published again meanwhile (XEP-0059 §2.2).
 pub(super) fn page_of(page: &PageRequest, limit: u32) -> Result<ItemChoice, Refused> {
     if page.index.is_some() {
-        let text = "a page of items begins after or before an item";
+        let text = "a page of items must begin after or before an item";
         return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text).into());
     }
     let number = |end: &String| end.parse().map_err(|_| StanzaCondition::ItemNotFound);
@@ -227,7 +227,7 @@ async fn read_by_ids(
         for item in found {
             bytes += payload_bytes(&item);
             if bytes > most && !all.is_empty() {
-                let text = format!("the items have more than {most} bytes together: ask for fewer");
+                let text = format!("the items exceed {most} bytes in total: request fewer");
                 return Err(StanzaError::new(StanzaCondition::PolicyViolation, text).into());
             }
             match item.document_bytes {

@@ -132,7 +132,11 @@ pub(super) async fn set_affiliations(request: &Request, wanted: &Element) -> Res
             return Err(StanzaCondition::BadRequest.into());
         };
         if user == request.owner {
-            return Err(StanzaError::new(StanzaCondition::NotAcceptable, "the owner stays the owner").into());
+            return Err(StanzaError::new(
+                StanzaCondition::NotAcceptable,
+                "the owner's affiliation cannot be changed",
+            )
+            .into());
         }
         changes.push((user, affiliation));
     }

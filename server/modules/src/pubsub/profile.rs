@@ -29,7 +29,7 @@ const LAST_ITEM: ItemChoice = ItemChoice::Last { before: None, limit: 1 };
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
     /// A client would get this error.
-    #[error("the user's pubsub node refuses the item: {:?}", .0.condition)]
+    #[error("the user's pubsub node refused the item: {:?}", .0.condition)]
     Refused(StanzaError),
     /// The store has failed, or a limit is reached.
     #[error(transparent)]

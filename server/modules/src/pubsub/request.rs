@@ -335,7 +335,8 @@ pub(super) fn is_anonymous(node: &NodeContext, user: &Jid) -> bool {
 }
 
 pub(super) fn changes_too_often() -> Refused {
-    StanzaError::new(StanzaCondition::ResourceConstraint, "others change the node: try again").into()
+    StanzaError::new(StanzaCondition::ResourceConstraint, "the node is being changed concurrently: try again")
+        .into()
 }
 
 /// The name of the node in a request.

@@ -295,7 +295,7 @@ pub(super) async fn decide(request: &Request) -> Result<Answer, Refused> {
     let subscription = match form.value("pubsub#allow") {
         Some("1" | "true") => Some(SubscriptionState::Subscribed),
         Some("0" | "false") => None,
-        _ => return Err(refuse("pubsub#allow is true or false".to_owned()).into()),
+        _ => return Err(refuse("pubsub#allow must be true or false".to_owned()).into()),
     };
     for _ in 0..ATTEMPTS {
         let state = request.find_own(name).await?;

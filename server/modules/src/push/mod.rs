@@ -132,7 +132,7 @@ impl Module for Push {
         };
         match decide(payload) {
             Ok(PushRequest::Enable { to, .. }) if is_somebody_else(view.node, &to, owner) => {
-                let text = format!("{} is another user's address, and no push service", to.jid);
+                let text = format!("{} is another user's address, not a push service", to.jid);
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text))
             }
             Ok(PushRequest::Enable { to, options }) if is_reachable(view.node, &to, owner) => {
@@ -140,7 +140,7 @@ impl Module for Push {
             }
             Ok(PushRequest::Enable { to, .. }) => {
                 let text = format!(
-                    "{} is no component here, and no server that this account may reach",
+                    "{} is neither a local component nor a server that this account may reach",
                     to.jid.domain()
                 );
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::RemoteServerNotFound, text))
@@ -196,7 +196,7 @@ fn decide(payload: &Element) -> Result<PushRequest, StanzaError> {
         return refuse(StanzaCondition::BadRequest, "the jid of the push service is missing");
     };
     let Ok(service) = jid::parse(service) else {
-        return refuse(StanzaCondition::JidMalformed, "the jid of the push service is none");
+        return refuse(StanzaCondition::JidMalformed, "the jid of the push service is invalid");
     };
     let node = payload.attr("node").map(str::to_owned).filter(|node| !node.is_empty());
     match payload.name() {
@@ -220,7 +220,7 @@ fn decide(payload: &Element) -> Result<PushRequest, StanzaError> {
             }
             Ok(PushRequest::Enable { to: PushService { jid: service, node }, options })
         }
-        _ => refuse(StanzaCondition::BadRequest, "it is to be enabled or disabled"),
+        _ => refuse(StanzaCondition::BadRequest, "expected <enable/> or <disable/>"),
     }
 }
 

@@ -186,9 +186,9 @@ fn form() -> Element {
 /// # Errors
 /// The reason why no account can have the name.
 pub fn new_address(name: &str, domain: &DomainRef) -> Result<BareJid, &'static str> {
-    let local = NodePart::new(name).map_err(|_| "no user can have that name")?;
+    let local = NodePart::new(name).map_err(|_| "that user name is not allowed")?;
     if !escaping::may_be_registered(local.as_str()) {
-        return Err("no name begins or ends with a space");
+        return Err("a name cannot begin or end with a space");
     }
     Ok(BareJid::from_parts(Some(&local), domain))
 }
@@ -217,7 +217,7 @@ async fn register(
         return Err(refused(StanzaCondition::UnexpectedRequest, "log in first"));
     }
     let (Some(username), Some(password)) = (field("username"), field("password")) else {
-        return Err(refused(StanzaCondition::NotAcceptable, "username and password are needed"));
+        return Err(refused(StanzaCondition::NotAcceptable, "username and password are required"));
     };
     let user = new_address(&username, domain).map_err(|text| refused(StanzaCondition::JidMalformed, text))?;
     if let Some(preauth) = preauth {
@@ -226,7 +226,7 @@ async fn register(
         return registered.map_err(|error| (invited::stanza_error(&error), invited::counted_as(&error)));
     }
     if !node.state::<Limiters>().admit(node, peer) {
-        let text = "too many registrations from this address: wait";
+        let text = "too many registrations from this address: try again later";
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
         return Err((error, Registration::RateLimited));
     }

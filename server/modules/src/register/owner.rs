@@ -42,17 +42,17 @@ enum AccountRequest {
 /// Why a request of type `set` is a bad request. The user sees the text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum RequestError {
-    #[error("a request has a query")]
+    #[error("the request must contain a query")]
     NoQuery,
     #[error("the form cannot be read")]
     InvalidForm,
-    #[error("a form is submitted")]
+    #[error("the form must be of type submit")]
     NotSubmitted,
-    #[error("the form is no such form")]
+    #[error("the form has an unsupported FORM_TYPE")]
     UnknownForm,
     #[error("<remove/> stands alone")]
     RemoveWithFields,
-    #[error("username and password are needed")]
+    #[error("username and password are required")]
     Incomplete,
 }
 
@@ -85,7 +85,7 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
 /// §3.1: answers that the account is registered, with its user name.
 fn registration(account: &BareJid) -> Element {
     let name = account.node().map_or("", |node| node.as_str());
-    let text = "You are registered. A new password takes the place of the old one.";
+    let text = "You are registered. A new password replaces the old one.";
     Element::builder("query", ns::REGISTER)
         .append(Element::builder("instructions", ns::REGISTER).append(text))
         .append(Element::bare("registered", ns::REGISTER))
@@ -142,7 +142,7 @@ fn change(
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAcceptable, text));
     }
     if !node.state::<Limiters>().passwords.admit(account, PASSWORD_RATE) {
-        let text = "too many changes of the password: wait";
+        let text = "too many password changes: try again later";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }
     let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());

@@ -408,7 +408,7 @@ impl Actor<'_> {
             Request::Operator(change) => {
                 let Ok(change) = wire::decode(change) else {
                     return Ok(Some(
-                        "the node of the room runs a release that does not know this change".to_owned(),
+                        "the room's node runs a release that does not support this change".to_owned(),
                     ));
                 };
                 let result = match change {

@@ -177,7 +177,10 @@ fn read_page_request(query: &Element, service: &Jid) -> Result<ListPublicRooms, 
     let page = PageRequest::find(query).map_err(room::bad_request)?;
     if page.index.is_some() {
         // XEP-0059 §2.6.
-        return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, "pages are not numbered"));
+        return Err(StanzaError::new(
+            StanzaCondition::FeatureNotImplemented,
+            "paging by index is not supported",
+        ));
     }
     let backwards = page.before.is_some();
     let from = page.before.or(page.after).filter(|room| !room.is_empty());

@@ -62,7 +62,7 @@ pub enum RoomError {
     #[error("{0}")]
     Unanswered(String),
     /// A node does not know the change.
-    #[error("this begins when all nodes of the cluster run this release")]
+    #[error("this is available once all nodes of the cluster run this release")]
     OlderNode,
     /// A row cannot be decoded, or the change cannot be encoded.
     #[error("{0}")]
@@ -206,7 +206,7 @@ impl Change {
             Change::Erase(_) => Ok(()),
             Change::Update(Update { options, affiliations, reason, .. }) => {
                 if affiliations.len() > MAX_UPDATED_AFFILIATIONS {
-                    let text = format!("one request changes at most {MAX_UPDATED_AFFILIATIONS} members");
+                    let text = format!("one request can change at most {MAX_UPDATED_AFFILIATIONS} members");
                     return Err(RoomError::Invalid(text));
                 }
                 options.iter().try_for_each(RoomOption::check)?;
@@ -409,7 +409,7 @@ fn check_address(node: &NodeContext, room: &BareJid) -> Result<(), RoomError> {
     let text = match config.xmpp.domains.iter().find_map(|host| config.rooms_service(host)) {
         _ if is_room(node, room) => return Ok(()),
         Some(service) => {
-            format!("{room} is no room of this server: their addresses look like NAME@{service}")
+            format!("{room} is not a room on this server: room addresses look like NAME@{service}")
         }
         None => "this server has no rooms: rooms.service is off, or a component has their domain".to_owned(),
     };

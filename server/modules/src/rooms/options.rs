@@ -197,7 +197,7 @@ impl Options {
             let number = || match text.trim() {
                 "" | NO_LIMIT => Ok(None),
                 digits => {
-                    digits.parse().map(Some).map_err(|_| refuse(format!("the field {var} is no number")))
+                    digits.parse().map(Some).map_err(|_| refuse(format!("the field {var} is not a number")))
                 }
             };
             match var.strip_prefix(PREFIX).unwrap_or_default() {

@@ -62,7 +62,7 @@ pub(super) async fn store(
             }
             Err(error) if error.is_transient() || error == StorageError::Closed => return Err(error),
             Err(_) => {
-                let text = "the receiver's account stores no more messages now";
+                let text = "the recipient's account cannot store more messages now";
                 room.withdraw_private_message(
                     copy,
                     StanzaError::new(StanzaCondition::ResourceConstraint, text),

@@ -428,7 +428,7 @@ impl Room {
         if answer.xml().len() > MAX_ANSWER_BYTES {
             return self.refuse(
                 request,
-                StanzaError::new(StanzaCondition::ResourceConstraint, "the answer is too large"),
+                StanzaError::new(StanzaCondition::ResourceConstraint, "the response is too large"),
             );
         }
         let Some(to) = request.from().cloned() else { return };
@@ -670,7 +670,7 @@ fn limit_size(what: &str, bytes: usize, limit: usize) -> Handled {
     if bytes <= limit {
         return Ok(());
     }
-    Err(StanzaError::new(StanzaCondition::PolicyViolation, format!("{what} has at most {limit} bytes")))
+    Err(StanzaError::new(StanzaCondition::PolicyViolation, format!("{what} may have at most {limit} bytes")))
 }
 
 pub(super) fn bad_request(text: impl ToString) -> StanzaError {

@@ -200,7 +200,7 @@ pub(super) async fn answer(node: &NodeContext, room: &BareJid, read: Read) -> Op
             }
             _ => StanzaError::new(
                 StanzaCondition::ResourceConstraint,
-                "the store does not answer: try again later",
+                "the store is not responding: try again later",
             ),
         };
         read.request.error(error).into_iter().collect()

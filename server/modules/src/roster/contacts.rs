@@ -19,10 +19,10 @@ use crate::pubsub::last_items_for;
 #[derive(Debug, thiserror::Error)]
 pub enum ContactError {
     /// The contact is the owner of the roster.
-    #[error("a user cannot be its own contact")]
+    #[error("users cannot be their own contacts")]
     OwnAddress,
     /// The item is too large.
-    #[error("a contact's name and groups have at most {MAX_ITEM_TEXT_BYTES} bytes")]
+    #[error("a contact's name and groups may have at most {MAX_ITEM_TEXT_BYTES} bytes")]
     TooLong,
     /// Only the contact can ask for or approve the subscription.
     #[error("{0} is not a user of this server, and has neither granted nor asked for this subscription")]

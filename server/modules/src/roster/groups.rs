@@ -37,7 +37,8 @@ const MAX_LAST_ITEM_PAIRS: usize = 500;
 pub enum GroupError {
     /// The name cannot be used.
     #[error(
-        "the name of a group has 1 to {MAX_GROUP_NAME_BYTES} bytes, no control characters, and no space at its ends"
+        "a group name must have 1 to {MAX_GROUP_NAME_BYTES} bytes, no control characters, and no leading or \
+         trailing spaces"
     )]
     InvalidName,
     /// There is no group with this name.

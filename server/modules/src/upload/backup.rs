@@ -86,10 +86,10 @@ impl FileRestore {
             self.0.lock().take().filter(|begun| from > 0 && begun.file == file && begun.position == from);
         let mut writer = match from {
             0 => FileWriter::begin(node, file).await.map_err(explain)?,
-            _ => begun.context("another restore writes files on this node")?.writer,
+            _ => begun.context("another restore is writing files on this node")?.writer,
         };
         let position = from + bytes.len() as u64;
-        ensure!(position <= file.size, "a file is longer than its size");
+        ensure!(position <= file.size, "a file is longer than its declared size");
         writer.write(node, bytes).await.map_err(explain)?;
         if position == file.size {
             writer.replace(node).await.map_err(explain)?;
@@ -125,7 +125,7 @@ fn explain(refusal: Refusal) -> anyhow::Error {
             "a disk has no space for the uploaded files (twice storage.reserve_mib stays free): free some space, or use --no-files"
         ),
         Refusal::Unavailable => {
-            anyhow!("too few replicas take the uploaded files: see `althing cluster status` and the log")
+            anyhow!("too few replicas accepted the uploaded files: see `althing cluster status` and the log")
         }
         other => other.into(),
     }

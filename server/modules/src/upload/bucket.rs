@@ -32,14 +32,14 @@ pub(super) enum BucketError {
     #[error(transparent)]
     Http(#[from] HttpError),
     /// The answer is an error. `code` is its name in the interface of S3, and empty if it has none.
-    #[error("the answer is {status} ({code}): {}", advice(.code))]
+    #[error("the response is {status} ({code}): {}", advice(.code))]
     Refused { status: StatusCode, code: String },
 }
 
 /// PURE: the usual cause of an error.
 fn advice(code: &str) -> &'static str {
     match code {
-        "" => "upload.bucket_url may not lead to a bucket",
+        "" => "upload.bucket_url may not point to a bucket",
         "NoSuchBucket" => "create the bucket, or correct upload.bucket_url",
         "AccessDenied" => "the key needs the permissions PutObject, GetObject, DeleteObject and ListBucket",
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" => {
@@ -48,7 +48,7 @@ fn advice(code: &str) -> &'static str {
         "AuthorizationQueryParametersError" | "PermanentRedirect" => {
             "check upload.bucket_region and upload.bucket_url"
         }
-        _ => "see the documentation of the bucket",
+        _ => "see the storage provider's documentation",
     }
 }
 
@@ -72,8 +72,8 @@ impl Bucket {
         let secret =
             secret.context("upload.bucket_secret_file")?.filter(|secret| !secret.expose().is_empty());
         let secret = secret.context("upload.bucket_secret_file: there is no secret")?;
-        let location = Location::parse(url).context("upload.bucket_url is no URL")?;
-        let client = HttpClient::new(None).context("the certificates of this system cannot be read")?;
+        let location = Location::parse(url).context("upload.bucket_url is not a valid URL")?;
+        let client = HttpClient::new(None).context("the system's CA certificates cannot be read")?;
         if location.is_https() && !client.has_authorities() {
             warn!(
                 "this system has no certificate authorities, so files in the bucket cannot be deleted: install them, or \

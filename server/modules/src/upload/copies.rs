@@ -66,7 +66,7 @@ pub(super) enum CopyError {
     Busy,
     #[error("the other node has lost the file, or cannot read it")]
     Unreadable,
-    #[error("another node does not answer: {0}")]
+    #[error("another node is not responding: {0}")]
     Link(String),
     #[error("upload.directory cannot be used: {0}")]
     Disk(String),

@@ -41,7 +41,7 @@ pub(super) enum Refusal {
     Method,
     #[error("this upload is not allowed: request a new slot")]
     Forbidden,
-    #[error("the header Content-Length is missing")]
+    #[error("the Content-Length header is missing")]
     NoLength,
     #[error("the slot is for a file of {expected} bytes, not of {found}")]
     Size { expected: u64, found: u64 },
@@ -49,9 +49,9 @@ pub(super) enum Refusal {
     Type { expected: String },
     #[error("another file was uploaded with this slot: request a new slot")]
     Used,
-    #[error("a later request uploads this file")]
+    #[error("a later request is uploading this file")]
     Replaced,
-    #[error("the files of this user are larger than allowed")]
+    #[error("the user's upload quota is exceeded")]
     Quota,
     #[error("too many files are being uploaded: try again later")]
     Busy,
@@ -61,11 +61,11 @@ pub(super) enum Refusal {
     Timeout,
     #[error("the server has no space for the file")]
     DiskFull,
-    #[error("this part is behind the end of the file")]
+    #[error("the range is beyond the end of the file")]
     Range { size: u64 },
     #[error("this is not the file that If-Match names")]
     OtherFile,
-    #[error("the server cannot answer now")]
+    #[error("the server is temporarily unavailable")]
     Unavailable,
     #[error("the server cannot read or write the file")]
     Io(#[source] io::Error),

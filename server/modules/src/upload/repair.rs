@@ -202,7 +202,7 @@ enum RoundError {
     Copy(#[from] CopyError),
     #[error("upload.directory cannot be used: {0}")]
     Files(#[from] io::Error),
-    #[error("this node is not to have a replica any more")]
+    #[error("this node is giving up its replica")]
     NoSeat,
 }
 

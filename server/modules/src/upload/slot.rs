@@ -75,7 +75,7 @@ impl SlotRequest {
     pub(super) fn read(request: &Element, settings: &Settings, now: Timestamp) -> Result<Self, StanzaError> {
         let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
         if !request.is("request", ns::UPLOAD) {
-            return Err(bad("this service knows requests for slots only"));
+            return Err(bad("this service only supports slot requests"));
         }
         let name = request.attr("filename").filter(|name| !name.is_empty());
         let name = file_name(name.ok_or_else(|| bad("the attribute filename is missing"))?);
@@ -83,7 +83,7 @@ impl SlotRequest {
         let size = size.ok_or_else(|| bad("the attribute size has to be a number of bytes above 0"))?;
         let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(str::to_owned);
         if media_type.as_deref().is_some_and(|kind| !media_type::is_valid(kind)) {
-            return Err(bad("the attribute content-type has no media type"));
+            return Err(bad("the attribute content-type is not a media type"));
         }
         if size > settings.max_file_bytes {
             return Err(too_large(settings.max_file_bytes));
@@ -146,7 +146,7 @@ fn too_large(limit: u64) -> StanzaError {
 
 /// §6: the user has used up the quota. `at` is the time from which the file may fit.
 pub(super) fn quota_reached(limit: u64, at: Option<Timestamp>) -> StanzaError {
-    let text = format!("Quota reached. Your files can have {limit} bytes together");
+    let text = format!("Quota reached. Your files may use {limit} bytes in total");
     let retry = |at: Timestamp| {
         Box::new(Element::builder("retry", ns::UPLOAD).set(name!("stamp"), at.to_xep0082()).build())
     };

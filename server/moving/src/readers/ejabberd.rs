@@ -84,7 +84,7 @@ const NODE_OPTIONS: &[&str] = &[
 /// Why a table without data of users is not imported.
 fn unneeded(table: &str) -> &'static str {
     match table {
-        "last" | "last_activity" => "the times of the last logins are not imported",
+        "last" | "last_activity" => "last login times are not imported",
         "motd" | "motd_users" => "the message of the day is not imported",
         "push_session" => "push registrations are not imported: clients renew them at their next login",
         _ => "ejabberd's indexes and caches are not needed",
@@ -166,15 +166,16 @@ impl Columns {
     fn parse(&self, record: &RawRecord) -> Outcome<Term> {
         let Some(Term::Tuple(values)) = erlang::parse(record)? else { return Err("expected a row".into()) };
         let names = values.first().and_then(Term::atom).and_then(|table| self.0.get(table));
-        let names =
-            names.filter(|names| names.len() + 1 == values.len()).ok_or("the row does not fit its table")?;
+        let names = names
+            .filter(|names| names.len() + 1 == values.len())
+            .ok_or("the row does not match its table")?;
         let names = [Term::Atom("table".to_owned())].into_iter().chain(names.iter().cloned());
         Ok(Term::List(names.zip(values).map(|(name, value)| Term::Tuple(vec![name, value])).collect()))
     }
 }
 
 fn text(term: &Term) -> Outcome<&str> {
-    Ok(term.text().ok_or("expected a text in UTF-8")?)
+    Ok(term.text().ok_or("expected a UTF-8 string")?)
 }
 
 fn atom(term: &Term) -> Outcome<&str> {
@@ -446,7 +447,7 @@ fn password(term: &Term) -> Outcome<Vec<Record>> {
         [] => return Ok(plain_password(text(term)?)),
         [_, _, _, _, iterations] => ("sha", iterations),
         [_, _, _, _, hash, iterations] => (atom(hash)?, iterations),
-        _ => return Err("the password has no known form".into()),
+        _ => return Err("the password has an unknown format".into()),
     };
     let keys = EncodedKeys {
         hash: elements::erlang_hash(hash)?,
@@ -512,7 +513,7 @@ fn read_privacy(row: &Term, out: &mut Output<'_>) -> Outcome {
 
 fn privacy_item(term: &Term) -> Outcome<Element> {
     let [_, kind, value, action, Term::Integer(order), all, stanzas @ ..] = term.parts() else {
-        return Err("an item of a privacy list has no known form".into());
+        return Err("a privacy list item has an unknown format".into());
     };
     let stanzas = ["iq", "message", "presence-in", "presence-out"].into_iter().zip(stanzas);
     let stanzas = stanzas.filter(|(_, is_set)| is_true(is_set) && !is_true(all));
@@ -591,7 +592,7 @@ fn message(row: &Term) -> Outcome<Element> {
 }
 
 fn archived(row: &Term, author: Option<String>, message: Element) -> Outcome<Record> {
-    let stamp = time(row.get("timestamp")).ok_or("the message has no time")?;
+    let stamp = time(row.get("timestamp")).ok_or("the message has no timestamp")?;
     Ok(Record::Archived { id: Some(text(row.get("id"))?.to_owned()), stamp, author, message })
 }
 

@@ -58,7 +58,8 @@ pub(super) fn attribute(element: &Element, name: &str) -> Outcome<String> {
 }
 
 pub(super) fn time(element: &Element, name: &str) -> Outcome<Option<Timestamp>> {
-    let invalid = || format!("`{name}` of <{}> is no time like 2026-01-31T12:00:00Z", element.name()).into();
+    let invalid =
+        || format!("`{name}` of <{}> is not a timestamp like 2026-01-31T12:00:00Z", element.name()).into();
     element.attr(name).map(|text| Timestamp::from_xep0082(text.trim()).ok_or_else(invalid)).transpose()
 }
 
@@ -166,7 +167,7 @@ pub(super) struct EncodedKeys<'a> {
 
 fn decode(text: &[u8]) -> Outcome<Vec<u8>> {
     let text: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    STANDARD.decode(text).map_err(|_| "a value of SCRAM is not base64".into())
+    STANDARD.decode(text).map_err(|_| "a SCRAM value is not base64".into())
 }
 
 impl EncodedKeys<'_> {
@@ -180,7 +181,7 @@ impl EncodedKeys<'_> {
             let once = decode(text.as_bytes())?;
             if self.is_encoded_twice() { decode(&once) } else { Ok(once) }
         };
-        let iterations = self.iterations.ok_or("the iteration count of SCRAM is no number")?;
+        let iterations = self.iterations.ok_or("the SCRAM iteration count is not a number")?;
         let (stored_key, server_key) = (octets(self.stored_key)?, octets(self.server_key)?);
         Ok(Record::Keys(
             self.hash,
@@ -195,6 +196,6 @@ pub(super) fn erlang_hash(name: &str) -> Outcome<Hash> {
         "sha" => Ok(Hash::Sha1),
         "sha256" => Ok(Hash::Sha256),
         "sha512" => Ok(Hash::Sha512),
-        _ => Err("the hash function of SCRAM is unknown".into()),
+        _ => Err("the SCRAM hash function is unknown".into()),
     }
 }

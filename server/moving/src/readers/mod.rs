@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use self::sql::Database;
 use super::model::{OpenError, Source};
 
-const EXPECTED: &str = "Give Prosody's data directory, the file of `ejabberdctl dump`, an SQLite database, a URL \
-                        postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/moving.md";
+const EXPECTED: &str = "Give Prosody's data directory, the output of `ejabberdctl dump`, an SQLite database, a URL \
+     postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/moving.md";
 
 /// The facts that not every source has.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +48,7 @@ pub fn open(path: &Path, options: &Options) -> Result<Box<dyn Source>, OpenError
         return open_folder(path);
     }
     if !metadata.is_file() {
-        return Err(unknown(path, "is no regular file. Save the data as a file first"));
+        return Err(unknown(path, "is not a regular file. Save the data as a file first"));
     }
     let start = read_start(path)?;
     let text = start.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&start).trim_ascii_start();
@@ -78,7 +78,7 @@ fn open_database(database: Database, options: &Options) -> Result<Box<dyn Source
             "is Prosody's database. Copy it into SQLite with prosody-migrator: see docs/moving.md",
         ))
     } else {
-        Err(unknown(database.name(), "is a database, but has no tables of Prosody, ejabberd or Openfire"))
+        Err(unknown(database.name(), "is a database, but has no Prosody, ejabberd or Openfire tables"))
     }
 }
 
@@ -88,13 +88,13 @@ fn explain(start: &[u8]) -> String {
     if begins(&[b"\x1F\x8B", b"PK\x03\x04", b"\xFD7zXZ", b"\x28\xB5\x2F\xFD", b"BZh"])
         || start.get(257..262) == Some(b"ustar")
     {
-        "is packed. Unpack it first".to_owned()
+        "is compressed or archived. Unpack it first".to_owned()
     } else if begins(&[b"\xFF\xFE", b"\xFE\xFF", b"<\0", b"\0<"]) {
         "is in UTF-16. Convert it first: iconv -f UTF-16 -t UTF-8".to_owned()
     } else if begins(&[b"\x01\x02\x03\x04"]) {
-        "is a binary file of ejabberd. Give the file that `ejabberdctl dump FILE` writes".to_owned()
+        "is a binary ejabberd file. Give the file that `ejabberdctl dump FILE` writes".to_owned()
     } else if begins(&[b"return", b"item("]) {
-        "is a single file of Prosody. Give its data directory, such as /var/lib/prosody".to_owned()
+        "is a single Prosody file. Give its data directory, such as /var/lib/prosody".to_owned()
     } else if begins(&[b"PGDMP", b"--"]) {
         "is a dump of an SQL database. Load it into PostgreSQL or SQLite, and give that database".to_owned()
     } else if start.is_empty() {
@@ -112,7 +112,7 @@ fn open_folder(path: &Path) -> Result<Box<dyn Source>, OpenError> {
     } else if path.join("schema.DAT").exists() {
         Err(unknown(path, "is the database of ejabberd. Give the file that `ejabberdctl dump FILE` writes"))
     } else {
-        Err(unknown(path, &format!("has no data of another server. {EXPECTED}")))
+        Err(unknown(path, &format!("has no data from another server. {EXPECTED}")))
     }
 }
 

@@ -132,7 +132,7 @@ impl Database {
     pub(super) fn count(&self, query: &str, values: &[&str]) -> Outcome<u64> {
         let rows = self.rows(query, values)?;
         let count = rows.first().and_then(|row| row.values.first()?.as_ref()?.parse().ok());
-        count.ok_or_else(|| failed("a count is no number"))
+        count.ok_or_else(|| failed("a count is not a number"))
     }
 
     /// Reports the rows of the tables that the reader does not know.
@@ -215,7 +215,7 @@ impl Row {
     }
 
     pub(super) fn integer(&self, column: &str) -> Outcome<i64> {
-        Ok(self.text(column)?.trim().parse().map_err(|_| format!("the column {column} has no number"))?)
+        Ok(self.text(column)?.trim().parse().map_err(|_| format!("the column {column} is not a number"))?)
     }
 
     pub(super) fn flag(&self, column: &str) -> bool {

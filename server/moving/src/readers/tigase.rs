@@ -17,7 +17,7 @@ pub(super) const PLAIN: &str = "tigase:xep-0227:sasl:0#plain";
 pub(super) const MUC: &str = "tigase:xep-0227:muc:0";
 
 pub(super) const MISSING: &str =
-    "Tigase's export has no waiting messages, subscription requests, private XML and subjects of rooms";
+    "Tigase's export has no offline messages, subscription requests, private XML or room subjects";
 
 /// The statuses of accounts that can log in.
 const ACTIVE: [&str; 4] = ["active", "vip", "paid", "undefined_active"];
@@ -45,7 +45,7 @@ pub(super) fn password(credentials: &Element) -> Outcome<Record> {
     let encoded = credentials.get_child("password", PLAIN).map(Element::text).unwrap_or_default();
     let password = STANDARD.decode(encoded.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let password = password.filter(|password| !password.is_empty());
-    Ok(Record::Password(Secret::new(password.ok_or("the password is empty, or no UTF-8 in base64")?)))
+    Ok(Record::Password(Secret::new(password.ok_or("the password is empty, or not base64-encoded UTF-8")?)))
 }
 
 /// Begins the room at the address `jid`.

@@ -37,8 +37,8 @@ const PROSODY: &str = "http://prosody.im/protocol/extended-xep0227";
 /// Maximum number of open elements and included files, which are read by recursion.
 const DEPTH: usize = 32;
 
-const MISSING_FROM_EJABBERD: &str = "ejabberd's XEP-0227 export has no archives, rooms and PEP (OMEMO keys): import its SQL \
-                                     database, or the file of `ejabberdctl dump`";
+const MISSING_FROM_EJABBERD: &str = "ejabberd's XEP-0227 export has no archives, rooms or PEP (OMEMO keys): import its SQL database, or the \
+     output of `ejabberdctl dump`";
 
 /// A file, or a folder of files.
 pub(super) struct Export {
@@ -109,7 +109,7 @@ impl Export {
                 "begins with <{}>, and not with <server-data xmlns='{FORMAT}'>. {EXPECTED}",
                 root.name()
             ),
-            Err(Failure::Damaged(damage)) => format!("is no valid XML: {damage}"),
+            Err(Failure::Damaged(damage)) => format!("is not valid XML: {damage}"),
             Err(Failure::Broken(_) | Failure::Fatal(_) | Failure::Stopped) => {
                 format!("has no XML element. {EXPECTED}")
             }
@@ -363,7 +363,7 @@ impl Walk {
         let others = [beside.join(&href), standard.clone(), self.folder.join(&href)];
         match others.into_iter().find(|path| path.exists()).unwrap_or(standard).canonicalize() {
             Ok(path) if path.starts_with(&self.folder) && path.is_file() => Ok(path),
-            Ok(_) => Err(refuse(format!("is no file within {}", self.folder.display()))),
+            Ok(_) => Err(refuse(format!("is not a file within {}", self.folder.display()))),
             Err(error) => Err(refuse(format!("cannot be read: {error}. Copy all files of the export"))),
         }
     }
@@ -468,8 +468,7 @@ impl Walk {
             (Level::Items { node }, "item", ns::PUBSUB) => item(node, document.complete()?)?,
             (Level::NodeHistory, "result", _) => {
                 document.skip()?;
-                return out
-                    .omit("of a PEP node, the current items are imported, and not the log of its changes");
+                return out.omit("only the current items of a PEP node are imported, not its change history");
             }
             (Level::Room { jid }, "config", _) => {
                 let config = document.complete()?;

@@ -50,7 +50,7 @@ pub(crate) async fn answer(
 ) -> (WebAnswer, Response<Bytes>) {
     let (head, body) = request.into_parts();
     if !request::has_allowed_origin(&node.config(), &head.headers) {
-        let text = Bytes::from_static(b"web.allowed_origins does not have the origin of this page\n");
+        let text = Bytes::from_static(b"web.allowed_origins does not include the origin of this page\n");
         return (WebAnswer::Origin, response(StatusCode::FORBIDDEN, "text/plain", text));
     }
     let plain = |status| response(status, "text/plain", Bytes::from_static(EXPLANATION.as_bytes()));

@@ -125,7 +125,8 @@ pub(super) async fn ask(
         SilenceAction::Gone => {
             let error = StreamError::new(
                 StreamCondition::ConnectionTimeout,
-                "nothing was heard for limits.client_ping_s, nor an answer in limits.client_ping_timeout_s",
+                "no data within limits.client_ping_s, and no ping response within \
+                 limits.client_ping_timeout_s",
             );
             if outbox.is_managed() {
                 // The client may resume the stream.

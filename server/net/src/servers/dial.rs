@@ -119,7 +119,10 @@ impl Targets {
         let (addresses, is_last) = (host.addresses.clone(), self.hosts.is_empty() && self.late.is_none());
         let limit = if is_last { self.timeout } else { HOST_TIMEOUT.min(self.timeout / 3) };
         let raced = timeout(limit, race(&mut host)).await.unwrap_or_else(|_| {
-            Err(ConnectFailure { kind: FailureKind::Timeout, text: format!("{} does not answer", host.name) })
+            Err(ConnectFailure {
+                kind: FailureKind::Timeout,
+                text: format!("{} is not responding", host.name),
+            })
         });
         if let Some(late) = &mut self.late {
             let tried = addresses.into_iter().filter(|address| !host.addresses.contains(address));

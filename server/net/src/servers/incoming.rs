@@ -192,7 +192,7 @@ impl Connection {
             self.perform(vec![IncomingAction::StartTls(None)]).await?;
         }
         if !is_active(&node) {
-            let text = "streams of other servers are accepted when all nodes of this cluster are upgraded";
+            let text = "streams from remote servers are accepted once all nodes of this cluster are upgraded";
             self.handle(IncomingInput::Fail(StreamError::new(StreamCondition::ResourceConstraint, text)))
                 .await?;
         }
@@ -205,7 +205,7 @@ impl Connection {
                 biased;
                 () = &mut lost => Some(IncomingInput::Fail(cut_off())),
                 () = self.intake.received().abandoned() => {
-                    let text = "the store does not answer: send the unacknowledged stanzas again";
+                    let text = "the store is not responding: send the unacknowledged stanzas again";
                     Some(IncomingInput::Fail(StreamError::new(StreamCondition::InternalServerError, text)))
                 }
                 _ = stopping.wait_for(|stopping| *stopping), if !is_stopping => {

@@ -144,7 +144,7 @@ struct Opening<'a> {
 
 impl<'a> Opening<'a> {
     fn new(node: &'a Arc<NodeContext>, pair: &'a Pair) -> Self {
-        Opening { node, pair, steps: Mutex::default(), awaited: Mutex::new("the answer of DNS".to_owned()) }
+        Opening { node, pair, steps: Mutex::default(), awaited: Mutex::new("the DNS response".to_owned()) }
     }
 
     fn note(&self, name: &'static str, result: Result<String, String>) {
@@ -317,7 +317,7 @@ impl<'a> Attempt<'a> {
         self.note_awaited();
         let handshake = Box::pin(trust::connect(node, tcp, opening.pair, is_direct_tls)).await;
         let (socket, chain) = handshake.map_err(|error| {
-            opening.fail("TLS", FailureKind::Tls, format!("{address}: the TLS handshake has failed: {error}"))
+            opening.fail("TLS", FailureKind::Tls, format!("{address}: the TLS handshake failed: {error}"))
         })?;
         let mut socket = Box::new(socket);
         let version = socket.get_ref().1.protocol_version().and_then(|version| version.as_str());
@@ -371,7 +371,7 @@ impl<'a> Attempt<'a> {
                     OutgoingAction::Verified(is_valid) => return Ok(Outcome::Verified(is_valid)),
                     OutgoingAction::ExternalRefused(reason) => {
                         let text =
-                            format!("the certificate of this server is refused ({reason}); trying dialback");
+                            format!("this server's certificate was refused ({reason}); trying dialback");
                         self.opening.note("authentication", Err(text));
                         self.sasl_refusal = Some(reason);
                     }
@@ -413,7 +413,8 @@ impl<'a> Attempt<'a> {
             );
         }
         if is_dialback_refused && !self.is_verification {
-            text += &format!(". Dialback needs DNS records of {local} that lead to an open port for servers");
+            text +=
+                &format!(". Dialback needs DNS records for {local} that point to an open federation port");
         }
         let (name, kind) = match ending {
             Ending::NoTls => ("TLS", FailureKind::Tls),

@@ -45,7 +45,7 @@ pub enum DnsError {
     #[error(transparent)]
     Resolver(#[from] NetError),
     /// The time for the question is over.
-    #[error("no name server answers")]
+    #[error("no name server responded")]
     Timeout,
 }
 

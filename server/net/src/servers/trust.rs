@@ -139,14 +139,14 @@ fn explain(error: &webpki::Error) -> String {
         webpki::Error::CertExpired { .. } => "the certificate has expired".to_owned(),
         webpki::Error::CertNotValidYet { .. } => "the certificate is not valid yet".to_owned(),
         webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity => {
-            "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
+            "the certificate is not from a trusted CA, or its chain is incomplete".to_owned()
         }
         webpki::Error::UnsupportedCertVersion => {
-            "the certificate is of X.509 version 1, and not from an authority in federation.ca".to_owned()
+            "the certificate is X.509 version 1, and not from a CA in federation.ca".to_owned()
         }
         webpki::Error::UnsupportedSignatureAlgorithmContext(_)
         | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-            "its authority signs with an algorithm that is not supported, such as SHA-1 or P-521".to_owned()
+            "its CA signs with an algorithm that is not supported, such as SHA-1 or P-521".to_owned()
         }
         other => format!("the certificate is not valid: {other}"),
     }

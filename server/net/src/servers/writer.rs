@@ -110,13 +110,13 @@ enum Phase {
 enum Abort {
     #[error("this node has lost its lease")]
     LeaseLost,
-    #[error("the other server has confirmed nothing for federation.request_timeout_s")]
+    #[error("the remote server has acknowledged nothing for federation.request_timeout_s")]
     Unconfirmed,
-    #[error("the other server has read nothing for federation.request_timeout_s")]
+    #[error("the remote server has read nothing for federation.request_timeout_s")]
     Stalled,
-    #[error("the other server has not answered the end of the stream")]
+    #[error("the remote server did not close its side of the stream")]
     NotClosed,
-    #[error("too many requests of this server wait for an answer")]
+    #[error("too many requests from this server are awaiting a response")]
     TooManyRequests,
     #[error("{0}")]
     Io(#[from] io::Error),

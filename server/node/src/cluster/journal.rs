@@ -144,9 +144,9 @@ fn why_suspended(own: NodeId, members: &[MemberView], groups: &[GroupNumbers]) -
     };
     let missing: Vec<&str> = members.iter().filter(is_missing).map(|member| member.name.as_str()).collect();
     if missing.len() * 2 >= voters.len() && !missing.is_empty() {
-        format!("no majority: {} cannot be reached", missing.join(", "))
+        format!("no quorum: {} cannot be reached", missing.join(", "))
     } else {
-        "the leader does not answer".to_owned()
+        "the leader is not responding".to_owned()
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
             let members = [member(0, true), member(1, connected[0]), member(2, connected[1])];
             why_suspended(NodeId::new(0), &members, &[routes(None)])
         };
-        assert_eq!(why([false, false]), "no majority: a-1, a-2 cannot be reached");
-        assert_eq!(why([false, true]), "the leader does not answer");
+        assert_eq!(why([false, false]), "no quorum: a-1, a-2 cannot be reached");
+        assert_eq!(why([false, true]), "the leader is not responding");
     }
 }

@@ -163,7 +163,7 @@ fn cluster_config(
     let (cluster, name) = (&config.cluster, config.node.name.clone());
     let address = cluster
         .advertised(&name)
-        .context("cluster.advertise: not set, and cluster.initial does not have this node")?;
+        .context("cluster.advertise: not set, and cluster.initial does not list this node")?;
     let initial = cluster.initial_set().into_iter();
     Ok(ClusterConfig {
         node,

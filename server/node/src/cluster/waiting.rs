@@ -42,5 +42,5 @@ fn unreached(member: &MemberView) -> Option<String> {
         return None;
     }
     let error = member.lanes.iter().find_map(|lane| lane.error.as_ref())?;
-    Some(format!("{} is not reached at {}: {error}", member.name, member.address))
+    Some(format!("{} is unreachable at {}: {error}", member.name, member.address))
 }

@@ -129,7 +129,7 @@ fn read(path: &Path, name: &str) -> anyhow::Result<Option<(Issued, Certificate)>
         text => text?,
     };
     let parts = text.strip_prefix(DIRECTORY_LINE).and_then(|rest| rest.split_once('\n'));
-    let (directory, pem) = parts.context("its first line does not name the authority")?;
+    let (directory, pem) = parts.context("its first line does not name the CA")?;
     let certificate = Certificate::of_acme(name, pem)?;
     let Certificate { not_before, not_after, .. } = certificate;
     let (directory, pem) = (directory.to_owned(), pem.to_owned());

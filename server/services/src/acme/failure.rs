@@ -59,41 +59,39 @@ impl Failure {
         };
         let cure = match type_of(problem) {
             _ if kind == FailureKind::AccountLost => "The next attempt creates a new account",
-            "rateLimited" => "The server waits as long as the authority demands",
+            "rateLimited" => "The server will wait as long as the CA requires",
             "invalidContact" | "unsupportedContact" | "invalidEmail" => "Correct acme.email",
             "externalAccountRequired" => {
-                "This server cannot bind an external account: use another acme.directory"
+                "This server does not support external account binding: use another acme.directory"
             }
             "rejectedIdentifier" => "Use a public name that you own, or put this one into acme.skip_names",
             "caa" => CAA_CURE,
-            _ if kind == FailureKind::Passing => "The authority has a fault of its own",
+            _ if kind == FailureKind::Passing => "The CA has an internal error",
             _ => "Check [acme] in the configuration",
         };
-        Failure { kind, text: format!("the authority answers: {}. {cure}", detail(problem)), retry_after }
+        Failure { kind, text: format!("the CA responded: {}. {cure}", detail(problem)), retry_after }
     }
 
     /// The authority could not verify `name`. `problem` is its reason, if it gives one.
     pub(super) fn of_validation(name: &str, problem: Option<&Problem>) -> Failure {
         let Some(problem) = problem else {
-            return Failure::new(
-                FailureKind::Refused,
-                "the authority has given up the order without a reason",
-            );
+            return Failure::new(FailureKind::Refused, "the CA abandoned the order without giving a reason");
         };
         let cure = match type_of(problem) {
-            "dns" => format!("Give {name} an A or AAAA record that leads to this server"),
+            "dns" => format!("Give {name} an A or AAAA record that points to this server"),
             "caa" => CAA_CURE.to_owned(),
             "unauthorized" | "incorrectResponse" | "tls" => format!(
-                "Another web server answers for {name} on port 80. Let all A and AAAA records of the name lead to this \
-                 server, or let that web server forward /.well-known/acme-challenge/ to acme.listen"
+                "Another web server answers for {name} on port 80. Point all of the name's A and AAAA \
+                 records to this server, or have that web server forward /.well-known/acme-challenge/ to \
+                 acme.listen"
             ),
             _ => format!(
-                "Check that {name} has an A or AAAA record, that all of them lead to this server, and that port 80 is open \
-                 in the firewall and leads to acme.listen"
+                "Check that {name} has an A or AAAA record, that all of them point to this server, and that \
+                 port 80 is open in the firewall and reaches acme.listen"
             ),
         };
         let text = format!(
-            "the authority cannot verify the name: {}. {cure}. Then run `althing cert renew`. If the name needs no \
+            "the CA cannot verify the name: {}. {cure}. Then run `althing cert renew`. If the name needs no \
              certificate, put it into acme.skip_names",
             detail(problem)
         );
@@ -101,7 +99,7 @@ impl Failure {
     }
 }
 
-const CAA_CURE: &str = "Permit the authority in the CAA records of the name and its parents";
+const CAA_CURE: &str = "Allow the CA in the CAA records of the name and its parents";
 
 fn type_of(problem: &Problem) -> &str {
     problem.r#type.as_deref().and_then(|kind| kind.strip_prefix(ERROR_NAMESPACE)).unwrap_or_default()
@@ -119,21 +117,21 @@ fn printable(text: &str) -> String {
 
 fn explain_error(error: &Error) -> String {
     let http = match error {
-        Error::Timeout(_) => return "the authority has not completed the order yet".to_owned(),
+        Error::Timeout(_) => return "the CA has not completed the order yet".to_owned(),
         Error::Other(other) => other.downcast_ref::<HttpError>(),
         _ => None,
     };
     let cure = match http {
         Some(HttpError::Tls { .. }) => {
-            "Check the clock, and install the certificate authorities of the system or set acme.ca"
+            "Check the clock, and install the system's CA certificates or set acme.ca"
         }
-        Some(HttpError::Status(status)) if status.is_server_error() => "The authority has a fault of its own",
+        Some(HttpError::Status(status)) if status.is_server_error() => "The CA has an internal error",
         Some(HttpError::Connect { .. } | HttpError::Timeout(_) | HttpError::Http(_)) => {
             "Check acme.directory, and that this machine can resolve names and connect to it"
         }
         _ => "Check that acme.directory is the directory of an ACME server",
     };
-    format!("the authority cannot be used: {}. {cure}", printable(&error.to_string()))
+    format!("the CA cannot be used: {}. {cure}", printable(&error.to_string()))
 }
 
 #[cfg(test)]

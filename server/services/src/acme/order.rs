@@ -51,7 +51,10 @@ impl From<Error> for Stop {
 
 impl From<rcgen::Error> for Stop {
     fn from(error: rcgen::Error) -> Self {
-        Stop::Failed(Failure::new(FailureKind::Refused, format!("no key or request can be made: {error}")))
+        Stop::Failed(Failure::new(
+            FailureKind::Refused,
+            format!("cannot generate the key or signing request: {error}"),
+        ))
     }
 }
 
@@ -159,7 +162,7 @@ impl<'a> Attempt<'a> {
         let pem = open.key + &order.poll_certificate(&POLLING).await?;
         let Certificate { not_before, not_after, .. } =
             Certificate::of_acme(self.name, &pem).map_err(|error| {
-                let text = format!("the certificate from the authority cannot be used: {error}");
+                let text = format!("the certificate from the CA cannot be used: {error}");
                 Stop::Failed(Failure::new(FailureKind::Refused, text))
             })?;
         Ok(Issued {
@@ -245,7 +248,7 @@ impl<'a> Attempt<'a> {
                 continue;
             }
             let Some(mut challenge) = authorization.challenge(ChallengeType::Http01) else {
-                let text = "the authority does not offer HTTP-01 for this name. Use another acme.directory";
+                let text = "the CA does not offer HTTP-01 for this name. Use another acme.directory";
                 return Err(Stop::Failed(Failure::new(FailureKind::Refused, text)));
             };
             let answer = challenge.key_authorization().as_str().to_owned();

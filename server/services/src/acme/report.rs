@@ -113,7 +113,7 @@ pub async fn report(node: &NodeContext) -> CertificatesReport {
 /// has one.
 pub async fn renew(node: &NodeContext, name: Option<&str>) -> anyhow::Result<CertificatesReport> {
     let config = Arc::clone(&node.config());
-    ensure!(config.acme.enabled, "acme.enabled is false: to renew a certificate, replace the files of [tls]");
+    ensure!(config.acme.enabled, "acme.enabled is false: to renew a certificate, replace the files in [tls]");
     let mut names = config.acme_names();
     if let Some(name) = name {
         let known = dns_name(name).filter(|name| names.contains(name));

@@ -30,7 +30,7 @@ pub(crate) enum RowError {
     #[error(transparent)]
     Store(#[from] StorageError),
     /// The row has changed since it was read.
-    #[error("another node has changed the state of the certificates meanwhile")]
+    #[error("another node changed the certificate state concurrently")]
     Changed,
     /// The content or its version could not be made.
     #[error("the state of the certificates cannot be encoded")]

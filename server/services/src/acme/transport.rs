@@ -46,7 +46,7 @@ impl Transport {
         *self.retry_after.lock() = None;
         // RFC 8555 §6.1. The authority chooses all URLs but the first.
         if request.uri().scheme_str() != Some("https") {
-            return Err(Error::Other(format!("{} is not a URL with https", request.uri()).into()));
+            return Err(Error::Other(format!("{} is not an https URL", request.uri()).into()));
         }
         let is_signed = request.method() == Method::POST;
         let (head, body) = request.into_parts();

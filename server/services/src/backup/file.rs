@@ -97,7 +97,7 @@ impl FilePiece {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file is not a backup.
-    #[error("this is no backup of Althing: it does not begin as one")]
+    #[error("this is not an Althing backup: its header is missing")]
     Foreign,
     /// A later release made the backup.
     #[error(
@@ -110,7 +110,7 @@ pub enum BackupError {
     },
     /// The file is incomplete.
     #[error(
-        "this backup ends at byte {at}, before its end: it was not made or not copied to the end; take another one, or \
+        "this backup is truncated at byte {at}: it was not written or copied completely; use another one, or \
          copy it again"
     )]
     Short {
@@ -118,7 +118,7 @@ pub enum BackupError {
         at: u64,
     },
     /// The content has changed since the backup was made.
-    #[error("this backup is damaged before byte {at}: {what}; take another one, or copy it again")]
+    #[error("this backup is damaged before byte {at}: {what}; use another one, or copy it again")]
     Damaged {
         /// The position up to which the file was read.
         at: u64,
@@ -272,7 +272,7 @@ impl<R: Read> Reader<R> {
         reader.has_files = found != ROWS_ONLY;
         let head = reader.frame()?.unwrap_or_default();
         reader.head = serde_json::from_slice(&head)
-            .map_err(|error| reader.damaged(format!("its head cannot be read ({error})")))?;
+            .map_err(|error| reader.damaged(format!("its header cannot be read ({error})")))?;
         Ok(reader)
     }
 
@@ -343,10 +343,10 @@ impl<R: Read> Reader<R> {
         let expected = self.hash.clone().finish();
         let found: [u8; SHA256_OUTPUT_LEN] = self.array()?;
         if expected.as_ref() != found || rows != self.totals.rows {
-            return Err(self.damaged("its checksum is another one".to_owned()));
+            return Err(self.damaged("its checksum does not match".to_owned()));
         }
         if self.input.read(&mut [0])? > 0 {
-            return Err(self.damaged("something follows its end".to_owned()));
+            return Err(self.damaged("it has trailing data".to_owned()));
         }
         self.section = Section::End;
         Ok(())
@@ -364,7 +364,7 @@ impl<R: Read> Reader<R> {
     fn frame(&mut self) -> Result<Option<Bytes>, BackupError> {
         let length = u32::from_be_bytes(self.array()?) as usize;
         if length > FRAME_BYTES {
-            return Err(self.damaged(format!("a part of it is said to have {length} bytes")));
+            return Err(self.damaged(format!("a part of it claims to have {length} bytes")));
         }
         let mut bytes = vec![0; length];
         self.fill(&mut bytes)?;
@@ -509,17 +509,17 @@ mod tests {
             assert!(wrong(&bytes[..at]).is_some(), "cut at {at}");
         }
         assert_eq!(wrong(bytes), None);
-        assert!(wrong(&[bytes, b"x"].concat()).unwrap().contains("something follows its end"));
+        assert!(wrong(&[bytes, b"x"].concat()).unwrap().contains("it has trailing data"));
     }
 
     #[test]
     fn others_and_later_ones_are_refused_in_words() {
         let bytes = backup();
-        assert!(wrong(b"PK\x03\x04").unwrap().contains("no backup of Althing"));
+        assert!(wrong(b"PK\x03\x04").unwrap().contains("not an Althing backup"));
         let mut newer = bytes.clone();
         newer[MAGIC.len() + 3] = 3;
         assert!(wrong(&newer).unwrap().contains("has the layout 3, and this release"));
-        assert!(wrong(&bytes[..60]).unwrap().contains("not copied to the end"));
+        assert!(wrong(&bytes[..60]).unwrap().contains("not written or copied completely"));
         let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
         let later = b"\0\0\0\x01\xf0\0\0\0\0";
         assert!(

@@ -68,7 +68,7 @@ impl CurrentBackup {
     /// # Errors
     /// The reason as text. The backup is over then.
     pub async fn next(&self, id: u64) -> Part {
-        let over = || "this backup was given up: begin another one".to_owned();
+        let over = || "this backup was aborted: start a new one".to_owned();
         let questions = {
             let current = self.0.lock();
             current.as_ref().filter(|current| current.id == id).and_then(|of| of.questions.clone())
@@ -93,8 +93,9 @@ async fn ensure_free_space(engine: &Engine) -> Result<(), StorageError> {
         Some(space) if space.is_low => {
             let mib = space.free >> 20;
             let why = format!(
-                "the disk of this node's data is nearly full ({mib} MiB are free, storage.reserve_mib are to stay so), and a backup takes \
-                 space there: free some space, write it to another disk, or ask another node"
+                "this node's data disk is nearly full ({mib} MiB are free, and storage.reserve_mib must stay \
+                 free), but a backup needs space there: free some space, write it to another disk, or use \
+                 another node"
             );
             Err(StorageError::Backup { why })
         }

@@ -52,7 +52,10 @@ impl BackupSources {
             };
             refusal = format!("{}: {why}", node.links.name(replica));
         }
-        bail!("this node has no working replica of the store, and no other replica makes a backup: {refusal}")
+        bail!(
+            "this node has no working replica of the store, and no other replica can make a backup: \
+             {refusal}"
+        )
     }
 
     /// Returns the next rows of a backup, or `None` after the last ones.
@@ -72,7 +75,7 @@ impl BackupSources {
         if !matches!(rows, Ok(Some(_))) {
             self.end(node, id);
         }
-        rows.map_err(|why| anyhow!("{} does not send the rows: {why}", node.links.name(replica)))
+        rows.map_err(|why| anyhow!("{} is not sending the rows: {why}", node.links.name(replica)))
     }
 
     /// Abandons a backup, because its client has gone.

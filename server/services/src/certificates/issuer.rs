@@ -79,16 +79,18 @@ pub(super) fn is_due(issued: Timestamp, now: Timestamp) -> bool {
 
 fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>> {
     let file = key_file.display();
-    let unsupported = || {
-        format!("{file}: the key is none of ECDSA P-256 or P-384, Ed25519, and RSA with 2048 to 4096 bits")
-    };
+    let unsupported =
+        || format!("{file}: the key must be ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits");
     let key =
         rustls::crypto::ring::sign::any_supported_type(&read_key(key_file)?).with_context(unsupported)?;
     let has_key = |ca: &CertificateDer<'static>| {
         CertifiedKey::new(vec![ca.clone()], Arc::clone(&key)).keys_match().is_ok()
     };
     let ca = CertificateDer::pem_slice_iter(bundle).flatten().find(has_key).with_context(|| {
-        format!("{file} is not the key of a certificate in cluster.ca: use ca.pem and ca.key of one `althing cert cluster`")
+        format!(
+            "{file} is not the key of a certificate in cluster.ca: use ca.pem and ca.key from the same run \
+             of `althing cert cluster`"
+        )
     })?;
     let schemes = [
         (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),

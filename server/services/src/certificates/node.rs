@@ -107,15 +107,16 @@ fn refusal(
     let Err(error) = verified else { return Ok(None) };
     Ok(Some(match error {
         // `BadSignature`: the CA has the name of the CA that signed the certificate, but another key.
-        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "cluster.certificate is not signed by the CA in cluster.ca: all nodes need the same CA, and certificates of it; \
-             `althing cert cluster` makes them"
-                .to_owned()
-        }
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => "cluster.certificate is not signed by the CA in cluster.ca: all nodes need the same CA, and \
+             certificates issued by it; `althing cert cluster` creates them"
+            .to_owned(),
         rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => format!(
-            "cluster.certificate does not bear node.name, \"{name}\", as a DNS name; `althing cert cluster` makes one"
+            "cluster.certificate does not contain node.name, \"{name}\", as a DNS name; `althing cert \
+             cluster` creates one"
         ),
         rustls::Error::InvalidCertificate(
             CertificateError::Expired
@@ -126,7 +127,7 @@ fn refusal(
             let leaf = parse(leaf)?;
             let (from, until) = validity(&leaf);
             format!(
-                "cluster.certificate is valid from {} to {}, not now: `althing cert cluster` makes another one",
+                "cluster.certificate is only valid from {} to {}: `althing cert cluster` creates a new one",
                 from.to_xep0082(),
                 until.to_xep0082()
             )

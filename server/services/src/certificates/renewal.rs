@@ -51,7 +51,7 @@ fn load_for_clients(config: &Config, served: &TlsContext) -> anyhow::Result<Arc<
     let tls = TlsContext::of(config, Arc::clone(served.issued())).context("[tls]")?;
     let tls = tls.context("tls.certificate is not set")?;
     let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
-    ensure!(tls.is_valid(clock::now()), "[tls]: the certificate is valid from {from} to {until}, not now");
+    ensure!(tls.is_valid(clock::now()), "[tls]: the certificate is only valid from {from} to {until}");
     Ok(Arc::new(tls))
 }
 

@@ -35,13 +35,14 @@ impl Ownership {
             Ownership::Own | Ownership::Free | Ownership::Unknown => None,
             Ownership::Empty => Some((
                 "the database has no data from this server",
-                "Check storage.url, which has to be the same on all nodes; a new cluster also needs the node that has founded it. \
-                 If the data is lost for good, `althing database take-over` begins with the empty database",
+                "Check storage.url, which has to be the same on all nodes; a new cluster also needs the node \
+                 that bootstrapped it. If the data is permanently lost, `althing database take-over` starts \
+                 over with the empty database",
             )),
             Ownership::Foreign => Some((
                 "the database belongs to another server or cluster",
-                "If that one is gone for good, run `althing database take-over` on the new one. Otherwise set another database in \
-                 storage.url",
+                "If that one is permanently gone, run `althing database take-over` on the new one. Otherwise \
+                 set another database in storage.url",
             )),
         }
     }
@@ -164,9 +165,10 @@ impl From<DatabaseError> for Failure {
             _ => None,
         };
         let (step, text) = match error {
-            DatabaseError::NoStandby => {
-                (Step::Database, "commits wait for a synchronous standby that does not answer".to_owned())
-            }
+            DatabaseError::NoStandby => (
+                Step::Database,
+                "commits are waiting for a synchronous standby that is not responding".to_owned(),
+            ),
             DatabaseError::Away(why) | DatabaseError::TooManyConnections(why) => (Step::Connection, why),
             DatabaseError::Tls(why) => (Step::Tls, why),
             DatabaseError::Login(why) => (Step::Login, why),

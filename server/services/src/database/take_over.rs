@@ -49,7 +49,7 @@ impl Database {
     async fn present_owner(&self) -> anyhow::Result<Option<u128>> {
         let hosts = postgres::inspect(&self.options).await?;
         let primary = hosts.into_iter().filter_map(|host| host.result.ok()).find(|report| report.is_writable);
-        Ok(primary.context("no host of the database accepts changes: see `althing check database`")?.owner)
+        Ok(primary.context("no database host accepts writes: see `althing check database`")?.owner)
     }
 
     /// The names of the other nodes that are up.

@@ -66,8 +66,8 @@ impl Database {
             let problem = changes.borrow_and_update().problem.clone();
             match problem {
                 Some(DatabaseError::Replaced) => {
-                    return "a server with a copy of this node.data_dir uses the database now: run only one of them, or make a \
-                            cluster"
+                    return "a server with a copy of this node.data_dir is now using the database: run only one \
+                         of them, or set up a cluster"
                         .to_owned();
                 }
                 Some(DatabaseError::Foreign { .. }) if self.was_used.load(Ordering::Relaxed) => {

@@ -159,7 +159,10 @@ impl Round<'_> {
             let (accounts, is_active) = (entry.accounts(config), entry.lock(now).is_none());
             // A pattern leaves out the users of other domains on purpose.
             if accounts.is_empty() && is_active && config.name_pattern.is_none() {
-                self.note(format_args!("{}: its {} is no user name", entry.dn, config.name_attribute));
+                self.note(format_args!(
+                    "{}: its {} is not a valid user name",
+                    entry.dn, config.name_attribute
+                ));
             }
             for user in BTreeSet::from_iter(accounts) {
                 if !self.is_managed(&user) {

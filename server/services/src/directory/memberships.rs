@@ -50,7 +50,7 @@ impl Round<'_> {
             match groups.members(dn).await? {
                 Some(admins) if admins.len() <= MAX_ADMINS => wanted.admins = admins,
                 Some(_) => self.note(format_args!("admin_group is ignored: it has over {MAX_ADMINS} users")),
-                None => self.note(format_args!("admin_group is ignored: {dn} is no group below {base}")),
+                None => self.note(format_args!("admin_group is ignored: {dn} is not a group below {base}")),
             }
         }
         for (room, dn) in &settings.rooms {
@@ -58,7 +58,7 @@ impl Round<'_> {
             let Ok(room) = BareJid::new(room) else { continue };
             let members = groups.members(dn).await?;
             if members.is_none() {
-                self.note(format_args!("{room} gets no members: {dn} is no group below {base}"));
+                self.note(format_args!("{room} gets no members: {dn} is not a group below {base}"));
                 wanted.rooms_without_group.insert(room.clone());
             }
             wanted.rooms.entry(room).or_default().extend(members.unwrap_or_default());

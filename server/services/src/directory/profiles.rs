@@ -142,7 +142,7 @@ impl Round<'_> {
         let photo_changed = match photo(picture) {
             _ if !is_new(PHOTO_DIGEST) => Some(false),
             None if !picture.is_empty() => {
-                self.note(format_args!("{user}: the photo is no JPEG, PNG, GIF or WebP"));
+                self.note(format_args!("{user}: the photo is not a JPEG, PNG, GIF or WebP"));
                 None
             }
             photo => {

@@ -25,7 +25,8 @@ pub(super) enum SyncError {
     #[error("{}: {}. {}", .0.name, .0.text, .0.cure)]
     Directory(Step),
     #[error(
-        "the directory shows no active user, so nobody was disabled. Check base, name_attribute, name_pattern and filter in sources.ldap, and the rights of bind_dn."
+        "the directory shows no active user, so nobody was disabled. Check base, name_attribute, \
+         name_pattern and filter in sources.ldap, and the permissions of bind_dn."
     )]
     NoUsers,
     #[error(
@@ -33,12 +34,13 @@ pub(super) enum SyncError {
     )]
     TooManyLeavers { leavers: usize, enabled: usize, example: BareJid },
     #[error(
-        "the directory shows no member in any group, so rooms and roster groups keep their members. Check the rights of bind_dn, or run `althing directory sync --force`."
+        "the directory shows no member in any group, so rooms and roster groups keep their members. Check \
+         the permissions of bind_dn, or run `althing directory sync --force`."
     )]
     NoMembers,
     #[error("more than {0} groups match roster_groups in sources.ldap. Narrow this filter.")]
     TooManyGroups(usize),
-    #[error("the configuration has changed during the round")]
+    #[error("the configuration changed during synchronization")]
     Reloaded,
     #[error(transparent)]
     Group(#[from] GroupError),

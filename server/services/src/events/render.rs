@@ -36,7 +36,7 @@ pub struct Event {
     pub datacontenttype: String,
     /// The value of `after` that reads the events after this one.
     pub cursor: String,
-    /// The name of the API key that has caused it. Absent if none has.
+    /// The name of the API key that caused it, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apikey: Option<String>,
     /// The fields specific to its type.

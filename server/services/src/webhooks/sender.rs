@@ -45,7 +45,7 @@ enum Obstacle {
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Cursor(#[from] InvalidCursor),
-    #[error("the webhook is changed or removed, or another process holds it")]
+    #[error("the webhook was changed or removed, or another process holds it")]
     Replaced,
 }
 

@@ -73,7 +73,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         let file = PartialFile::make(&path, args.replace)?;
         let copied = copy(&mut node, BufWriter::new(file.file.try_clone()?), args).await?;
         if file.replaces {
-            copied.check_reachable().with_context(|| format!("{} is not replaced", path.display()))?;
+            copied.check_reachable().with_context(|| format!("{} was not replaced", path.display()))?;
         }
         file.finish()?;
         if args.keep.is_some() {
@@ -155,7 +155,7 @@ impl Copied {
         for (files, why) in [
             (left_out, "--no-files"),
             (self.uploads.in_bucket, "in the bucket, which needs a backup of its own"),
-            (self.absent.lost, "lost before, on no node"),
+            (self.absent.lost, "already lost, not on any node"),
         ] {
             if files > 0 {
                 note(format_args!("not in the backup: {} ({why})", uploaded_files(files)));
@@ -247,7 +247,7 @@ async fn copy_files(
 /// Returns a random number for a backup or a restore.
 pub(super) fn number() -> anyhow::Result<u64> {
     let mut bytes = [0; 8];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system has no randomness to give");
+    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
     Ok(u64::from_be_bytes(bytes))
 }
 

@@ -46,7 +46,7 @@ enum RequestError {
     Http(#[from] HttpError),
     #[error("cannot get credentials for the role: {0:#}")]
     Role(anyhow::Error),
-    #[error("the bucket answers {status} ({code}): {}", advice(.code))]
+    #[error("the bucket returned {status} ({code}): {}", advice(.code))]
     Refused { status: StatusCode, code: String, retry_after: Option<Duration> },
 }
 
@@ -66,7 +66,7 @@ impl RequestError {
 /// PURE: the usual cause of an error.
 fn advice(code: &str) -> &'static str {
     match code {
-        "" => "AWS_ENDPOINT_URL may not lead to an S3 server",
+        "" => "AWS_ENDPOINT_URL may not point to an S3 server",
         "NoSuchBucket" => "create the bucket, or correct its name",
         "AccessDenied" => {
             "check the clock, and that the key has the permissions ListBucket, GetObject, PutObject, AbortMultipartUpload and DeleteObject"
@@ -74,7 +74,7 @@ fn advice(code: &str) -> &'static str {
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         "ExpiredToken" | "InvalidToken" => "check AWS_SESSION_TOKEN",
         "AuthorizationQueryParametersError" | "PermanentRedirect" => "check AWS_REGION and AWS_ENDPOINT_URL",
-        _ => "see the documentation of the bucket",
+        _ => "see the storage provider's documentation",
     }
 }
 
@@ -131,7 +131,7 @@ impl Reply {
         // Not all servers declare a namespace.
         let root = Element::from_reader_with_prefixes(self.body.trim_ascii_start(), String::new()).ok();
         root.filter(|root| root.name() == name)
-            .with_context(|| format!("the answer is not a {name}: {}", advice("")))
+            .with_context(|| format!("the response is not a {name}: {}", advice("")))
     }
 }
 
@@ -174,7 +174,7 @@ impl Client {
             HttpClient::new(authority.as_deref().map(Path::new)).context("AWS_CA_BUNDLE cannot be read")?;
         ensure!(
             !location.is_https() || http.has_authorities(),
-            "this system has no certificate authorities: install them, or set AWS_CA_BUNDLE"
+            "this system has no CA certificates: install them, or set AWS_CA_BUNDLE"
         );
         let session_token = variable("AWS_SESSION_TOKEN").map(Into::into);
         let signer = Signer { location, region, key_id, secret, session_token };
@@ -384,7 +384,7 @@ impl Read for Download<'_> {
             let call = Call { key: &self.object.key, range, ..Call::default() };
             let body = self.client.call(&call).map_err(io::Error::other)?.body;
             if body.len() as u64 != length {
-                return Err(io::Error::other("the bucket has sent another range than was requested"));
+                return Err(io::Error::other("the bucket sent a different range than was requested"));
             }
             self.ahead = body;
         }

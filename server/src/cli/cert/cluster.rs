@@ -44,7 +44,7 @@ pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
     let made = ensure(&args.dir, &args.names)?;
     if let Some(first) = made.first() {
         print_line(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
-        print_line("its key, ca.key, lets whoever has it join: keep it away from the nodes")?;
+        print_line("anyone with its key, ca.key, can join the cluster: keep it off the nodes")?;
     } else {
         let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
         print_line(format_args!(
@@ -73,18 +73,20 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
     for name in names {
         if !is_cluster_name(name) || name == "ca" {
             bail!(
-                "\"{name}\" is no name of a node: lower-case letters, digits, '-' and '.', at most 63, and not \"ca\""
+                "\"{name}\" is not a valid node name: lower-case letters, digits, '-' and '.', at most 63 \
+                 characters, and not \"ca\""
             );
         }
     }
-    create_shared_dir(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    create_shared_dir(dir).with_context(|| format!("{} cannot be created", dir.display()))?;
     let now = OffsetDateTime::now_utc();
     let authority = Authority::in_dir(dir, "Althing cluster CA");
     let (signer, renewed) = match authority.load(now) {
         Some(signer) => (signer, false),
         None if authority.certificate.exists() => bail!(
-            "{} is there, but cannot sign: {} is missing or another's, or the CA expires within {} days. Put the \
-             key back, or make a new CA in another directory and give all nodes certificates of it",
+            "{} exists, but cannot sign: {} is missing or belongs to another CA, or the CA expires within {} \
+             days. Put the key back, or create a new CA in another directory and reissue all node \
+             certificates",
             authority.certificate.display(),
             authority.key.display(),
             authority::RENEW_DAYS
@@ -191,7 +193,7 @@ mod tests {
         config.cluster.key = Some(made[1].key.clone());
         assert!(error(&config).contains("the key belongs to a different certificate"), "{}", error(&config));
         config.cluster.certificate = Some(made[1].certificate.clone());
-        assert!(error(&config).contains("does not bear node.name, \"node-0\""), "{}", error(&config));
+        assert!(error(&config).contains("does not contain node.name, \"node-0\""), "{}", error(&config));
         // Another CA of the same name.
         let other = tempfile::tempdir().unwrap();
         config.node.name = "node-1".to_owned();

@@ -51,7 +51,7 @@ pub(super) fn run(args: &CertDevArgs) -> anyhow::Result<()> {
 /// Creates the files that are missing or expire soon. A CA that cannot sign any more is replaced, because the clients of a
 /// development server can be given the new one.
 pub(in crate::cli) fn ensure(dir: &Path, domains: &[String]) -> anyhow::Result<DevCertificates> {
-    create_shared_dir(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    create_shared_dir(dir).with_context(|| format!("{} cannot be created", dir.display()))?;
     let authority = authority(dir);
     let files = DevCertificates {
         ca: authority.certificate.clone(),
@@ -89,8 +89,9 @@ fn names(domains: &[String]) -> anyhow::Result<Vec<SanType>> {
             bail!("a domain is empty");
         }
         // Certificates have the ASCII form of an internationalised domain (RFC 5280 §7.2).
-        let ascii =
-            idna::domain_to_ascii(domain).ok().with_context(|| format!("\"{domain}\" is no domain"))?;
+        let ascii = idna::domain_to_ascii(domain)
+            .ok()
+            .with_context(|| format!("\"{domain}\" is not a valid domain"))?;
         let domain = ascii.as_str();
         for prefix in ["", "conference.", "pubsub."] {
             let name = match domain.parse::<IpAddr>() {

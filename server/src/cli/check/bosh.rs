@@ -41,7 +41,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Option<Fin
         Ok(_) => Verdict::Warning.of(STEP, format!("{url} offers no login")).with_cure(NO_LOGIN_CURE),
         Err(error) => Verdict::Warning
             .of(STEP, format!("{url}: {}", reason(&error)))
-            .with_cure("Let this URL lead to the path /http-bind of the node, or set web.bosh_url."),
+            .with_cure("Route this URL to the path /http-bind of the node, or set web.bosh_url."),
     })
 }
 
@@ -49,9 +49,9 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Option<Fin
 async fn features(http: &HttpClient, url: &str, domain: &str) -> anyhow::Result<Element> {
     let created =
         post(http, url, format!("rid='1' to='{}' ver='1.11' wait='5' hold='1'", escaped(domain))).await?;
-    let sid = created.attr("sid").context("the answer has no session")?;
+    let sid = created.attr("sid").context("the response has no session")?;
     post(http, url, format!("rid='2' sid='{}' type='terminate'", escaped(sid))).await?;
-    created.get_child("features", ns::STREAM).cloned().context("the answer has no features")
+    created.get_child("features", ns::STREAM).cloned().context("the response has no features")
 }
 
 async fn post(http: &HttpClient, url: &str, attributes: String) -> anyhow::Result<Element> {
@@ -62,9 +62,9 @@ async fn post(http: &HttpClient, url: &str, attributes: String) -> anyhow::Resul
         return Err(HttpError::Status(response.status()).into());
     }
     let event = StreamReader::document(Limits::AFTER_LOGIN).next(&mut &response.body()[..])?;
-    let Some(XmlEvent::Element(answer)) = event else { bail!("the answer is no XML element") };
+    let Some(XmlEvent::Element(answer)) = event else { bail!("the response is not an XML element") };
     match answer.attr("condition") {
-        Some(condition) => bail!("the server answers with {condition}"),
+        Some(condition) => bail!("the server responded with {condition}"),
         None => Ok(answer),
     }
 }

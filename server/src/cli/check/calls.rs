@@ -127,8 +127,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
 async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
     let (step, host) = (service.step(), a_label(service.host));
     if service.is_udp && service.has_tls() {
-        let finding =
-            Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not have for it"));
+        let finding = Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not support"));
         return vec![finding.with_cure("Set transport = \"tcp\" in services.external.")];
     }
     let addresses: Vec<SocketAddr> = match timeout(TIMEOUT, lookup_host((&*host, service.port))).await {
@@ -136,7 +135,7 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
     if addresses.is_empty() {
-        let finding = Verdict::Unconfirmed.of(step, format!("no address is found for {host}"));
+        let finding = Verdict::Unconfirmed.of(step, format!("no address was found for {host}"));
         return vec![finding.with_cure(format!(
             "Correct the host in services.external, or add to DNS:\n  {host}. A (its address)"
         ))];
@@ -146,7 +145,11 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
         let mut finding = Box::pin(visit(context, service, address)).await.unwrap_or_else(|error| {
             let cure = format!(
                 "Start the {step} server, and open {transport} port {port} in the firewall.{}",
-                if service.has_tls() { " It has to read a trusted certificate for this name." } else { "" }
+                if service.has_tls() {
+                    " It needs a readable, trusted certificate for this name."
+                } else {
+                    ""
+                }
             );
             verdict_of(&error).of(step, reason(&error)).with_cure(cure)
         });
@@ -214,7 +217,7 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
                 "The secret in services.external has to equal static-auth-secret of coturn, with use-auth-secret.\n\
                  After a change, restart coturn and run `althing reload`. Compare the clocks of both machines too."
             }
-            486 => "Raise user-quota and total-quota of coturn.",
+            486 => "Raise user-quota and total-quota in coturn.",
             508 => {
                 "It has no free port or no address for a relay: check min-port, max-port and relay-ip of coturn."
             }
@@ -229,11 +232,11 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
     if !is_reachable {
         let finding =
             Verdict::Warning.of("TURN", format!("relays at {relayed}, which the internet cannot reach"));
-        return finding.with_cure("Behind NAT, set external-ip of coturn to the public address.");
+        return finding.with_cure("Behind NAT, set external-ip in coturn to the public address.");
     }
     if !has_realm {
         let finding = Verdict::Warning.of("TURN", "has no realm, which some clients require");
-        return finding.with_cure("Set realm of coturn to your domain.");
+        return finding.with_cure("Set realm in coturn to your domain.");
     }
     Verdict::Ok.of("TURN", format!("accepts the credentials, and relays at {relayed}"))
 }

@@ -56,7 +56,7 @@ async fn served(context: &Context, step: &'static str, name: &str, protocols: &[
             },
             Err(error) => {
                 let text =
-                    format!("{} for {name} fails at {}: {}", port.method(), port.address, reason(&error));
+                    format!("{} for {name} failed at {}: {}", port.method(), port.address, reason(&error));
                 let cure = "Run the check on the machine of the node, and see its log.";
                 findings.push(verdict_of(&error).of(step, text).with_cure(cure));
             }
@@ -91,13 +91,13 @@ fn judge(
     };
     let is_ordered = context.certificates.as_ref().is_some_and(|report| report.directory.is_some());
     let renewal = match is_ordered {
-        true => "`althing cert status` shows the order, and `althing cert renew` repeats it.",
-        false => "Put a new certificate into the files of [tls], or set acme.enabled = true.",
+        true => "`althing cert status` shows the order, and `althing cert renew` retries it.",
+        false => "Put a new certificate into the files named in [tls], or set acme.enabled = true.",
     };
     let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
         || is_for_servers && has_xmpp_server_name(&parsed, name);
     if !is_named {
-        return Verdict::Failed.of(step, "the certificate does not have this name").with_cure(renewal);
+        return Verdict::Failed.of(step, "the certificate does not cover this name").with_cure(renewal);
     }
     let ((from, until), now) = (validity(&parsed), clock::now());
     if now > until {
@@ -121,14 +121,12 @@ fn judge(
         return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
     }
     let cure = match (context.http.has_authorities(), intermediates.is_empty()) {
-        (false, _) => {
-            "This machine trusts no authority: install the package ca-certificates, or use --ca FILE."
-        }
+        (false, _) => "This machine trusts no CA: install the package ca-certificates, or use --ca FILE.",
         (true, true) => {
-            "If the authority is public, tls.certificate lacks the chain: use fullchain.pem, not cert.pem.\n\
-             If it is your own, use --ca FILE."
+            "If the CA is public, tls.certificate lacks the chain: use fullchain.pem, not cert.pem.\nIf it \
+             is your own, use --ca FILE."
         }
-        (true, false) => "Get a certificate of a public authority. For your own authority, use --ca FILE.",
+        (true, false) => "Get a certificate from a public CA. For your own CA, use --ca FILE.",
     };
     Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).with_cure(cure)
 }
@@ -136,7 +134,9 @@ fn judge(
 /// The state of ACME for the names of `domain`. The first domain also has the names that belong to none.
 fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
     let Some(report) = context.certificates.as_ref().filter(|report| report.directory.is_some()) else {
-        return vec![Verdict::Off.of("ACME", "acme.enabled is false, so you renew the files of [tls]")];
+        return vec![
+            Verdict::Off.of("ACME", "acme.enabled is false, so you must renew the files in [tls] yourself"),
+        ];
     };
     if let Some(problem) = &report.problem {
         return vec![Verdict::Warning.of("ACME", format!("the state of the orders is not known: {problem}"))];

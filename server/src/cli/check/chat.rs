@@ -65,7 +65,7 @@ pub(super) async fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
     let mut check = Check::new(args)?;
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
-    let outcome = Box::pin(check.repeat(&mut signals)).await.context("the chat check has failed");
+    let outcome = Box::pin(check.repeat(&mut signals)).await.context("the chat check failed");
     let deleted = Box::pin(check.delete_account()).await;
     if let (Err(_), Err(error)) = (&outcome, &deleted) {
         note(format_args!("{error:#}"));
@@ -80,7 +80,8 @@ impl<'a> Check<'a> {
         let config = Config::load_for_command(&args.node_options.config.path)?;
         let is_local =
             |domain: &&String| !config.auth.anonymous_hosts.contains(domain) && !config.sources.has(domain);
-        let none = "xmpp.domains has no domain with accounts of its own; for one of [sources], run `althing check login USER`";
+        let none = "xmpp.domains has no domain with local accounts; for a domain in [sources], run `althing check \
+             login USER`";
         let domain = config.xmpp.domains.iter().find(is_local).context(none)?.clone();
         Ok(Check {
             args,
@@ -149,7 +150,7 @@ impl<'a> Check<'a> {
             bail!(OTHER_ANSWER)
         };
         let reason = status.waiting_for.as_deref().unwrap_or("a leader");
-        ensure!(status.settled(), "{} does not serve: it waits for {reason}", status.node.name);
+        ensure!(status.settled(), "{} is not serving clients: it is waiting for {reason}", status.node.name);
         self.show("node", &format!("{} serves", status.node.name))?;
         if self.config.acme.enabled {
             self.tls = Some(reported_connector(&mut node, &self.domain).await?);
@@ -198,7 +199,7 @@ impl<'a> Check<'a> {
             (Some(_), false) => "with STARTTLS",
         };
         self.show("connect", &format!("{} {security}", target.address))?;
-        let jid = limited(client.log_in(&self.user, &self.password)).await.context("the login fails")?;
+        let jid = limited(client.log_in(&self.user, &self.password)).await.context("the login failed")?;
         self.show("login", "accepted")?;
         Ok((client, jid))
     }
@@ -214,9 +215,8 @@ impl<'a> Check<'a> {
                 }
                 Err(_) if began.elapsed() < DELETION_RETRY_PERIOD => sleep(RETRY_DELAY).await,
                 Err(error) => {
-                    return Err(
-                        error.context(format!("the account may be left: run `althing user delete {jid}`"))
-                    );
+                    return Err(error
+                        .context(format!("the account may still exist: run `althing user delete {jid}`")));
                 }
             }
         }
@@ -239,7 +239,7 @@ pub(super) async fn exchange(
             Err(error) = sender.receive_message(&body) => Err(error),
         }
     };
-    limited(exchange).await.context("the message does not arrive")?;
+    limited(exchange).await.context("the message did not arrive")?;
     Ok(began.elapsed())
 }
 
@@ -250,7 +250,7 @@ pub(super) fn temporary_user() -> anyhow::Result<String> {
 
 /// Runs a step of a client, with a timeout.
 pub(super) async fn limited<T>(step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let late = |_| Err(anyhow!("no answer in {} s", STEP_TIMEOUT.as_secs()));
+    let late = |_| Err(anyhow!("no response in {} s", STEP_TIMEOUT.as_secs()));
     timeout(STEP_TIMEOUT, step).await.unwrap_or_else(late)
 }
 
@@ -273,7 +273,7 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
     let (from, until) = validity(&parsed);
     ensure!(
         (from..=until).contains(&clock::now()),
-        "tls.certificate is valid from {} to {}, not now: clients will refuse it",
+        "tls.certificate is only valid from {} to {}: clients will refuse it",
         from.to_xep0082(),
         until.to_xep0082()
     );

@@ -119,8 +119,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
             Err(error) => return Err(error),
         },
     };
-    let http =
-        HttpClient::new(options.ca.as_deref()).context("the certificate authorities cannot be read")?;
+    let http = HttpClient::new(options.ca.as_deref()).context("the CA certificates cannot be read")?;
     let setup = match node.ask(&Request::Setup).await {
         Ok(Answer::Setup(setup)) => *setup,
         Ok(_) => bail!(OTHER_ANSWER),

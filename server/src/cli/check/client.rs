@@ -122,7 +122,7 @@ impl Client {
         self.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND)).await?;
         let result = self.expect("iq").await?;
         let jid = result.get_child("bind", ns::BIND).and_then(|bind| bind.get_child("jid", ns::BIND));
-        Ok(jid.context("the server has bound no resource")?.text())
+        Ok(jid.context("the server did not bind a resource")?.text())
     }
 
     /// Sends a chat message. `body` needs no escaping.
@@ -178,7 +178,7 @@ impl Client {
 
     async fn expect(&mut self, name: &str) -> anyhow::Result<Element> {
         let element = self.element().await?;
-        ensure!(element.name() == name, "the server sends <{}/> instead of <{name}/>", element.name());
+        ensure!(element.name() == name, "the server sent <{}/> instead of <{name}/>", element.name());
         Ok(element)
     }
 
@@ -196,7 +196,7 @@ impl Client {
             _ => element.get_child("error", ns::CLIENT),
         };
         if let Some(error) = error {
-            bail!("the server answers with {}", error.children().next().map_or("an error", Element::name));
+            bail!("the server responded with {}", error.children().next().map_or("an error", Element::name));
         }
         Ok(element)
     }
@@ -206,7 +206,7 @@ impl Client {
         loop {
             let mut input = self.socket.buffer();
             let before = input.len();
-            let event = self.reader.next(&mut input).context("the answer is not an XMPP stream")?;
+            let event = self.reader.next(&mut input).context("the response is not an XMPP stream")?;
             let consumed = before - input.len();
             self.socket.consume(consumed);
             if let Some(event) = event {

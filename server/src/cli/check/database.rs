@@ -31,7 +31,7 @@ pub(super) async fn check_alone(options: &PostgresOptions, format: Format) -> an
     let works = findings.iter().all(|finding| finding.verdict != Verdict::Failed);
     format.print(&json!({ "works": works, "checks": findings }), || {
         let lines: Vec<String> = findings.iter().map(Finding::lines).collect();
-        format!("database in the configuration; the node does not run\n{}", lines.join("\n"))
+        format!("database in the configuration; the node is not running\n{}", lines.join("\n"))
     })?;
     ensure!(works, "the database cannot be used");
     Ok(())
@@ -66,10 +66,10 @@ fn findings(report: &DatabaseReport) -> Vec<Finding> {
     if primaries == 0 && answers > 0 {
         let cure = "Promote a standby, or add the primary to storage.url. A primary is read-only with default_transaction_read_only = on, \
                     which managed databases set when their disk is full.";
-        findings.push(Verdict::Failed.of("primary", "no host accepts changes").with_cure(cure));
+        findings.push(Verdict::Failed.of("primary", "no host accepts writes").with_cure(cure));
     } else if primaries > 1 {
         let cure = "Unless these are names of one distributed database, stop the former primary: nodes can write to either.";
-        findings.push(Verdict::Warning.of("primary", "several hosts accept changes").with_cure(cure));
+        findings.push(Verdict::Warning.of("primary", "several hosts accept writes").with_cure(cure));
     }
     if findings.iter().all(|finding| finding.verdict != Verdict::Failed) {
         findings.extend(report.problem.iter().map(|problem| Verdict::Failed.of("node", problem.clone())));
@@ -84,8 +84,8 @@ fn unreached(address: &str, failure: &Failure) -> Finding {
         }
         Step::Tls => (
             "TLS",
-            "The server needs ssl = on, and a valid certificate for this host. Name its authority in storage.ca, or the \
-             certificate itself if it is self-signed.",
+            "The server needs ssl = on, and a valid certificate for this host. Name its CA in storage.ca, or \
+             the certificate itself if it is self-signed.",
         ),
         Step::Login => ("login", "Check the user in storage.url, storage.password_file, and pg_hba.conf."),
         Step::Database => {
@@ -130,7 +130,7 @@ fn role(address: &str, server: &Server) -> Finding {
     let (step, tenths) =
         (if server.is_primary { "primary" } else { "standby" }, server.round_trip_us.div_ceil(100));
     let text =
-        format!("{address}, PostgreSQL {}, answers in {}.{} ms", server.version, tenths / 10, tenths % 10);
+        format!("{address}, PostgreSQL {}, responds in {}.{} ms", server.version, tenths / 10, tenths % 10);
     match server.round_trip_us > SLOW_ROUND_TRIP_US {
         true => Verdict::Warning
             .of(step, text)
@@ -146,11 +146,13 @@ fn tls(address: &str, server: &Server) -> Finding {
     if server.is_encrypted {
         Verdict::Ok.of("TLS", "")
     } else if is_loopback || host == "localhost" || host.starts_with('/') {
-        Verdict::Off.of("TLS", "the database is on the machine of the node")
+        Verdict::Off.of("TLS", "the database is on the same machine as the node")
     } else {
         Verdict::Warning
             .of("TLS", "messages and password hashes cross the network without encryption")
-            .with_cure("Set ssl = on in PostgreSQL, and name the authority of its certificate in storage.ca.")
+            .with_cure(
+                "Set ssl = on in PostgreSQL, and name the CA that issued its certificate in storage.ca.",
+            )
     }
 }
 
@@ -159,11 +161,11 @@ fn tables(server: &Server) -> Finding {
     match (server.format, server.can_create_tables) {
         (Some(format), _) if format > FORMAT => Verdict::Failed
             .of("tables", format!("they have format {format}, and this release reads up to {FORMAT}"))
-            .with_cure("Start the release that has written them."),
+            .with_cure("Start the release that wrote them."),
         (Some(_), true) => Verdict::Ok.of("tables", ""),
         (None, true) => Verdict::Ok.of("tables", "there are none yet, and the user may create them"),
         (Some(_), false) => Verdict::Warning
-            .of("tables", "the user may not create tables, as an upgrade can need")
+            .of("tables", "the user may not create tables, which an upgrade may require")
             .with_cure(CURE),
         (None, false) => {
             Verdict::Failed.of("tables", "there are none, and the user may not create them").with_cure(CURE)
@@ -184,7 +186,9 @@ fn durability(primary: &Server) -> Vec<Finding> {
         _ if !primary.warnings.is_empty() => {
             primary.warnings.iter().map(|warning| Verdict::Warning.of(STEP, warning.clone())).collect()
         }
-        None => vec![Verdict::Warning.of(STEP, "the database does not tell whether commits survive a crash")],
+        None => {
+            vec![Verdict::Warning.of(STEP, "the database does not report whether commits survive a crash")]
+        }
         Some(0) => vec![Verdict::Ok.of(STEP, "commits survive a crash; no standby is connected")],
         Some(_) => {
             vec![Verdict::Ok.of(STEP, "commits survive a crash, and a failover to a synchronous standby")]

@@ -39,7 +39,9 @@ impl Account {
         let jid = format!("{}@{}", self.user, self.domain);
         let request = Request::UserDelete { jid: jid.clone() };
         let deleted = async { node_options.connect().await?.ask(&request).await }.await;
-        deleted.map(drop).with_context(|| format!("the account may be left: run `althing user delete {jid}`"))
+        deleted
+            .map(drop)
+            .with_context(|| format!("the account may still exist: run `althing user delete {jid}`"))
     }
 }
 
@@ -66,9 +68,8 @@ pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Res
         return Err(Verdict::Off.of(STEP, "[listen] has no port for clients"));
     };
     if !context.setup.has_unbound_mechanism {
-        return Err(
-            Verdict::Off.of(STEP, "auth.mechanisms requires channel binding, which this check does not have")
-        );
+        return Err(Verdict::Off
+            .of(STEP, "auth.mechanisms requires channel binding, which this check does not support"));
     }
     if let Some(problem) = &account.problem {
         let finding = Verdict::Failed.of(STEP, format!("no temporary account can be created: {problem}"));
@@ -81,7 +82,7 @@ pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Res
         anyhow::Ok(Session { client, jid, port })
     };
     Box::pin(session).await.map_err(|error| {
-        let text = format!("the login at {} fails: {}", port.address, reason(&error));
+        let text = format!("the login at {} failed: {}", port.address, reason(&error));
         verdict_of(&error)
             .of(STEP, text)
             .with_cure("Run the check on the machine of the node, and see its log.")
@@ -98,8 +99,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Finding {
     let address = sender.port.address;
     let finding = match Box::pin(exchange(&mut sender.client, &mut receiver.client, &receiver.jid)).await {
         Ok(time) => {
-            let text =
-                format!("two sessions at {address} have exchanged a message in {} ms", time.as_millis());
+            let text = format!("two sessions at {address} exchanged a message in {} ms", time.as_millis());
             Verdict::Ok.of("message", text)
         }
         Err(error) => Verdict::Failed

@@ -137,5 +137,5 @@ pub(super) fn is_unknown_authority(error: &io::Error) -> bool {
 
 /// The text of `error`, with its causes.
 pub(super) fn reason(error: &anyhow::Error) -> String {
-    if error.is::<Elapsed>() { "no answer in time".to_owned() } else { format!("{error:#}") }
+    if error.is::<Elapsed>() { "timed out".to_owned() } else { format!("{error:#}") }
 }

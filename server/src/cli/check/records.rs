@@ -224,7 +224,7 @@ impl Search<'_> {
             let finding =
                 Verdict::Failed.of(step, format!("the SRV records of {name} say that it has no service"));
             let records = self.service_records(self.parent_host.unwrap_or(name));
-            return vec![finding.with_cure(format!("Replace them by:{records}"))];
+            return vec![finding.with_cure(format!("Replace them with:{records}"))];
         }
         let ways = join_all(records.iter().map(|record| Box::pin(self.follow(record, true)))).await;
         alternatives(ways.concat())
@@ -251,10 +251,10 @@ impl Search<'_> {
         };
         let mut ways = join_all(found.iter().map(|ip| Box::pin(self.visit(record, *ip, is_srv)))).await;
         if is_srv && is_alias {
-            let text = format!("{owner} leads to {host}, which is a CNAME; RFC 2782 forbids that");
+            let text = format!("{owner} points to {host}, which is a CNAME; RFC 2782 forbids that");
             let finding = Verdict::Warning
                 .of(step, text)
-                .with_cure("Let the SRV record name the host that has the address.");
+                .with_cure("Point the SRV record at the host that has the address.");
             if let Some(way) = ways.first_mut() {
                 way.push(finding);
             }
@@ -271,7 +271,8 @@ impl Search<'_> {
             (Some(meant), _) => {
                 let records = self.service_records(meant);
                 finding.with_cure(format!(
-                    "The host in the SRV record lacks its last dot. The records for this node are:{records}"
+                    "The host in the SRV record lacks its trailing dot. The records for this node \
+                     are:{records}"
                 ))
             }
             (None, Some(parent)) if !is_srv && self.listens_at(record) => finding.with_cure(format!(
@@ -297,7 +298,7 @@ impl Search<'_> {
         let address = SocketAddr::new(ip, record.port);
         let port = Port { address, protocol: self.protocol, is_direct_tls: record.is_direct_tls };
         let place = match is_srv {
-            true => format!("{} leads to {host} at {address}", self.owner(record.is_direct_tls)),
+            true => format!("{} points to {host} at {address}", self.owner(record.is_direct_tls)),
             false => format!("{host} has no SRV records and is at {address}"),
         };
         let chain = match Box::pin(port.probe(setup, self.name)).await {
@@ -314,7 +315,8 @@ impl Search<'_> {
             return findings;
         }
         if chain.first().map(|leaf| fingerprint(leaf)) != self.domain.sha256 {
-            let finding = Verdict::Warning.of(step, format!("{ip} has another certificate than this node"));
+            let finding =
+                Verdict::Warning.of(step, format!("{ip} has a different certificate than this node"));
             findings.push(finding.with_cure(format!(
                 "If that is another server, correct DNS:{}",
                 address_records(setup, host)
@@ -346,7 +348,7 @@ impl Search<'_> {
                 format!("Another program answers on port {port}, or a proxy changes the connection.")
             }
             (_, true) => {
-                format!("Let the node listen at this address, and open TCP port {port} in the firewall.")
+                format!("Make the node listen on this address, and open TCP port {port} in the firewall.")
             }
             (_, false) => format!(
                 "Open or forward TCP port {port}. Some routers pass only connections from outside: try from there."

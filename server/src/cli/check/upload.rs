@@ -68,7 +68,10 @@ impl Report {
         } else {
             let finding = Verdict::Unconfirmed
                 .of("slot", "users cannot upload files, since there is no address for them");
-            finding.with_cure("Set upload.url to the URL whose path /upload/ leads to this server, or upload.enabled = false.")
+            finding.with_cure(
+                "Set upload.url to the URL whose path /upload/ is routed to this server, or upload.enabled = \
+                 false.",
+            )
         };
         vec![finding]
     }
@@ -111,7 +114,7 @@ pub(super) async fn check_alone(
         format.print(&report, || text(&report))?;
         is_good &= report.steps.iter().all(|step| step.problem.is_none());
     }
-    ensure!(is_good, "users cannot upload and download files as they should");
+    ensure!(is_good, "file upload or download is not working correctly");
     Ok(())
 }
 
@@ -147,11 +150,9 @@ fn problem_of(result: Result<(), HttpError>) -> Option<String> {
     let advice = match &error {
         HttpError::Status(status) => advice(*status),
         HttpError::Connect { .. } => {
-            "the name or the port of upload.url is wrong, or a firewall is in between"
+            "the name or the port of upload.url is wrong, or a firewall is blocking it"
         }
-        HttpError::Tls { .. } => {
-            "clients refuse this certificate, unless they trust its authority (--ca FILE)"
-        }
+        HttpError::Tls { .. } => "clients refuse this certificate, unless they trust its CA (--ca FILE)",
         _ => "",
     };
     Some(if advice.is_empty() { error.to_string() } else { format!("{error}: {advice}") })
@@ -161,18 +162,18 @@ fn problem_of(result: Result<(), HttpError>) -> Option<String> {
 fn advice(status: StatusCode) -> &'static str {
     match status.as_u16() {
         413 => {
-            "a proxy permits smaller files only (client_max_body_size of nginx, LimitRequestBody of Apache), or \
+            "a proxy limits the file size (client_max_body_size of nginx, LimitRequestBody of Apache), or \
              upload.max_file_bytes is larger than necessary"
         }
         405 => "a proxy does not permit PUT, or does not send the path /upload/ to this server",
-        404 => "the path /upload/ does not lead to this server",
+        404 => "the path /upload/ is not routed to this server",
         401 | 403 => {
-            "a proxy removes the header Authorization or asks for a login, or the clocks of the nodes differ"
+            "a proxy removes the Authorization header or asks for a login, or the clocks of the nodes differ"
         }
-        411 => "a proxy removes the header Content-Length",
-        502..=504 => "the proxy does not reach this server, or this server does not answer",
+        411 => "a proxy removes the Content-Length header",
+        502..=504 => "the proxy cannot reach this server, or this server is not responding",
         507 => "the disk is nearly full",
-        300..=399 => "clients do not follow a redirection of an upload: set upload.url to the final address",
+        300..=399 => "clients do not follow redirects when uploading: set upload.url to the final address",
         _ => "",
     }
 }

@@ -24,7 +24,7 @@ struct Report<'a> {
 
 /// Returns an error if `jid` cannot log in with the password.
 pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> anyhow::Result<()> {
-    ensure!(options.ca.is_none(), "--ca has no effect with a user: the node uses ca of [sources]");
+    ensure!(options.ca.is_none(), "--ca has no effect with a user: the node uses ca from [sources]");
     let password = Secret::new(match !is_from_stdin && std::io::stdin().is_terminal() {
         true => rpassword::prompt_password("Password or token: ").context("the password cannot be read")?,
         false => read_password(is_from_stdin)?,

@@ -42,7 +42,7 @@ const TEXT: u8 = 1;
 const CLOSE: u8 = 8;
 
 const CERTIFICATE_CURE: &str =
-    "The host needs a valid certificate, with its chain. For your own authority, use --ca FILE.";
+    "The host needs a valid certificate, with its chain. For your own CA, use --ca FILE.";
 
 pub(super) const NO_LOGIN_CURE: &str = "The node does not know that the proxy has TLS; its log says what is missing:\n\
     - the address of the proxy in web.trusted_proxies, such as [\"127.0.0.1\"]\n\
@@ -80,8 +80,9 @@ async fn stream(context: &Context, domain: &str, url: &str) -> Vec<Finding> {
         Ok(features) if features.has_child("mechanisms", ns::SASL) => Verdict::Ok.of("login", "is offered"),
         Ok(_) => Verdict::Failed.of("login", "the stream offers no login").with_cure(NO_LOGIN_CURE),
         Err(error) => {
-            let finding = Verdict::Failed.of("login", format!("no XMPP stream begins: {}", reason(&error)));
-            finding.with_cure("Let the URL lead to this server, and see its log.")
+            let finding =
+                Verdict::Failed.of("login", format!("the XMPP stream did not open: {}", reason(&error)));
+            finding.with_cure("Route the URL to this server, and see its log.")
         }
     };
     vec![Verdict::Ok.of("WebSocket", url), login]
@@ -116,12 +117,13 @@ fn refused(url: &str, error: &anyhow::Error, is_configured: bool) -> Finding {
             (Verdict::Unconfirmed, CERTIFICATE_CURE)
         }
         Some(HttpError::Tls { .. }) => (Verdict::Failed, CERTIFICATE_CURE),
-        Some(HttpError::Status(status)) if status.is_server_error() => {
-            (Verdict::Failed, "The proxy does not reach listen.web, or the node accepts no more connections.")
-        }
+        Some(HttpError::Status(status)) if status.is_server_error() => (
+            Verdict::Failed,
+            "The proxy cannot reach listen.web, or the node is not accepting more connections.",
+        ),
         Some(HttpError::Status(status)) if status.is_redirection() => (
             Verdict::Failed,
-            "Browsers follow no redirection of a WebSocket: set web.websocket_url to the final address.",
+            "Browsers do not follow WebSocket redirects: set web.websocket_url to the final address.",
         ),
         Some(HttpError::Status(_)) => (Verdict::Failed, UPGRADE_CURE),
         _ => (Verdict::Failed, "Correct web.websocket_url."),
@@ -139,12 +141,12 @@ async fn features(response: Response<Incoming>, domain: &str) -> anyhow::Result<
     let features = loop {
         let message = read_message(&mut socket).await?;
         let event = StreamReader::document(Limits::AFTER_LOGIN).next(&mut message.as_slice())?;
-        let Some(XmlEvent::Element(element)) = event else { bail!("a message is no XML element") };
+        let Some(XmlEvent::Element(element)) = event else { bail!("a message is not an XML element") };
         match element.name() {
             "open" => {}
             "features" => break element,
             name => {
-                bail!("the server answers with {}", element.children().next().map_or(name, Element::name))
+                bail!("the server responded with {}", element.children().next().map_or(name, Element::name))
             }
         }
     };
@@ -181,7 +183,7 @@ async fn read_message(socket: &mut (impl AsyncRead + Unpin)) -> anyhow::Result<V
             _ => bail!("a frame is masked or too large"),
         };
         let (opcode, start) = (first & 0x0F, message.len());
-        ensure!(opcode != CLOSE, "the server closes the WebSocket");
+        ensure!(opcode != CLOSE, "the server closed the WebSocket");
         ensure!(start + length <= MAX_BYTES, "a message is too large");
         message.resize(start + length, 0);
         socket.read_exact(&mut message[start..]).await?;
@@ -219,7 +221,7 @@ async fn host_meta(context: &Context, domain: &str, url: &str) -> Finding {
     }
     // XEP-0156 §3. Browsers refuse two such fields too.
     if response.headers().get_all(header::ACCESS_CONTROL_ALLOW_ORIGIN).iter().count() != 1 {
-        let finding = Verdict::Warning.of(STEP, format!("pages of other hosts cannot read {address}"));
+        let finding = Verdict::Warning.of(STEP, format!("pages from other origins cannot read {address}"));
         return finding.with_cure(
             "It needs the header `Access-Control-Allow-Origin: *` exactly once. The node sends it.",
         );
@@ -241,7 +243,7 @@ async fn fetch(http: &HttpClient, address: &str) -> anyhow::Result<Response<Stri
             }
         }
     }
-    bail!("too many redirections")
+    bail!("too many redirects")
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub(super) async fn init(args: &InitArgs) -> anyhow::Result<()> {
         bail!(OTHER_ANSWER);
     };
     Ok(print_line(
-        "the cluster is founded; it depends on this node until `althing cluster status` says that a replica may fail",
+        "the cluster is initialized; it depends on this node until `althing cluster status` says that a \
+         replica may fail",
     )?)
 }

@@ -117,7 +117,7 @@ pub(super) async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
     args.waiting.until_done(&mut node, &Request::RemoveMember { id: id.clone() }).await?;
-    print_line(format_args!("{} is removed; if it is started again, it joins as a new member", args.name))?;
+    print_line(format_args!("{} was removed; if it is started again, it joins as a new member", args.name))?;
     if id != before.node.id {
         print_line(summary(&read(&mut node).await?))?;
     }

@@ -38,11 +38,12 @@ pub(super) async fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     print_line(describe(&before, &survey))?;
     ensure!(
         args.yes,
-        "nothing was changed. If the other replicas are lost for good, repeat the command with --yes"
+        "nothing was changed. If the other replicas are permanently lost, repeat the command with --yes"
     );
     print_line("waiting for the node to start again")?;
     timeout(START_TIMEOUT, wait_until_serving(&args.node_options, &before.node.id)).await.context(
-        "the node does not serve yet: see `althing cluster status` and its log. The recovery continues",
+        "the node is not serving clients yet: see `althing cluster status` and its log. The recovery \
+         continues",
     )?;
     Ok(print_line(
         "the cluster is recovered; it depends on this node until `althing cluster status` says that a replica may fail",
@@ -72,8 +73,9 @@ fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
         vec![format!("{own}: continues the cluster with its copy, up to entry {}", survey.last_entry)];
     lines.extend(survey.others.iter().map(|other| {
         let fate = match other.remains {
-            Remains::Silent => "does not answer. Make sure that it does not run, and start it only with an empty data directory",
-            Remains::Empty => "is empty, and joins by itself",
+            Remains::Silent => "is not responding. Make sure that it is stopped, and start it only with an empty data \
+                 directory",
+            Remains::Empty => "is empty, and will join automatically",
             Remains::Spare => "has no copy. Restart it afterwards",
             Remains::Replica => {
                 "HAS A COPY TOO. Run this command there without --yes, and recover the node with the higher entry. Then start \
@@ -89,11 +91,12 @@ fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
             None => "before its last start".to_owned(),
         };
         lines.push(format!(
-            "- changes that have not reached {own}, also acknowledged ones: messages, accounts, passwords, contacts, bans. Its \
-             last contact with a majority was {contact}. Messages that were delivered after that can arrive again"
+            "- changes that have not reached {own}, including acknowledged ones: messages, accounts, \
+             passwords, contacts, bans. Its last contact with a quorum was {contact}. Messages that were \
+             delivered after that can arrive again"
         ));
     }
     lines.push(format!("- uploaded files that were not copied to {own} yet, unless they are in a bucket"));
-    lines.push("- all sessions: clients log in anew".to_owned());
+    lines.push("- all sessions: clients must log in again".to_owned());
     lines.join("\n")
 }

@@ -43,7 +43,7 @@ pub(super) fn summary(status: &ClusterStatus) -> String {
         (status.members.iter().filter(is_replica).count(), up.clone().filter(is_replica).count());
     let margin = match status.may_fail {
         None => return format!("{} of {} members up", up.count(), status.members.len()),
-        Some(..0) => "no majority: nobody is served".to_owned(),
+        Some(..0) => "no quorum: clients are not being served".to_owned(),
         Some(0) if replicas_up < replicas => "no further replica may fail".to_owned(),
         Some(0) => "no replica may fail".to_owned(),
         Some(1) => "1 replica may fail".to_owned(),
@@ -85,7 +85,7 @@ fn text(status: &ClusterStatus) -> String {
     }
     let _ = writeln!(out, "sessions  {}", status.sessions);
     if status.groups.is_empty() {
-        out.push_str("cluster   none: the node is a server by itself\n");
+        out.push_str("cluster   none: the node is a single server\n");
     } else {
         let _ = writeln!(out, "cluster   {}\n", summary(status));
         out.push_str(&groups(status));
@@ -221,6 +221,6 @@ dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare
     fn a_single_node_says_so() {
         let mut status = status();
         status.groups.clear();
-        assert!(text(&status).contains("cluster   none: the node is a server by itself\n"));
+        assert!(text(&status).contains("cluster   none: the node is a single server\n"));
     }
 }

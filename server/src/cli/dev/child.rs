@@ -68,7 +68,7 @@ impl Child {
         self.finish_log();
         let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         let lines: Vec<String> = self.last_lines.lock().iter().map(|line| format!("\n    {line}")).collect();
-        anyhow!("{} ended unexpectedly ({how}); its last words:{}", self.name, lines.concat())
+        anyhow!("{} exited unexpectedly ({how}); its last output:{}", self.name, lines.concat())
     }
 
     /// Asks the node to end. Returns at once.

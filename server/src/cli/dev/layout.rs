@@ -40,7 +40,7 @@ pub(super) struct NodeFiles {
 
 /// Creates everything that is missing in the data directory, and writes the configurations.
 pub(super) fn prepare(args: &DevArgs) -> anyhow::Result<Vec<NodeFiles>> {
-    fs::create_dir_all(&args.data).with_context(|| format!("{} cannot be made", args.data.display()))?;
+    fs::create_dir_all(&args.data).with_context(|| format!("{} cannot be created", args.data.display()))?;
     let root = fs::canonicalize(&args.data).with_context(|| format!("{}", args.data.display()))?;
     let certificates = certificates::ensure(&root.join("certs"), std::slice::from_ref(&args.domain))?;
     let overlay = args.overlay.as_deref().map(read_overlay).transpose()?.unwrap_or_default();
@@ -78,7 +78,9 @@ fn initial_nodes(root: &Path, nodes: usize) -> anyhow::Result<usize> {
     let file = root.join(INITIAL_FILE);
     let made_with = match fs::read_to_string(&file) {
         Ok(text) => Some(
-            text.trim().parse().with_context(|| format!("{} holds no number of nodes", file.display()))?,
+            text.trim()
+                .parse()
+                .with_context(|| format!("{} does not contain a node count", file.display()))?,
         ),
         // Directories of earlier releases had one node and no such file.
         Err(_) if root.join(SINGLE).exists() => Some(1),
@@ -109,7 +111,8 @@ fn cluster_name(index: usize) -> String {
 
 /// Node `index` listens on 127.0.0.(index+1).
 fn address(index: usize, port: u16) -> anyhow::Result<String> {
-    let last = u8::try_from(index + 1).context("so many nodes have no loopback address each")?;
+    let last =
+        u8::try_from(index + 1).context("there are not enough loopback addresses for this many nodes")?;
     Ok(format!("{}:{port}", Ipv4Addr::new(127, 0, 0, last)))
 }
 
@@ -124,7 +127,7 @@ fn prepare_node(
     let name = if args.nodes == 1 { SINGLE.to_owned() } else { cluster_name(index) };
     let was_single = index == 0 && members.initial.len() == 1;
     let dir = root.join(if was_single { SINGLE } else { &name });
-    fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("{} cannot be created", dir.display()))?;
     let mut table = configuration(args, index, &name, certificates)?;
     table.extend(cluster_section(members, index)?);
     // An overlay that moves this port does so because another server runs, which may have the port of the API too.

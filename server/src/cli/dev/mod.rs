@@ -107,14 +107,14 @@ fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     let web = web.chain(servers);
     for address in listen.c2s.iter().chain(&listen.c2s_tls).chain(web).chain([&listen.http]).chain(links) {
         TcpListener::bind(address).with_context(|| {
-            format!("{}: {address} cannot be listened on; does another server run?", node.name)
+            format!("{}: cannot listen on {address}; is another server running?", node.name)
         })?;
     }
     Ok(())
 }
 
 async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> {
-    let mut signals = EndSignals::catch().context("signals cannot be caught")?;
+    let mut signals = EndSignals::catch().context("cannot install signal handlers")?;
     if args.demo {
         check_loopback(nodes)?;
     }
@@ -166,11 +166,7 @@ async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> a
         if nodes.len() == 1 || child.age() < LEAST_AGE {
             return Err(error);
         }
-        print_line(format_args!(
-            "{} has ended: it is started again in {} s",
-            node.name,
-            RESTART_DELAY.as_secs()
-        ))?;
+        print_line(format_args!("{} exited: restarting it in {} s", node.name, RESTART_DELAY.as_secs()))?;
         tokio::time::sleep(RESTART_DELAY).await;
         *child = Child::start(node)?;
     }
@@ -189,7 +185,7 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         never = init_cluster(nodes) => match never {},
     }
     if args.demo && !has_own_store(nodes) {
-        make_demo_accounts(args, nodes).await.context("the demo accounts cannot be made")?;
+        make_demo_accounts(args, nodes).await.context("the demo accounts cannot be created")?;
     }
     introduce(args, nodes)?;
     if let Some(link) = console_link(nodes).await {
@@ -231,14 +227,14 @@ async fn leaders(nodes: &[NodeFiles]) -> anyhow::Result<String> {
     let client = AdminClient::connect(&first.config.node.data_dir).await?;
     let mut client = client.with_context(|| format!("{} has no admin socket", first.name))?;
     let Answer::ClusterStatus(status) = client.ask(&Request::ClusterStatus).await? else {
-        bail!("{} answers something else than was asked", first.name);
+        bail!("{} sent an unexpected response", first.name);
     };
     let leaders = status
         .groups
         .iter()
         .map(|group| format!("{} leads {}", group.leader.as_deref().unwrap_or("nobody known"), group.name));
     let leaders = leaders.collect::<Vec<_>>().join(", ");
-    Ok(if leaders.is_empty() { "none, the nodes make no cluster".to_owned() } else { leaders })
+    Ok(if leaders.is_empty() { "none, the nodes do not form a cluster".to_owned() } else { leaders })
 }
 
 fn check_loopback(nodes: &[NodeFiles]) -> anyhow::Result<()> {
@@ -247,7 +243,7 @@ fn check_loopback(nodes: &[NodeFiles]) -> anyhow::Result<()> {
         let addresses = [&listen.c2s, &listen.c2s_tls, &listen.web, &listen.web_tls].into_iter().flatten();
         let open = addresses.into_iter().find(|address| !address.ip().is_loopback());
         if let Some(open) = open {
-            bail!("--demo makes accounts with a public password, but {open} can be reached from outside");
+            bail!("--demo creates accounts with a public password, but {open} can be reached from outside");
         }
     }
     Ok(())
@@ -307,7 +303,7 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         print_line(format_args!("log in as {users}, password {DEMO_PASSWORD}"))?;
     }
     if args.registration {
-        print_line("clients may make accounts (XEP-0077)")?;
+        print_line("clients may register accounts (XEP-0077)")?;
     }
     Ok(())
 }

@@ -77,10 +77,10 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
             file.display()
         )
     })?;
-    let config = Config::load(&draft.path).context("these options give no usable configuration")?;
+    let config = Config::load(&draft.path).context("these options do not produce a valid configuration")?;
     let data_dir = &config.node.data_dir;
     create_data_dir(data_dir).with_context(|| {
-        format!("{} cannot be made: run the command as root, or use --data-dir", data_dir.display())
+        format!("{} cannot be created: run the command as root, or use --data-dir", data_dir.display())
     })?;
     let warnings = check_config::check(&draft.path)?;
     check_config::check_as_node_user(&draft.path)?;
@@ -90,11 +90,11 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let is_new = add_administrator(&config, &plan.admin, args.password_stdin)?;
 
     if exists {
-        print_line(format_args!("{}: the former configuration", keep_copy(file)?.display()))?;
+        print_line(format_args!("{}: the previous configuration", keep_copy(file)?.display()))?;
     }
     fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
     print_line(format_args!("{}: written", file.display()))?;
-    let account = if is_new { "made" } else { "exists already and keeps its password" };
+    let account = if is_new { "made" } else { "already exists and keeps its password" };
     print_line(format_args!("{}: {account}; this is the administrator", plan.admin))?;
     for warning in warnings {
         print_line(format_args!("warning: {warning}"))?;
@@ -169,17 +169,17 @@ fn create_data_dir(dir: &Path) -> io::Result<()> {
 fn ask_for_terms(directory: &str) -> anyhow::Result<()> {
     let terms = match directory.contains(".letsencrypt.org/") {
         true => "the terms of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
-        false => format!("the terms of the authority at {directory}"),
+        false => format!("the terms of the CA at {directory}"),
     };
     let otherwise = "or give your own certificate with --certificate and --key";
     if !io::stdin().is_terminal() {
         bail!("to get a certificate, accept {terms} with --accept-terms, {otherwise}");
     }
-    write!(io::stderr(), "The server gets its certificate by itself. Do you accept {terms}? [y/N] ")?;
+    write!(io::stderr(), "The server gets its certificate automatically. Do you accept {terms}? [y/N] ")?;
     let mut answer = String::new();
     io::stdin().lock().take(ANSWER_BYTES).read_line(&mut answer).context("the answer cannot be read")?;
     let is_accepted = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
-    ensure!(is_accepted, "no configuration is written: accept the terms, {otherwise}");
+    ensure!(is_accepted, "no configuration was written: accept the terms, {otherwise}");
     Ok(())
 }
 

@@ -49,14 +49,14 @@ impl Plan {
 
         let certificates = match args.certificate.as_deref().zip(args.key.as_deref()) {
             Some((certificate, key)) => format!(
-                "# The server takes up renewed files by itself.\n[tls]\ncertificate = {}\nkey = {}\n",
+                "# The server reloads renewed files automatically.\n[tls]\ncertificate = {}\nkey = {}\n",
                 quoted_path(certificate)?,
                 quoted_path(key)?
             ),
             None => {
                 ensure!(
                     dns_name.contains('.'),
-                    "no authority issues a certificate for \"{domain}\": give a public domain, or --certificate and \
+                    "no CA issues a certificate for \"{domain}\": give a public domain, or --certificate and \
                      --key. `althing dev` runs a server to try things out"
                 );
                 acme_section(args)
@@ -116,9 +116,10 @@ by_users = false
 
 /// The terms count as accepted: otherwise the command does not keep the file.
 fn acme_section(args: &InitArgs) -> String {
-    let mut text = "# The server orders and renews its certificate. The authority connects to port 80.\n\
-                    [acme]\nenabled = true\naccept_terms = true\n"
-        .to_owned();
+    let mut text =
+        "# The server orders and renews its certificate. The CA connects to port 80.\n[acme]\nenabled = \
+         true\naccept_terms = true\n"
+            .to_owned();
     for (key, value) in [("email", &args.email), ("directory", &args.acme_directory)] {
         text.extend(value.as_deref().map(|value| format!("{key} = {}\n", quoted(value))));
     }

@@ -52,7 +52,7 @@ impl Context<'_> {
                 UnusedOption::Invalid(var) => {
                     self.report.skip(
                         self.origin,
-                        &format!("this server does not have this value of the option {var}"),
+                        &format!("this server does not support this value of the option {var}"),
                     );
                 }
             }
@@ -281,7 +281,9 @@ impl Account {
     /// Only the nodes, for a pubsub service.
     pub(super) fn into_nodes(self, context: &mut Context<'_>) -> Vec<ImportData> {
         if self.nodes.most_items() > context.settings.pubsub_items {
-            context.report.warn("a node loses its oldest items with the next one: raise limits.pubsub_items");
+            context
+                .report
+                .warn("a node will lose its oldest items on the next publish: raise limits.pubsub_items");
         }
         finish_nodes(self.nodes, context)
     }
@@ -307,11 +309,12 @@ impl Account {
             ),
             (
                 self.nodes.most_items() > settings.pubsub_items,
-                "a PEP node loses its oldest items with the next one: raise limits.pubsub_items",
+                "a PEP node will lose its oldest items on the next publish: raise limits.pubsub_items",
             ),
             (
                 settings.archive_bytes > 0 && self.archived_bytes > settings.archive_bytes,
-                "the oldest messages are deleted within minutes: raise archive.max_bytes_per_user and import again",
+                "the oldest messages will be deleted within minutes: raise archive.max_bytes_per_user and \
+                 import again",
             ),
         ];
         warnings
@@ -323,15 +326,14 @@ impl Account {
 
 fn finish_nodes(nodes: ImportedNodes, context: &mut Context<'_>) -> Vec<ImportData> {
     let (mut nodes, left_out) = nodes.finish();
-    (0..left_out)
-        .for_each(|_| context.report.skip(context.origin, "the node has newer items, and keeps no more"));
+    (0..left_out).for_each(|_| context.report.skip(context.origin, "the node has newer items, and is full"));
     for node in &mut nodes {
         if let ImportData::Node { affiliations, .. } = node
             && affiliations.len() > MAX_NODE_USERS
         {
             // Without a ban, its user could read the node.
             affiliations.sort_by_key(|(_, affiliation)| *affiliation != Affiliation::Outcast);
-            let reason = format!("a PEP node has at most {MAX_NODE_USERS} affiliations");
+            let reason = format!("a PEP node can have at most {MAX_NODE_USERS} affiliations");
             affiliations.drain(MAX_NODE_USERS..).for_each(|_| context.report.skip(context.origin, &reason));
         }
     }
@@ -368,8 +370,9 @@ fn contact(item: &Element) -> Result<RosterItem, Unusable> {
         }
     }
     if groups.len() > MAX_GROUPS || groups.iter().chain(&name).any(|text| text.len() > MAX_TEXT_BYTES) {
-        let reason =
-            format!("a contact has at most {MAX_GROUPS} groups, and names of at most {MAX_TEXT_BYTES} bytes");
+        let reason = format!(
+            "a contact can have at most {MAX_GROUPS} groups, and names of at most {MAX_TEXT_BYTES} bytes"
+        );
         return Err(Unusable::Skipped(reason));
     }
     let ask = item.attr("ask") == Some("subscribe") && !subscription.is_to();
@@ -381,7 +384,7 @@ fn contact(item: &Element) -> Result<RosterItem, Unusable> {
 fn request(presence: Element, user: &BareJid) -> Result<(BareJid, Vec<u8>), Unusable> {
     let kind = Kind::Presence(PresenceType::Subscribe);
     let stanza = Stanza::parse(presence).ok().filter(|stanza| stanza.kind() == kind);
-    let stanza = stanza.ok_or("this is no subscription request, or one of its addresses is not valid")?;
+    let stanza = stanza.ok_or("this is not a subscription request, or one of its addresses is not valid")?;
     let from = stanza.from().ok_or("the subscription request has no sender")?.to_bare();
     let mut xml = stanza.with_from(from.clone()).with_to(user.clone()).to_standalone();
     if xml.len() > MAX_REQUEST_BYTES {

@@ -92,7 +92,7 @@ pub(in crate::cli) struct ExportArgs {
 fn parse_time(text: &str, time_of_day: &str) -> anyhow::Result<Timestamp> {
     let time =
         Timestamp::from_xep0082(text).or_else(|| Timestamp::from_xep0082(&format!("{text}T{time_of_day}Z")));
-    time.context("write a day such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+    time.context("use a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
 }
 
 /// The numbers of things that are written.
@@ -153,7 +153,7 @@ pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     store.close()?;
     ensure!(
         counts.missing_files == 0,
-        "the export is written, but lacks {} of the uploaded files",
+        "the export was written, but lacks {} of the uploaded files",
         counts.missing_files
     );
     Ok(())
@@ -562,7 +562,7 @@ impl Export<'_, '_> {
             for entry in &page {
                 let message = self.store.ask(GetInboxMessage { user: user.clone(), id: entry.id })?;
                 let Some(message) = message.filter(|message| !message.retracted) else { continue };
-                let stanza = with_id_and_delay(&message, user).context("a waiting message is damaged")?;
+                let stanza = with_id_and_delay(&message, user).context("an offline message is damaged")?;
                 self.out.child_of("offline-messages", PIE, &stanza.to_element())?;
             }
             after = page.last().map(|entry| entry.seq);

@@ -47,7 +47,8 @@ const NEVER: Timestamp = Timestamp::from_millis(253_402_300_799_999);
 
 const OTHER_SOURCE: &str = "it was imported from another kind of source, or by an earlier release: its password and other \
                             data are not replaced by newer ones";
-const DAMAGED: &str = "data that the source no longer has stays, because a part of the source cannot be used";
+const DAMAGED: &str =
+    "data that the source no longer has is kept, because a part of the source cannot be used";
 
 /// The account or room whose records arrive.
 struct Owner {
@@ -175,7 +176,7 @@ pub(super) struct Loader<'a> {
 
 fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system gives no random bytes");
+    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
     Ok(bytes)
 }
 
@@ -225,7 +226,7 @@ impl<'a> Loader<'a> {
         let mut outcome = match self.failure.take() {
             Some(failure) => Err(failure),
             None if is_complete => self.end_source(),
-            None => Err(anyhow!("the source was not read to its end")),
+            None => Err(anyhow!("the source was not read completely")),
         };
         outcome = outcome.and(self.flush().and_then(|()| self.refresh_rooms()));
         self.report.owner = None;
@@ -267,7 +268,7 @@ impl<'a> Loader<'a> {
             self.report.warn("users cannot read the imported archives until archive.enabled is true");
         }
         if self.report.total(Kind::WaitingMessages) > 0 && !settings.has_offline {
-            self.report.warn("users do not get their waiting messages until offline.enabled is true");
+            self.report.warn("users will not get their offline messages until offline.enabled is true");
         }
         if self.report.total(Kind::Files) > 0 && settings.upload_days > 0 && self.moved_domain.is_none() {
             let days = settings.upload_days;
@@ -329,7 +330,7 @@ impl<'a> Loader<'a> {
             self.damage = Damage::None;
         }
         let Some(jid) = parse_owner(name, host) else {
-            self.report.broken(origin, &format!("{:?} is no address", format!("{name}@{host}")));
+            self.report.broken(origin, &format!("{:?} is not a valid address", format!("{name}@{host}")));
             return Ok(());
         };
         let (is_named, is_room) = (self.is_named(&jid), config.is_some());
@@ -650,7 +651,7 @@ impl<'a> Loader<'a> {
             kind.into_iter().for_each(|kind| self.report.count(kind, effect));
         } else if data.check(&owner.jid).is_err() {
             let kind = kind.map_or("settings", Kind::name);
-            self.report.skip(origin, &format!("{kind}: larger than this server stores"));
+            self.report.skip(origin, &format!("{kind}: larger than this server can store"));
             owner.archive = None;
         } else {
             let action = match owner.overwrites && matches!(kind, Some(Kind::Vcards | Kind::PepNodes)) {
@@ -706,7 +707,7 @@ impl<'a> Loader<'a> {
             match (note.kind, outcome) {
                 (kind, Imported::Conflict) => {
                     let reason = format!(
-                        "{}: what this server has in their place stays",
+                        "{}: this server's existing data is kept",
                         kind.map_or("settings", Kind::name)
                     );
                     match kind {

@@ -29,7 +29,8 @@ impl From<&str> for Unusable {
 
 /// Parses an address. `what` names it in the error.
 pub(super) fn address(text: &str, what: &str) -> Result<Jid, Unusable> {
-    jid::parse(text).map_err(|error| Unusable::Broken(format!("{what} {text:?} is no address: {error}")))
+    jid::parse(text)
+        .map_err(|error| Unusable::Broken(format!("{what} {text:?} is not a valid address: {error}")))
 }
 
 /// Counts the messages in a row that have the same time.
@@ -89,7 +90,7 @@ impl Message {
             return Err("the id of the message is too long, or has control characters".into());
         }
         let stanza = Stanza::parse(element).ok().filter(|stanza| matches!(stanza.kind(), Kind::Message(_)));
-        let stanza = stanza.ok_or("this is no <message/>, or one of its addresses is not valid")?;
+        let stanza = stanza.ok_or("this is not a <message/>, or one of its addresses is not valid")?;
         if stanza.to_bytes().len() > MAX_MESSAGE_BYTES {
             return Err(Unusable::Skipped(format!(
                 "the message is larger than {} KiB",

@@ -101,7 +101,7 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let is_complete = source.read(&mut loader).is_ok();
     let (report, outcome) = loader.finish(is_complete);
     args.format.print(&report, || report.text())?;
-    outcome.context("the import is not complete: the same command continues it")?;
+    outcome.context("the import is not complete: run the same command again to resume it")?;
     ensure!(report.has_owners(), "nothing in {name} can be imported into this server");
     Ok(match (report.is_broken(), report.leaves_data_behind()) {
         (true, _) => ExitCode::from(EXIT_BROKEN),

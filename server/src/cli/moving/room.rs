@@ -66,7 +66,8 @@ impl Room {
                 self.last_stamp = self.last_stamp.max(stamp);
                 if self.messages == context.settings.room_messages {
                     context.report.warn(
-                        "the room loses its oldest messages with the next one: raise rooms.archive_messages",
+                        "the room will lose its oldest messages when the next one is posted: raise \
+                         rooms.archive_messages",
                     );
                 }
                 if self.messages == 0 && !self.rows.is_archived() {
@@ -84,7 +85,9 @@ impl Room {
             }
             _ if self.is_begun => return Err("this data of a room comes after its messages".into()),
             Record::RoomAffiliation { .. } if self.affiliations >= MAX_AFFILIATIONS => {
-                return Err(Unusable::Skipped(format!("a room has at most {MAX_AFFILIATIONS} affiliations")));
+                return Err(Unusable::Skipped(format!(
+                    "a room can have at most {MAX_AFFILIATIONS} affiliations"
+                )));
             }
             Record::RoomAffiliation { jid, affiliation, nick } => {
                 let affiliation =

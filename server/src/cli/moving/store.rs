@@ -119,7 +119,7 @@ impl Store {
                     .to_owned(),
             ),
             // The group may be full. If the node has failed, so does the next request.
-            Err(error) => Some(format!("the member is not added to a group: {error}")),
+            Err(error) => Some(format!("the member was not added to a group: {error}")),
         })
     }
 

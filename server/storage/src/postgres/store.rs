@@ -70,7 +70,7 @@ impl Shared {
 
     /// The error for a request that has waited for too long.
     pub(super) fn unavailable(&self) -> StorageError {
-        let error = self.problem().unwrap_or_else(|| DatabaseError::Away("no answer in time".to_owned()));
+        let error = self.problem().unwrap_or_else(|| DatabaseError::Away("timed out".to_owned()));
         (&error).into()
     }
 

@@ -48,7 +48,7 @@ pub fn explain_refusal(error: &Error) -> String {
 fn explain_certificate(flaw: &CertificateError) -> String {
     match flaw {
         CertificateError::UnknownIssuer => {
-            "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
+            "the certificate is not from a trusted CA, or its chain is incomplete".to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "the certificate or its CA has expired".to_owned()

@@ -95,13 +95,14 @@ async fn the_admin_port_serves_only_certificates_of_the_cluster() {
     std::fs::copy(other.join("ca.key"), own.join("ca.key")).unwrap();
     let [ours, theirs] = [ca, other.join("ca.pem")].map(|path| std::fs::read_to_string(path).unwrap());
     // First the node refuses the command, which trusts both CAs. Then the command refuses the node.
-    for (bundle, why) in [(ours + &theirs, "the node does not answer"), (theirs, "invalid peer certificate")]
+    for (bundle, why) in
+        [(ours + &theirs, "the node is not responding"), (theirs, "invalid peer certificate")]
     {
         std::fs::write(own.join("ca.pem"), bundle).unwrap();
         let mut list = stranger.command("user list");
         // Without `--server`, this would be a single server whose store can be opened.
         let text = expect(1, list.env("ALTHING__CLUSTER__ENABLED", "false")).await;
-        assert!(text.contains(why) && text.contains("must be those of this cluster"), "{text}");
+        assert!(text.contains(why) && text.contains("must belong to this cluster"), "{text}");
     }
     assert!(!own.join("data").exists());
 

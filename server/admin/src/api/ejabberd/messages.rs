@@ -40,7 +40,7 @@ fn envelope(kind: &str, mut from: String, to: String) -> Result<SendMessage, Err
         let sender = parse_address(&from)?;
         if sender.resource().is_some() && sender.to_bare() == parse_address(&to)?.into_bare() {
             return Err(Error::invalid(
-                "a room cannot write under a nickname: send from a user, or from the room",
+                "a room cannot post under a nickname: send from a user, or from the room",
             ));
         }
         from = sender.into_bare().into_inner();
@@ -72,7 +72,7 @@ pub(super) async fn send_direct_invitation(context: &Context, mut arguments: Arg
     let [room, service, password, reason] =
         arguments.alias("name", "room").texts(["room", "service", "password", "reason"])?;
     if !(1..=MAX_INVITED).contains(&users.len()) {
-        return Err(Error::invalid(format!("an invitation goes to 1 to {MAX_INVITED} users")).into());
+        return Err(Error::invalid(format!("an invitation must name 1 to {MAX_INVITED} users")).into());
     }
     let room = address(&room, &service)?;
     // Fails if the room does not exist.

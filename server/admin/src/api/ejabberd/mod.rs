@@ -138,7 +138,8 @@ impl Context {
             let read = self.run(page(after)).await?;
             items.extend(read.items.into_iter().map(&convert));
             if items.len() > MAX_ITEMS {
-                let detail = format!("the list has more than {MAX_ITEMS} items; {} has pages", O::SPEC.path);
+                let detail =
+                    format!("the list has more than {MAX_ITEMS} items; {} supports pagination", O::SPEC.path);
                 return Err(Error::new(ErrorKind::Full, detail));
             }
             after = read.next;
@@ -165,7 +166,7 @@ impl Context {
 
 /// The refusal of a command whose work still waits for `missing`.
 fn unfinished(missing: &str) -> Refusal {
-    Error::new(ErrorKind::Unknown, format!("this still waits for {missing}: repeat the request")).into()
+    Error::new(ErrorKind::Unknown, format!("still waiting for {missing}: retry the request")).into()
 }
 
 /// What the path of a request names.
@@ -193,13 +194,13 @@ pub(super) async fn answer(
     let count = |kind: ErrorKind| node.metrics.operations.refuse(OperationMetrics::NO_OPERATION, kind.name());
     let Some(command) = command else {
         count(ErrorKind::NotFound);
-        let body = coded(CODE_NO_COMMAND, "Althing does not have this command of ejabberd");
+        let body = coded(CODE_NO_COMMAND, "Althing does not support this ejabberd command");
         return responses::json(StatusCode::NOT_FOUND, body.to_string().into());
     };
     let (head, body) = request.into_parts();
     let read = async {
         if !matches!(head.method, Method::GET | Method::POST) {
-            return Err(malformed("a command is called by POST or GET"));
+            return Err(malformed("commands must be called with POST or GET"));
         }
         let cost = if command.effect == Effect::Sends { Cost::Message } else { Cost::Other };
         let admitted = admission::admit(node, client, &key(&head.headers)?, cost).await?;

@@ -76,7 +76,7 @@ pub(super) async fn get_last(context: &Context, arguments: Arguments) -> Answer 
 pub(super) async fn kick_user(context: &Context, arguments: Arguments) -> Answer {
     let ended = context.run(EndSessions { user: arguments.user()?, resource: None, reason: None }).await?;
     match context.version {
-        _ if ended.unanswered > 0 => Err(unfinished("the answer of another node")),
+        _ if ended.unanswered > 0 => Err(unfinished("a response from another node")),
         0 | 1 => Ok(context.number("num_resources", ended.sessions)),
         _ => Ok(ended.sessions.to_string().into()),
     }
@@ -100,7 +100,9 @@ pub(super) async fn stats(context: &Context, arguments: Arguments) -> Answer {
         "processes" => context.run(GetCluster {}).await.map(|_| 1)?,
         _ => {
             let names = "registeredusers, onlineusers, onlineusersnode, uptimeseconds and processes";
-            return Err(Error::invalid(format!("\"{name}\" is no statistic; there are {names}")).into());
+            return Err(
+                Error::invalid(format!("\"{name}\" is not a known statistic; use one of {names}")).into()
+            );
         }
     };
     Ok(context.number("stat", number))

@@ -73,7 +73,7 @@ fn with_silent_nodes_note(step: Step, silent: usize) -> Step {
     match silent {
         0 => step,
         nodes => {
-            step.note(NoteKind::Warn, format!("{nodes} nodes did not answer; their users count as idle"))
+            step.note(NoteKind::Warn, format!("{nodes} nodes did not respond; their users count as idle"))
         }
     }
 }

@@ -35,7 +35,9 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let put = PutUser { user: user.to_string(), password, only, ..PutUser::default() };
         match run(&call, put).await?.created {
             true => Ok(Step::done()),
-            false => Err(StanzaError::new(StanzaCondition::Conflict, format!("{user} has an account"))),
+            false => {
+                Err(StanzaError::new(StanzaCondition::Conflict, format!("{user} already has an account")))
+            }
         }
     })
 }

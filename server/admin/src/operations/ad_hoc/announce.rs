@@ -28,12 +28,12 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let ReachedSessions { sessions, unanswered: silent } =
             run(&call, Announce { text, domain, user: None }).await?;
         if sessions == 0 && silent > 0 {
-            return Err(StanzaError::new(StanzaCondition::InternalServerError, "no node has answered"));
+            return Err(StanzaError::new(StanzaCondition::InternalServerError, "no node responded"));
         }
         let step = Step::done().note(NoteKind::Info, format!("sent to {sessions} sessions"));
         Ok(match silent {
             0 => step,
-            _ => step.note(NoteKind::Warn, format!("{silent} nodes have not answered")),
+            _ => step.note(NoteKind::Warn, format!("{silent} nodes did not respond")),
         })
     })
 }

@@ -90,7 +90,7 @@ impl DeviceCommand {
                 return Ok(Step::Ask { form: Form::ask(self.name).with(field), last });
             };
             let jid = first.jids("accountjid").pop().filter(|jid| is_account(&call.node, jid));
-            jid.ok_or_else(|| not_acceptable("an account of this server is needed"))?.into_bare()
+            jid.ok_or_else(|| not_acceptable("an account on this server is required"))?.into_bare()
         } else {
             call.asker.to_bare()
         };
@@ -143,7 +143,7 @@ impl DeviceCommand {
 fn warn_of(unanswered: usize, step: Step) -> Step {
     match unanswered {
         0 => step,
-        _ => step.note(NoteKind::Warn, format!("The nodes of {unanswered} sessions did not answer.")),
+        _ => step.note(NoteKind::Warn, format!("The nodes of {unanswered} sessions did not respond.")),
     }
 }
 

@@ -33,7 +33,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
                 ended => ended?,
             };
             if ended.unanswered > 0 {
-                let text = format!("{jid}: the nodes of {} sessions did not answer", ended.unanswered);
+                let text = format!("{jid}: the nodes of {} sessions did not respond", ended.unanswered);
                 step = step.note(NoteKind::Warn, text);
             } else if ended.sessions == 0 {
                 step = step.note(NoteKind::Warn, format!("{jid} had no session"));

@@ -144,14 +144,14 @@ fn accounts(call: &Call, answers: &Answers, var: &str) -> Result<Vec<BareJid>, S
     }
     let account = |jid: althing_proto::jid::Jid| match is_account(&call.node, &jid) {
         true => call.need_admin_of(jid.domain().as_str()).map(|()| jid.into_bare()),
-        false => Err(not_acceptable(format!("{jid} is no account of this server"))),
+        false => Err(not_acceptable(format!("{jid} is not an account on this server"))),
     };
     jids.into_iter().map(account).collect()
 }
 
 /// Returns the account in a field for a single account.
 fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaError> {
-    accounts(call, answers, var)?.pop().ok_or_else(|| not_acceptable("an account is needed"))
+    accounts(call, answers, var)?.pop().ok_or_else(|| not_acceptable("an account is required"))
 }
 
 /// Performs an operation for the administrator.

@@ -26,7 +26,7 @@ impl Command for ListReports {
 
     fn next(&self, mut call: Call) -> NextStep {
         let Some(answers) = call.answers.pop() else {
-            let form = Form::ask("Reports of Abuse").instruct("What users and filter rules have reported.");
+            let form = Form::ask("Reports of Abuse").instruct("Reports from users and filter rules.");
             return Step::ask(
                 form.with(Field::flag("forget", false).labelled("Close the reports that are shown")),
             )

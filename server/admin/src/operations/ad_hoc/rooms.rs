@@ -160,7 +160,9 @@ fn show(call: Call, answers: Answers) -> NextStep {
             .with(members)
             .with(occupants);
         Ok(match is_shortened {
-            true => Step::done_with(form.instruct("The lists are shortened: `althing room show` has all.")),
+            true => Step::done_with(
+                form.instruct("The lists are truncated: `althing room show` prints them in full."),
+            ),
             false => Step::done_with(form),
         })
     })

@@ -49,8 +49,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
             form.append_child(Element::builder("query", ns::ROSTER).append_all(items).build());
             let size = size_of(&form);
             if size > room {
-                let text =
-                    format!("the roster of {user} is not shown: with it the answer would be too large");
+                let text = format!("the roster of {user} is not shown: the response would be too large");
                 notes.push((NoteKind::Warn, text));
                 continue;
             }

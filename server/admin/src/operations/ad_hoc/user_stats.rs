@@ -42,7 +42,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let step = Step::done_with(form);
         Ok(match silent {
             0 => step,
-            _ => step.note(NoteKind::Warn, format!("{silent} sessions did not answer")),
+            _ => step.note(NoteKind::Warn, format!("{silent} sessions did not respond")),
         })
     })
 }

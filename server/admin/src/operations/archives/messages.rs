@@ -97,7 +97,7 @@ impl Selection {
     async fn read(&self, call: &Call<'_>, archive: ArchiveOf<'_>) -> Result<Page<ArchivedMessage>, Error> {
         let mut page = archive.read(&call.node.storage, &self.query, &self.words).await?.map_err(|_| {
             Error::not_found(
-                "the archive has no message with the id in \"after\"; if it has expired, ask by time",
+                "the archive has no message with the id in \"after\"; if it has expired, query by time",
             )
         })?;
         if self.query.backwards {

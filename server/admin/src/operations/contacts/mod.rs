@@ -75,10 +75,9 @@ impl From<ContactError> for Error {
             ContactError::Storage(error) => error.into(),
             ContactError::NeedsConsent(_) | ContactError::Separated(_) => Error::conflict(error),
             ContactError::Refused(RosterError::UnknownItem) => Error::not_found(error),
-            ContactError::Refused(RosterError::RosterFull) => Error::new(
-                ErrorKind::Full,
-                "the user or the contact has as many contacts as limits.roster_items allows",
-            ),
+            ContactError::Refused(RosterError::RosterFull) => {
+                Error::new(ErrorKind::Full, "the user or the contact has reached limits.roster_items")
+            }
             ContactError::OwnAddress | ContactError::TooLong | ContactError::Refused(_) => {
                 Error::invalid(error)
             }

@@ -33,7 +33,7 @@ impl Operation for UnblockAddress {
         call.name_target(&self.address);
         let address = parse_address(&self.address)?;
         if !change_blocks(call, &user, PrivacyChange::Unblock(vec![address.clone()])).await? {
-            return Err(Error::not_found(format!("the block list of {user} does not have {address}")));
+            return Err(Error::not_found(format!("the block list of {user} does not contain {address}")));
         }
         tracing::info!(jid = %user, to = %address, "address unblocked by {}", call.caller.role);
         Ok(Changed { changed: true })

@@ -36,7 +36,7 @@ impl Operation for AdoptAccount {
             source.ok_or_else(|| Error::conflict(format!("{user} does not come from sources.ldap")))?;
         need_current_nodes(call)?;
         let entry = source.find_entry(node, &user).await.map_err(|step| match step.result {
-            StepResult::Unavailable => Error::unavailable("the directory does not answer: see the log"),
+            StepResult::Unavailable => Error::unavailable("the directory is not responding: see the log"),
             _ => Error::not_found(format!("the directory has no active entry for {user}, or several")),
         })?;
         let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;

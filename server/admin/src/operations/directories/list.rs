@@ -34,7 +34,7 @@ pub struct Directory {
     pub last_success: Option<Time>,
 }
 
-/// A round of the synchronization with a directory.
+/// One directory synchronization round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DirectoryRound {
     /// The number of the last request before it began.

@@ -17,5 +17,5 @@ fn need_current_nodes(call: &Call<'_>) -> Result<(), Error> {
     if call.node.storage.has_directories() {
         return Ok(());
     }
-    Err(Error::unavailable("this begins when all nodes of the cluster run this release"))
+    Err(Error::unavailable("this is available once all nodes of the cluster run this release"))
 }

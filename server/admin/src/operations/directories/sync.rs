@@ -24,7 +24,7 @@ pub struct SyncDirectory {
     pub force: bool,
 }
 
-/// A request for a round of synchronization.
+/// A synchronization request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RequestedSync {
     /// Its number.
@@ -45,11 +45,11 @@ impl Operation for SyncDirectory {
         }
         if !node.config().sources.synchronized().any(|(source, _)| source.domain == domain) {
             return Err(Error::conflict(format!(
-                "{domain} has no directory with a table [sources.ldap.sync]"
+                "{domain} has no directory with a [sources.ldap.sync] table"
             )));
         }
         if node.workers.get().is_none() {
-            return Err(Error::conflict("only a running server synchronizes: start it first"));
+            return Err(Error::conflict("synchronization requires a running server: start it first"));
         }
         need_current_nodes(call)?;
         let change = DirectoryChange::Request { is_forced: self.force };

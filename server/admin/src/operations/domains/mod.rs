@@ -146,7 +146,7 @@ async fn swap(call: &Call<'_>, change: SwapDomain, is_isolated: Option<bool>) ->
         Some(_) => return Err(Error::unavailable("domains can be isolated when all nodes run this release")),
     };
     if !is_made {
-        return Err(Error::conflict("another request has changed the domains meanwhile: repeat this one"));
+        return Err(Error::conflict("another request changed the domains concurrently: retry this one"));
     }
     Ok(domains::reload_everywhere(call.node).await)
 }

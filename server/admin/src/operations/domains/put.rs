@@ -51,7 +51,7 @@ pub enum DomainAction {
 /// The result of a request for a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DomainChange {
-    /// Whether this request has added the domain.
+    /// Whether this request added the domain.
     pub created: bool,
     /// False if nothing needed to change.
     pub changed: bool,
@@ -167,7 +167,7 @@ fn check(known: &Known, new: &StoredDomain) -> Result<(), Error> {
     if others.len() >= MAX_DOMAINS {
         return Err(Error::new(
             ErrorKind::Full,
-            format!("{MAX_DOMAINS} domains are added, which is the limit"),
+            format!("the limit of {MAX_DOMAINS} added domains has been reached"),
         ));
     }
     known.config.with_added(&others).0.check_host(&Host::from(new)).map_err(|error| match error {

@@ -114,7 +114,7 @@ pub fn parse_kinds<S: AsRef<str>>(names: &[S]) -> Result<EventKinds, Error> {
         if named.is_empty() {
             let all = Vec::from_iter(EventKind::ALL.iter().map(|kind| kind.name())).join(", ");
             return Err(Error::invalid(format!(
-                "\"{name}\" is no kind of events; use all, or some of {all}"
+                "\"{name}\" is not an event type; use all, or some of {all}"
             )));
         }
         kinds = kinds.with(named);

@@ -43,7 +43,7 @@ pub struct EventBatch {
     pub items: Vec<Event>,
     /// The value of `after` for the next request. It also changes if there are no items.
     pub next: String,
-    /// How many events of all kinds and domains follow.
+    /// The number of later events, across all types and domains.
     pub lag: u64,
 }
 
@@ -57,7 +57,7 @@ impl Operation for ListEvents {
     async fn run(self, call: &Call<'_>) -> Result<EventBatch, Error> {
         let filter = self.filter(call)?;
         if self.wait > MAX_WAIT_S {
-            return Err(Error::invalid(format!("wait is at most {MAX_WAIT_S}")));
+            return Err(Error::invalid(format!("wait must be at most {MAX_WAIT_S}")));
         }
         let mut after = match self.after.as_deref() {
             None => events::bounds(call.node, filter.visible_kinds()).await?.first,

@@ -26,7 +26,7 @@ pub struct AddGroupMember {
 /// The result of adding a member to a shared group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AddedGroupMember {
-    /// False if the user was a member already.
+    /// False if the user was already a member.
     pub changed: bool,
     /// The number of members who have not become contacts of the user, because one of the two contact lists is full.
     /// It is 0 unless a node of the cluster has an earlier release.

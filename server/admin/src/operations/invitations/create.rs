@@ -101,7 +101,7 @@ impl CreateInvitation {
             None => (user.as_deref(), None),
         };
         if of_user.is_some() && domain.is_some() {
-            return Err(Error::invalid("the user has a domain already: leave one of them out"));
+            return Err(Error::invalid("the user's address already includes a domain: specify it only once"));
         }
         let of_contact = contact.as_ref().map(|contact| contact.domain().as_str());
         let domains = call.domains(None)?;
@@ -113,7 +113,7 @@ impl CreateInvitation {
         // Without a name, an invitation never registers an address in `xmpp.admins`.
         user.iter().try_for_each(|user| call.need_account(user))?;
         if user.as_ref().is_some_and(is_anonymous) {
-            return Err(Error::invalid("this name is reserved for logins without an account"));
+            return Err(Error::invalid("this name is reserved for anonymous logins"));
         }
         if valid_s.is_some_and(|seconds| !(1..=MAX_VALID_S).contains(&seconds)) {
             return Err(Error::invalid("an invitation can be valid for 1s to 365d"));

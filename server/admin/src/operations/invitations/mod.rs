@@ -39,7 +39,7 @@ pub struct ListedInvitation {
     pub domain: String,
     /// The address of the new account. Null if the invitee chooses it.
     pub user: Option<String>,
-    /// The user who has created it. Null for an operator or an application.
+    /// The user who created it. Null for an operator or an application.
     pub creator: Option<String>,
     /// The user whose contact the invitee becomes, if any.
     pub contact: Option<String>,
@@ -51,7 +51,7 @@ pub struct ListedInvitation {
     /// When it expires.
     #[schemars(with = "Time")]
     pub expires: String,
-    /// The user who has used it, if any.
+    /// The user who used it, if any.
     pub used_by: Option<String>,
 }
 
@@ -81,7 +81,7 @@ fn listed(invitation: Invitation, now: Timestamp) -> ListedInvitation {
 fn need_release(call: &Call<'_>) -> Result<(), Error> {
     match call.node.storage.has_invitations() {
         true => Ok(()),
-        false => Err(Error::unavailable("invitations begin when all nodes run this release")),
+        false => Err(Error::unavailable("invitations are available once all nodes run this release")),
     }
 }
 

@@ -53,7 +53,9 @@ impl Operation for CreateKey {
         let is_useless = |scope: &&&Scope| scope.is_for_whole_server() && ***scope != Scope::All;
         if let Some(scope) = scopes.iter().find(is_useless).filter(|_| !domains.is_empty()) {
             let scope = scope.name();
-            return Err(Error::invalid(format!("{scope} concerns all domains: leave it or the domains out")));
+            return Err(Error::invalid(format!(
+                "{scope} applies to all domains: omit either this scope or the domains"
+            )));
         }
         let domains = domains.iter().map(|domain| Ok(call.domain(domain)?.as_str().to_owned()));
         let mut domains = domains.collect::<Result<Vec<_>, Error>>()?;
@@ -61,15 +63,17 @@ impl Operation for CreateKey {
         domains.dedup();
         let (created, expires) = (call.node.now(), expires.map(|Time(time)| time));
         if expires.is_some_and(|expires| expires <= created) {
-            return Err(Error::invalid("the time at which the key expires has passed"));
+            return Err(Error::invalid("the key's expiry time is in the past"));
         }
         let bytes = call.node.random::<KEY_BYTES>();
-        let bytes = bytes.ok_or_else(|| Error::unavailable("the system gives no random bytes"))?;
+        let bytes = bytes.ok_or_else(|| Error::unavailable("the system's random number generator failed"))?;
         let Fingerprint { id, hash } = Fingerprint::of(&bytes);
         let scopes = scopes.iter().map(|scope| scope.name().to_owned()).collect();
         let key = ApiKey { id, name: name.clone(), hash, scopes, domains, created, expires, last_used: None };
         if !call.node.storage.run(CreateApiKey { key }).await? {
-            return Err(Error::conflict(format!("a key is named {name}: revoke it, or choose another name")));
+            return Err(Error::conflict(format!(
+                "a key named {name} already exists: revoke it, or choose another name"
+            )));
         }
         tracing::info!(key = name, "API key created by {}", call.caller.role);
         Ok(NewKey { key: secret::text(&bytes) })

@@ -98,10 +98,12 @@ impl Parties {
             call.caller.need_domain(receiver.domain().as_str())?;
         }
         if is_from_room && from != receiver {
-            return Err(Error::invalid("a room writes only to its occupants: from and to must be the same"));
+            return Err(Error::invalid(
+                "a room can only send to its occupants: from and to must be the same",
+            ));
         }
         if is_for_room && from.node().is_none() {
-            return Err(Error::invalid("a domain cannot write to a room: write as a user, or as the room"));
+            return Err(Error::invalid("a domain cannot send to a room: send as a user, or as the room"));
         }
         Ok(Parties { from, to: receiver, is_for_room })
     }
@@ -117,7 +119,7 @@ fn send_key(call: &Call<'_>, text: Option<&str>, content: &Value) -> Result<Opti
     let Some(text) = text.map(str::as_bytes) else { return Ok(None) };
     if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&text.len()) {
         return Err(Error::invalid(format!(
-            "an Idempotency-Key has 1 to {MAX_IDEMPOTENCY_KEY_BYTES} characters"
+            "an Idempotency-Key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} characters"
         )));
     }
     Ok(Some(SendKey {
@@ -127,5 +129,5 @@ fn send_key(call: &Call<'_>, text: Option<&str>, content: &Value) -> Result<Opti
 }
 
 fn new_id(call: &Call<'_>) -> Result<StanzaId, Error> {
-    random_id(call.node).ok_or_else(|| Error::unavailable("the system gives no random bytes"))
+    random_id(call.node).ok_or_else(|| Error::unavailable("the system's random number generator failed"))
 }

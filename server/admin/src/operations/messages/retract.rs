@@ -97,7 +97,7 @@ impl Operation for RetractMessage {
 }
 
 fn no_message() -> Error {
-    Error::not_found("the archive has no message with this id from this sender to this receiver")
+    Error::not_found("the archive has no message with this id from this sender to this recipient")
 }
 
 fn retraction(kind: MessageType, name: &str, retracted: &str) -> (Kind, Element) {

@@ -87,7 +87,8 @@ impl Operation for SendMessage {
             (Some(SendType::Headline), false) => MessageType::Headline,
             _ => {
                 return Err(Error::invalid(
-                    "messages to rooms of this server, and only these, have the type groupchat",
+                    "the type groupchat is required for rooms on this server, and not allowed for other \
+                     recipients",
                 ));
             }
         };
@@ -112,7 +113,7 @@ impl Operation for SendMessage {
             && !message.has_child("retract", ns::RETRACTION);
         if let Some(name) = self.id.or_else(|| (!is_named_by_room).then(|| id.to_string())) {
             if !(1..=MAX_ID_BYTES).contains(&name.len()) {
-                return Err(Error::invalid(format!("an id has 1 to {MAX_ID_BYTES} bytes")));
+                return Err(Error::invalid(format!("an id must have 1 to {MAX_ID_BYTES} bytes")));
             }
             check_text(&name)?;
             message.set(name!("id"), name);
@@ -182,7 +183,10 @@ fn is_reserved_for_server(child: &Element) -> bool {
 /// Parses `xml` as the content of a client's message. Returns this message.
 fn parse_children(call: &Call<'_>, xml: &str) -> Result<Element, Error> {
     if xml.len() > MAX_MESSAGE_BYTES {
-        return Err(Error::new(ErrorKind::TooLarge, format!("xml has at most {MAX_MESSAGE_BYTES} bytes")));
+        return Err(Error::new(
+            ErrorKind::TooLarge,
+            format!("xml may have at most {MAX_MESSAGE_BYTES} bytes"),
+        ));
     }
     let document = format!("<message xmlns='{}'>{xml}</message>", ns::CLIENT);
     let mut rest = document.as_bytes();

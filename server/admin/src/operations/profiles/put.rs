@@ -68,7 +68,7 @@ impl Operation for PutProfile {
             texts.into_iter().filter_map(|(field, text)| Some((field, text.as_deref()?))).collect();
         texts.iter().try_for_each(|(_, text)| check_text(text))?;
         if self.nickname.as_ref().is_some_and(|nickname| nickname.len() > MAX_TEXT_BYTES) {
-            return Err(Error::invalid(format!("a nickname has at most {MAX_TEXT_BYTES} bytes")));
+            return Err(Error::invalid(format!("a nickname may have at most {MAX_TEXT_BYTES} bytes")));
         }
         call.need_existing(&user).await?;
         let write = |vcard: &mut Element| {

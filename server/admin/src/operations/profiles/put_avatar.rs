@@ -42,7 +42,7 @@ impl Operation for PutAvatar {
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
         };
         if !media_type.strip_prefix("image/").is_some_and(is_subtype) {
-            return Err(Error::invalid("media_type is not that of a picture, such as image/png"));
+            return Err(Error::invalid("media_type is not an image type, such as image/png"));
         }
         let photo = Photo::from_base64(&media_type, &self.data);
         let photo = photo.ok_or_else(|| Error::invalid("data is empty, or not in Base64"))?;

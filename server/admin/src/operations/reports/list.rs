@@ -36,9 +36,9 @@ pub struct Report {
     pub time: Time,
     /// The reporting user's domain. For a rule, the recipient's domain if it is local, otherwise the sender's.
     pub domain: String,
-    /// The user who has filed it. Null for a rule.
+    /// The user who filed it. Null for a rule.
     pub reporter: Option<String>,
-    /// The filter rule that has filed it. Null for a user.
+    /// The filter rule that filed it. Null for a user.
     pub rule: Option<String>,
     /// The reported address.
     pub about: String,
@@ -48,11 +48,11 @@ pub struct Report {
     pub reason: String,
     /// The user's comment, or the text that the rule has matched. Up to 2,000 bytes; can be empty.
     pub text: String,
-    /// The messages that the user has named.
+    /// The reported messages.
     pub stanzas: Vec<ReportedStanza>,
 }
 
-/// A message that a report names.
+/// A reported message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportedStanza {
     /// The user or the room whose archive has it, according to the client.

@@ -36,7 +36,7 @@ pub struct Occupant {
     pub clients: Vec<String>,
 }
 
-/// The rights of an occupant. A `moderator` can kick, a `participant` can write, and a `visitor` can only read.
+/// An occupant's role. A `moderator` can kick, a `participant` can write, and a `visitor` can only read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the schema stays a plain list of words")]

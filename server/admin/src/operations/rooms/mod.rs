@@ -116,7 +116,7 @@ impl From<RoomAffiliation> for Affiliation {
 pub struct RoomMember {
     /// The user, or a banned domain.
     pub user: String,
-    /// The rights.
+    /// The affiliation.
     pub affiliation: RoomAffiliation,
     /// The nickname that is reserved for the user, if any.
     pub nick: Option<String>,

@@ -28,7 +28,7 @@ pub struct PurgeRoomMessages {
     pub after: Option<String>,
 }
 
-/// What one call has removed.
+/// The result of one purge call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgedRoomMessages {
     /// The number of messages.

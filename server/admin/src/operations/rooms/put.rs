@@ -41,7 +41,7 @@ pub struct PutRoom {
 pub struct NewRoomMember {
     /// An account of this server, a user of another server, or a domain to ban.
     pub user: String,
-    /// The rights.
+    /// The affiliation.
     #[serde(default)]
     pub affiliation: RoomAffiliation,
 }

@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add a member, change an affiliation, or ban a user
 ///
-/// A banned user leaves the room at once.
+/// A banned user is removed immediately.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutRoomMember {
@@ -18,7 +18,7 @@ pub struct PutRoomMember {
     pub room: String,
     /// An account of this server, a user of another server, or a domain to ban.
     pub user: String,
-    /// The rights.
+    /// The affiliation.
     #[serde(default)]
     pub affiliation: RoomAffiliation,
     /// The reason, which the occupants and the invited user see. Up to 1,024 bytes.
@@ -34,7 +34,7 @@ pub struct PutRoomMember {
 pub struct StoredRoomMember {
     /// The normalized address of the user or domain.
     pub user: String,
-    /// The rights.
+    /// The affiliation.
     pub affiliation: RoomAffiliation,
 }
 

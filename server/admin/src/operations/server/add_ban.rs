@@ -29,7 +29,7 @@ pub struct AddBan {
 pub struct AddedBan {
     /// The ban.
     pub ban: ListedBan,
-    /// The number of sessions that it has ended.
+    /// The number of sessions that it closed.
     pub sessions: u64,
     /// The number of nodes that did not respond. They pick up the change later.
     pub unanswered: usize,
@@ -46,7 +46,8 @@ impl Operation for AddBan {
         call.name_target(&self.network);
         let AddBan { network, duration_s, reason } = self;
         if duration_s == Some(0) {
-            let detail = "a ban lasts at least a second; without a duration, it lasts until it is removed";
+            let detail =
+                "a ban must last at least a second; without a duration, it lasts until it is removed";
             return Err(Error::invalid(detail));
         }
         let length = reason.as_ref().map_or(0, String::len);

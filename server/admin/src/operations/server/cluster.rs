@@ -20,8 +20,8 @@ pub(super) fn progress(reply: MemberReply) -> Result<Progress, Error> {
         MemberReply::NoLeader(why) => Some(format!("a leader ({why})")),
         MemberReply::TooOld(names) => {
             return Err(Error::conflict(format!(
-                "this needs the present release on all members: upgrade {names} first. A member that is gone for good can be \
-                 removed once the leader is upgraded"
+                "this needs the current release on all members: upgrade {names} first. A member that is \
+                 permanently lost can be removed once the leader is upgraded"
             )));
         }
         MemberReply::Refused(why) => return Err(Error::conflict(why)),

@@ -48,14 +48,14 @@ impl Operation for DrainNode {
                 // Nodes of an older release know no permissions, so this node decides by what it sees itself.
                 MemberReply::TooOld(_) if cluster.is_some_and(is_last_of_majority) => {
                     return defer(MemberReply::Wait(
-                        "a replica that is down: the others are no majority without this node".to_owned(),
+                        "a replica that is down: stopping this node would break quorum".to_owned(),
                     ));
                 }
                 MemberReply::Done | MemberReply::TooOld(_) => drain.begin(true),
                 MemberReply::AllStop => drain.begin(false),
                 MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => {
                     if cluster.is_some_and(|cluster| !cluster.may_stop_alone()) {
-                        let what = "a majority: the other replicas may need this node to form one again";
+                        let what = "a quorum: the other replicas may need this node to form one again";
                         return defer(MemberReply::Wait(what.to_owned()));
                     }
                     drain.begin(false);
@@ -92,7 +92,7 @@ pub async fn drain_member(node: &NodeContext, caller: &Caller, id: &str) -> Resu
     let task = DrainFor { name: caller.name.clone(), is_administrator: caller.role == Role::Administrator };
     match node.links.ask(member.into(), task.into(), ANSWER_TIMEOUT).await {
         Ok(TaskReply::DrainFor(result)) => Ok(Progress { waiting_for: result.map_err(Error::conflict)? }),
-        _ => Err(Error::unavailable("that node does not answer: run `althing drain` there")),
+        _ => Err(Error::unavailable("that node is not responding: run `althing drain` there")),
     }
 }
 

@@ -29,7 +29,7 @@ pub struct ListServers {
     pub domain: Option<String>,
 }
 
-/// The links to other servers.
+/// The links to remote servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServersReport {
     /// The domain pairs, sorted by remote domain.
@@ -48,17 +48,17 @@ pub struct Link {
     pub local: String,
     /// The node that sends for the pair, if any does now.
     pub node: Option<String>,
-    /// The stream to the other server.
+    /// The stream to the remote server.
     pub outgoing: Option<LinkStream>,
-    /// The streams from the other server.
+    /// The streams from the remote server.
     pub incoming: Vec<LinkStream>,
     /// The number of stanzas in the outbox.
     pub stored: u32,
-    /// The number of stanzas that wait in memory only.
+    /// The number of stanzas queued in memory only.
     pub unstored: u64,
     /// Why the last attempt failed.
     pub failure: Option<String>,
-    /// Whether the users of the other server are shown as unavailable.
+    /// Whether the remote server's users are shown as unavailable.
     pub lost: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct Link {
 pub struct LinkStream {
     /// The node that has it.
     pub node: String,
-    /// The address and the port of the other server.
+    /// The remote server's address and port.
     pub peer: String,
     /// `certificate` or `dialback`.
     pub authentication: String,
@@ -119,7 +119,7 @@ impl Operation for ListServers {
         }
         if !is_active(node) {
             return Err(Error::conflict(
-                "federation begins when all nodes of the cluster run a release that has it",
+                "federation is available once all nodes of the cluster run a release that supports it",
             ));
         }
         let (mut links, mut silent_nodes) = (BTreeMap::new(), Vec::new());

@@ -35,7 +35,7 @@ impl Operation for RemoveBan {
         call.name_target(&self.network);
         let network = canonical(&self.network)?;
         if !call.node.storage.run(althing_storage::RemoveBan { network: network.clone() }).await? {
-            let detail = format!("there is no ban of exactly {network}; `althing ban list` shows the bans");
+            let detail = format!("there is no ban for exactly {network}; `althing ban list` shows the bans");
             return Err(Error::not_found(detail));
         }
         tracing::info!(network, "ban removed by {}", call.caller.role);

@@ -29,7 +29,7 @@ pub struct TopAccountsReport {
     pub accounts: Vec<TopAccount>,
 }
 
-/// The traffic from an account in the last seconds.
+/// An account's traffic in the last few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopAccount {
     /// Its bare JID.

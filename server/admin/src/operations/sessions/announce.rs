@@ -41,9 +41,7 @@ impl Operation for Announce {
         let escapes = text.bytes().filter(|byte| b"&<>\r".contains(byte)).count();
         let (bytes, most) = (text.len() + 4 * escapes, call.node.config().limits.outbox_bytes / 4);
         if bytes > most {
-            return Err(Error::invalid(format!(
-                "the announcement has {bytes} bytes; at most {most} are sent"
-            )));
+            return Err(Error::invalid(format!("the announcement has {bytes} bytes; the limit is {most}")));
         }
         let mut all = ReachedSessions::default();
         for domain in domains {

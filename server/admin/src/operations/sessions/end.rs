@@ -20,7 +20,7 @@ pub struct EndSessions {
     pub user: String,
     /// Only the session with this resource.
     pub resource: Option<String>,
-    /// A text for the clients, of up to 4096 bytes.
+    /// A message for the clients, up to 4096 bytes.
     pub reason: Option<String>,
 }
 
@@ -46,7 +46,7 @@ impl Operation for EndSessions {
             None => user.into(),
         };
         if reason.is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
-            return Err(Error::invalid(format!("a reason has at most {MAX_REASON_BYTES} bytes")));
+            return Err(Error::invalid(format!("a reason may have at most {MAX_REASON_BYTES} bytes")));
         }
         let ended = match jid.try_as_full() {
             Ok(full) => ending::end_session(call.node, full, Ending::Administrator, reason).await,

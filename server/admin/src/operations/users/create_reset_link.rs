@@ -65,7 +65,7 @@ impl Operation for CreateResetLink {
             return Err(CreateError::HasSource.into());
         }
         if !node.storage.has_reset_links() {
-            return Err(Error::unavailable("reset links begin when all nodes run this release"));
+            return Err(Error::unavailable("reset links are available once all nodes run this release"));
         }
         let status = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
         if status.ok_or_else(|| no_account(&user))?.disabled.is_some() {

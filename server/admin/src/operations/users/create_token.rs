@@ -29,11 +29,11 @@ pub struct CreateLoginToken {
     /// Lifetime in seconds. The default is 300.
     #[schemars(range(min = 1, max = MAX_LIFETIME_S))]
     pub lifetime_s: Option<u64>,
-    /// The rights of its sessions. The default is `full`.
+    /// The permissions of its sessions. The default is `full`.
     pub access: Option<TokenAccess>,
 }
 
-/// The rights of a login token. `full` allows everything except managing credentials and deleting the account. `chat` allows only
+/// A login token's permissions. `full` allows everything except managing credentials and deleting the account. `chat` allows only
 /// messages, history, uploads and joining existing rooms.
 #[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -46,7 +46,7 @@ pub enum TokenAccess {
 /// A login token.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct LoginToken {
-    /// What the app sends in place of a password.
+    /// The token, which the app sends in place of a password.
     pub token: String,
     /// When it expires.
     pub expires: Time,
@@ -88,7 +88,7 @@ impl Operation for CreateLoginToken {
         let token =
             login_tokens::issue(call.node, &user, &standing.account, standing.identity, expires, rights);
         let token =
-            token.ok_or_else(|| Error::unavailable("this node has not read the key of tokens yet"))?;
+            token.ok_or_else(|| Error::unavailable("this node has not loaded the token signing key yet"))?;
         tracing::info!(jid = %user, "login token issued by {}", call.caller.role);
         Ok(LoginToken { token: token.expose().to_owned(), expires: Time(expires) })
     }

@@ -48,7 +48,7 @@ pub struct WaitingMessage {
     pub expires: Time,
     /// Its size; 0 for a delivery receipt or a chat marker.
     pub bytes: u32,
-    /// The number of the user's present sessions that have it, and have not acknowledged it.
+    /// The number of the user's current sessions that have it, and have not acknowledged it.
     pub sessions: usize,
     /// The number of devices that still lack it. 0 if it waits for whichever comes first.
     pub devices: usize,

@@ -65,7 +65,7 @@ impl Operation for ListUsers {
             Some(after) => domains.iter().position(|domain| domain == after.domain().as_str()),
             None => Some(0),
         };
-        let first = first.ok_or_else(|| Error::invalid("after belongs to the list of another domain"))?;
+        let first = first.ok_or_else(|| Error::invalid("`after` belongs to the list of another domain"))?;
         let (mut users, mut disabled) = (Vec::new(), HashSet::new());
         for domain in domains.iter().skip(first) {
             let (mut start, mut prefix) = (after.take(), String::new());

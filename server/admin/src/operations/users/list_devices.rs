@@ -56,7 +56,7 @@ pub struct Device {
 pub enum DeviceConnection {
     /// It has a session with a connection.
     Connected,
-    /// It has a session that waits to be resumed.
+    /// It has a session awaiting resumption.
     Detached,
     /// It has no session.
     Offline,

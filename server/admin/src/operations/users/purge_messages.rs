@@ -22,7 +22,7 @@ pub struct PurgePendingMessages {
     pub after: Option<String>,
 }
 
-/// What one request has removed.
+/// The result of one purge request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgedMessages {
     /// The number of messages.
@@ -49,7 +49,7 @@ impl Operation for PurgePendingMessages {
         }
         let (sender, after) = (sender.into_bare(), self.after.map(|after| call.account(&after)).transpose()?);
         if after.as_ref().is_some_and(|after| after.domain().as_str() != domain.as_str()) {
-            return Err(Error::invalid("after belongs to another domain"));
+            return Err(Error::invalid("`after` belongs to another domain"));
         }
         let PurgedSender { messages, accounts, next } =
             call.node.storage.purge_sender(domain.as_str(), &sender, after).await?;

@@ -50,7 +50,7 @@ pub enum UserAction {
 /// The result of creating or changing a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserChange {
-    /// Whether this request has created the user.
+    /// Whether this request created the user.
     pub created: bool,
     /// False if nothing needed to change.
     pub changed: bool,
@@ -116,7 +116,7 @@ impl Operation for PutUser {
 /// Returns `false` if another request was faster.
 async fn create(call: &Call<'_>, user: &BareJid, password: Option<Secret>) -> Result<bool, Error> {
     if is_anonymous(user) {
-        return Err(Error::invalid(format!("the name of {user} is reserved for logins without an account")));
+        return Err(Error::invalid(format!("the name of {user} is reserved for anonymous logins")));
     }
     let credentials = match password {
         Some(password) => auth::derive(call.node, password).await?,

@@ -38,7 +38,7 @@ impl Operation for RemovePush {
             None => PushSelection::All,
             Some(Ok(id)) => PushSelection::One(PushServiceId(id)),
             Some(Err(_)) => {
-                return Err(Error::invalid("the id of a push registration has 16 hexadecimal digits"));
+                return Err(Error::invalid("a push registration id must have 16 hexadecimal digits"));
             }
         };
         call.need_existing(&user).await?;

@@ -40,7 +40,7 @@ impl Operation for RevokeDevices {
 
     async fn run(self, call: &Call<'_>) -> Result<RevokedDevices, Error> {
         let user = call.account(&self.user)?;
-        let malformed = || Error::invalid("the id of a device has 16 hexadecimal digits");
+        let malformed = || Error::invalid("a device id must have 16 hexadecimal digits");
         let device = self.device.map(|id| DeviceId::parse(&id).ok_or_else(malformed)).transpose()?;
         let Revoked { devices, sessions, unanswered } = devices::revoke(call.node, &user, device).await?;
         tracing::info!(jid = %user, sessions, "devices revoked by {}", call.caller.role);

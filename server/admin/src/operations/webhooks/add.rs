@@ -46,17 +46,23 @@ impl Operation for AddWebhook {
         call.name_target(&name);
         let kinds = parse_kinds(&self.events)?;
         if kinds.is_empty() {
-            return Err(Error::invalid("a webhook needs at least one kind of events"));
+            return Err(Error::invalid("a webhook needs at least one event type"));
         }
         // Before the kinds are turned on. The store checks both again.
         let others = all(call).await?;
-        let taken =
-            || Error::conflict(format!("a webhook is named {name}: remove it, or choose another name"));
+        let taken = || {
+            Error::conflict(format!(
+                "a webhook named {name} already exists: remove it, or choose another name"
+            ))
+        };
         if others.iter().any(|other| other.name == name) {
             return Err(taken());
         }
         if others.len() >= MAX_WEBHOOKS {
-            return Err(Error::new(ErrorKind::Full, format!("a server has at most {MAX_WEBHOOKS} webhooks")));
+            return Err(Error::new(
+                ErrorKind::Full,
+                format!("a server can have at most {MAX_WEBHOOKS} webhooks"),
+            ));
         }
         let (id, secret) = (u64::from_be_bytes(random(call)?), WebhookSecret(random(call)?));
         call.node.storage.run(SwitchEvents { enable: kinds, disable: EventKinds::default() }).await?;

@@ -63,7 +63,7 @@ pub struct WebhookPosition {
 }
 
 fn random<const N: usize>(call: &Call<'_>) -> Result<[u8; N], Error> {
-    call.node.random().ok_or_else(|| Error::unavailable("the system gives no random bytes"))
+    call.node.random().ok_or_else(|| Error::unavailable("the system's random number generator failed"))
 }
 
 async fn all(call: &Call<'_>) -> Result<Vec<Webhook>, Error> {

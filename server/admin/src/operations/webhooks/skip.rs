@@ -33,7 +33,7 @@ impl Operation for SkipWebhookEvents {
         let webhook = find(call, &self.name).await?;
         let cursor = match self.count {
             Some(count @ 1..=Limit::MAX) => waiting(call, &webhook, count).await?.next,
-            Some(_) => return Err(Error::invalid(format!("the count is from 1 to {}", Limit::MAX))),
+            Some(_) => return Err(Error::invalid(format!("the count must be from 1 to {}", Limit::MAX))),
             None => events::bounds(call.node, webhook.kinds).await?.last,
         };
         change(call, &webhook, WebhookChange::Move(cursor)).await?;

@@ -80,22 +80,26 @@ impl Callback {
         };
         let request = self.request(user, password).map_err(failed)?;
         let body = web::fetch(&self.client, request, time_limit).await.map_err(failed)?;
-        steps.push(Step::passed("request", "the service answers"));
+        steps.push(Step::passed("request", "the service responded"));
         // The answer is not quoted, since an error page can repeat the password.
         let answer = serde_json::from_slice(&body).and_then(|object: serde_json::Map<_, _>| {
             serde_json::from_value::<Answer>(serde_json::Value::Object(object))
         });
         let Ok(answer) = answer else {
-            let cure = "The service must answer {\"ok\": true} or {\"ok\": false}.";
-            return Err(Step::unavailable("answer", "the answer is not the expected JSON", cure));
+            let cure = "The service must respond with {\"ok\": true} or {\"ok\": false}.";
+            return Err(Step::unavailable("answer", "the response is not the expected JSON", cure));
         };
         if !answer.ok {
             let cure = "Check the user name and the password in the service.";
-            return Err(Step::refused("password", "the service refuses the login", cure));
+            return Err(Step::refused("password", "the service refused the login", cure));
         }
         if let Some(other) = answer.user.filter(|name| !is_name_of(name, user, None)) {
             let text = format!("the service has checked the user \"{}\"", quote(&other));
-            return Err(Step::refused("name", text, "Log in with the name as the service has it."));
+            return Err(Step::refused(
+                "name",
+                text,
+                "Log in with the name exactly as the service spells it.",
+            ));
         }
         steps.push(Step::passed("password", "the service accepts it"));
         Ok(())

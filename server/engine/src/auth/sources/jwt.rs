@@ -84,7 +84,7 @@ impl Issuer {
             let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
             return Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure));
         };
-        steps.push(Step::passed("token", "signature, issuer and audience are right"));
+        steps.push(Step::passed("token", "signature, issuer and audience are valid"));
         self.check_user(&claims, user)?;
         steps.push(Step::passed("name", format!("{} names {user}", self.config.user_claim)));
         check_time(&claims, jsonwebtoken::get_current_timestamp())
@@ -153,16 +153,16 @@ fn describe(claims: &Claims, name: &str) -> String {
 
 fn malformed() -> Step {
     let cure = "The password must be a whole token, such as an access token of the issuer.";
-    Step::refused("token", "it is no signed JSON Web Token with a supported header", cure)
+    Step::refused("token", "it is not a signed JSON Web Token with a supported header", cure)
 }
 
 fn refusal(error: &ErrorKind, token: &str) -> Step {
     let (name, claim, cure) = match error {
         ErrorKind::InvalidIssuer => {
-            ("issuer", "iss", "It must equal issuer in sources.jwt, also in a final slash.")
+            ("issuer", "iss", "It must equal issuer in sources.jwt, including any trailing slash.")
         }
         ErrorKind::InvalidAudience => {
-            ("audience", "aud", "Let the issuer add the audience of sources.jwt to its tokens.")
+            ("audience", "aud", "Configure the issuer to add the audience from sources.jwt to its tokens.")
         }
         ErrorKind::MissingRequiredClaim(claim) => {
             ("claims", claim.as_str(), "A token needs valid iss, aud and exp.")

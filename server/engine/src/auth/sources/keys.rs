@@ -133,16 +133,17 @@ impl KeyUrl {
 /// Reads the OpenID configuration that came from `url` (OpenID Connect Discovery §3, §4.3).
 fn url_of_keys(json: &[u8], url: &Uri, issuer: &str) -> anyhow::Result<Uri> {
     let configuration: Value =
-        serde_json::from_slice(json).context("the answer of discovery_url is not JSON")?;
+        serde_json::from_slice(json).context("the response from discovery_url is not JSON")?;
     let text = |name: &str| configuration.get(name).and_then(Value::as_str).unwrap_or_default();
     ensure!(
         text("issuer") == issuer,
         "discovery_url describes another issuer: \"{}\"",
         quote(text("issuer"))
     );
-    let keys: Uri = text("jwks_uri").parse().context("the answer of discovery_url has no valid jwks_uri")?;
+    let keys: Uri =
+        text("jwks_uri").parse().context("the response from discovery_url has no valid jwks_uri")?;
     let is_safe = keys.scheme_str() == Some("https") || keys.scheme() == url.scheme();
-    ensure!(is_safe, "the jwks_uri in the answer of discovery_url does not begin with https://");
+    ensure!(is_safe, "the jwks_uri in the response from discovery_url does not begin with https://");
     Ok(keys)
 }
 

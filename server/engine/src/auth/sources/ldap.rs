@@ -36,7 +36,7 @@ pub(super) const NO_SUCH_OBJECT: u32 = 32;
 const BIND_REFUSALS: [u32; 6] = [19, NO_SUCH_OBJECT, 48, 49, 50, 53];
 
 pub(super) const CHECK_SERVER: &str =
-    "Check that the directory runs, and that servers in sources.ldap has its port and scheme.";
+    "Check that the directory is running, and that servers in sources.ldap has its port and scheme.";
 
 /// The client for one directory.
 pub(super) struct Directory {
@@ -246,9 +246,10 @@ impl Directory {
             return Ok(());
         }
         let cure = match names.is_empty() {
-            true => "Let bind_dn read the attribute, and write name_attribute as the directory does.",
+            true => "Allow bind_dn to read the attribute, and spell name_attribute as the directory does.",
             false => {
-                "The value must be the user name or the JID, or fit name_pattern. Only capital letters may differ."
+                "The value must be the user name or the JID, or match name_pattern. Only letter case may \
+                 differ."
             }
         };
         Err(Step::refused("name", format!("{attribute} is \"{}\"", quote(&names.join("\", \""))), cure))
@@ -269,7 +270,8 @@ fn not_connected(error: LdapError) -> Step {
         LdapError::Io { source } if is_tls(source) => {
             let cure = match x509::is_untrusted(source) {
                 true => {
-                    "Set ca in sources.ldap to the authority of the directory's certificate, or to a self-signed one itself."
+                    "Set ca in sources.ldap to the CA that issued the directory's certificate, or to the \
+                     certificate itself if it is self-signed."
                 }
                 false => "Correct the directory's certificate, or the host in servers of sources.ldap.",
             };

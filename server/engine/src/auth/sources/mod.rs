@@ -70,7 +70,7 @@ pub const MANAGED_ELSEWHERE: &str =
     "the accounts and passwords of this domain are managed outside this server";
 
 /// The error text for an operation on a user without an account while the source does not answer.
-pub const NO_ANSWER: &str = "the user has no account yet, and the source of accounts does not answer";
+pub const NO_ANSWER: &str = "the user has no account yet, and the account source is not responding";
 
 /// The advice if an account belongs to another entry than the one that has its name now.
 pub const OTHER_ENTRY_CURE: &str = "For a new person, run `althing user delete USER`. For the same person, run `althing directory adopt USER`.";
@@ -211,7 +211,7 @@ impl Source {
     }
 
     fn overloaded(&self) -> Step {
-        let text = format!("none within {} s, with the wait for other requests", self.time_limit.as_secs());
+        let text = format!("none within {} s, including time in the queue", self.time_limit.as_secs());
         Step::unavailable("answer", text, "Check the load of the source, and sources.logins_at_once.")
     }
 
@@ -226,11 +226,7 @@ impl Source {
             return Err(Step::refused("input", "the password is empty", "Enter a password."));
         }
         if is_anonymous(user) {
-            return Err(Step::refused(
-                "name",
-                "it is reserved for logins without an account",
-                "Use another name.",
-            ));
+            return Err(Step::refused("name", "it is reserved for anonymous logins", "Use another name."));
         }
         let permits = if password.is_some() { &self.logins } else { &self.lookups };
         // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
@@ -412,7 +408,7 @@ pub async fn explain_login(
     if source.is_none() && standing.is_some() {
         match super::check_password(node, user, password).await.verdict {
             PasswordVerdict::Right | PasswordVerdict::Barred(_) => {
-                steps.push(Step::passed("password", "it is right"))
+                steps.push(Step::passed("password", "it is correct"))
             }
             PasswordVerdict::Wrong => {
                 return Ok(vec![Step::refused(
@@ -428,7 +424,7 @@ pub async fn explain_login(
     }
     steps.push(match standing {
         Some(standing) if left.is_some() && standing.disabled == left => {
-            Step::passed("account", "it is disabled since the user has left; a login enables it")
+            Step::passed("account", "it is disabled because the user has left; a login enables it")
         }
         Some(standing) if standing.disabled.is_some() => {
             Step::refused("account", "it is disabled", "`althing user enable` enables it.")

@@ -149,7 +149,7 @@ impl Reader {
                 return Ok(Some(whole));
             }
         }
-        let text = format!("{}: its values do not end", quote(dn));
+        let text = format!("{}: it has too many values", quote(dn));
         Err(Step::unavailable("search", text, "See the log of the directory."))
     }
 }

@@ -20,7 +20,7 @@ const MAX_ANSWER_BYTES: usize = 256 * 1024;
 pub(super) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
     let Some(file) = ca else { return Ok(HttpClient::new(None)?) };
     let client = HttpClient::new(ca).with_context(|| format!("ca: {} cannot be read", file.display()))?;
-    ensure!(CertificateDer::from_pem_file(file).is_ok(), "ca: {} has no certificate in PEM", file.display());
+    ensure!(CertificateDer::from_pem_file(file).is_ok(), "ca: {} has no PEM certificate", file.display());
     Ok(client)
 }
 

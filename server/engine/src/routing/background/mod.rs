@@ -70,7 +70,7 @@ fn submit_within(
         Err(refused) => {
             debug!(module = queue.name, "the queue of a module is full");
             queue.counts.dropped();
-            let text = "too much is being done for others: try again later";
+            let text = "the server is busy: try again later";
             let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
             let answer = answer(&refused.job.packet.stanza, error);
             if answer.is_empty() {

@@ -66,7 +66,7 @@ pub async fn attach(
     let mut earlier = false;
     node.routes.visit_account(domain.bare(), &mut |_, route: &Route| earlier |= route.index < bound.index);
     let refusal = if exclusive && earlier {
-        let text = "another connection of this component is there, and it is configured to be the only one";
+        let text = "this component is already connected, and is configured as exclusive";
         Some(StreamError::new(StreamCondition::Conflict, text))
     } else if *node.stopping.borrow() {
         Some(StreamCondition::SystemShutdown.into())
@@ -127,7 +127,7 @@ pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left
 /// The stream error for components of a node that is cut off from the cluster.
 #[must_use]
 pub fn cut_off() -> StreamError {
-    let text = "this server has lost the other servers of its cluster: connect to another";
+    let text = "this node has lost contact with its cluster: connect to another node";
     StreamError::new(StreamCondition::SystemShutdown, text)
 }
 

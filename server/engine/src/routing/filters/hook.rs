@@ -66,7 +66,7 @@ pub(super) enum LoadError {
 /// Why there is no verdict. No text quotes the answer, which may repeat the message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
-    #[error("it has failed to answer, and is not asked for each message")]
+    #[error("it has stopped responding, so it is not called for every message")]
     Down,
     #[error(transparent)]
     Http(#[from] HttpError),
@@ -75,9 +75,9 @@ pub(super) enum HookError {
     Declined(HttpError),
     #[error("the request cannot be created")]
     Request,
-    #[error("the answer is not JSON with the action \"pass\", \"refuse\", or \"rewrite\" and a body")]
+    #[error("the response is not JSON with the action \"pass\", \"refuse\", or \"rewrite\" and a body")]
     Malformed,
-    #[error("the body in the answer has a character that XML cannot carry")]
+    #[error("the body in the response has a character that XML cannot carry")]
     Text,
 }
 

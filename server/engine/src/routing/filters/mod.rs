@@ -34,7 +34,7 @@ use message::{Message, Receiver};
 use rules::{Action, Rule};
 pub use rules::{RuleError, Rules};
 
-const DEFAULT_REASON: &str = "a rule of the server does not permit this message";
+const DEFAULT_REASON: &str = "a server rule does not permit this message";
 const OUTAGE_REASON: &str = "the server cannot check this message now: try again later";
 
 /// The rules that are in force on a node.

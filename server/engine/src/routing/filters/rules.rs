@@ -21,11 +21,11 @@ const MAX_STATE_BYTES: usize = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each has the name of the rule, and the cause")]
 pub enum RuleError {
-    #[error("filters.rules: \"{0}\": text is no regular expression")]
+    #[error("filters.rules: \"{0}\": text is not a valid regular expression")]
     Text(String, #[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("filters.rules: \"{0}\" cannot ask its URL")]
+    #[error("filters.rules: \"{0}\" cannot call its URL")]
     Hook(String, #[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("filters.rules: the texts of all rules together are too large")]
+    #[error("filters.rules: the combined patterns of all rules are too large")]
     TooLarge(#[source] regex::Error),
 }
 

@@ -80,7 +80,7 @@ pub struct InboxPosition {
 
 /// The text is not a position in an inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no position in an inbox")]
+#[error("invalid inbox position")]
 pub struct InvalidPosition;
 
 impl From<&InboxEntry> for InboxPosition {

@@ -617,7 +617,7 @@ impl PreparedMessage {
         };
         ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
         if let Some(session) = node.sessions.get(sender) {
-            let text = "the store does not answer: resume the stream to learn which messages were stored";
+            let text = "the store is not responding: resume the stream to learn which messages were stored";
             session.end(EndReason::Error(StreamError::new(StreamCondition::InternalServerError, text))).await;
         }
     }

@@ -80,19 +80,19 @@ pub enum SendError {
     #[error("the account {0} is disabled")]
     Disabled(BareJid),
     /// The sender's own list denies the message.
-    #[error("the sender blocks the receiver")]
+    #[error("the sender has blocked the recipient")]
     Blocked,
     /// The address is that of a domain, a service or an occupant.
-    #[error("the receiver is neither a user, nor a room, nor a component")]
+    #[error("the recipient is not a user, a room or a component")]
     NoReceiver,
     /// The message is not kept, and no session takes it.
-    #[error("the receiver has no session for this message, and it is not kept for later")]
+    #[error("the recipient has no session for this message, and it is not stored for later")]
     Offline,
     /// See [`MAX_MESSAGE_BYTES`].
-    #[error("a message has at most {MAX_MESSAGE_BYTES} bytes of XML")]
+    #[error("a message may have at most {MAX_MESSAGE_BYTES} bytes of XML")]
     TooLarge,
     /// The inbox of the receiver or the outbox for its server is full.
-    #[error("too many messages are waiting for the receiver")]
+    #[error("too many messages are waiting for the recipient")]
     Full,
     /// The configuration or the room does not permit the message.
     #[error("{}", .0.text.as_deref().unwrap_or(.0.condition.name()))]
@@ -180,7 +180,7 @@ async fn submit_after(
         return Err(SendError::Unavailable("a node of the cluster runs an older release"));
     }
     if !node.lease.holds() && !node.lease.serving().await {
-        return Err(SendError::Unavailable("this node has lost the other nodes of its cluster"));
+        return Err(SendError::Unavailable("this node has lost contact with its cluster"));
     }
     match check_parties(node, &submission, from, to).await {
         Ok(Some(sent)) => return Ok(sent),
@@ -222,7 +222,7 @@ async fn pass_filters(node: &Arc<NodeContext>, submission: &Submission) -> Resul
         FilterVerdict::Refuse(error) => Err(SendError::Filtered(error)),
         FilterVerdict::Drop => {
             let condition = althing_proto::stanza::StanzaCondition::PolicyViolation;
-            Err(SendError::Filtered(StanzaError::new(condition, "a rule drops it")))
+            Err(SendError::Filtered(StanzaError::new(condition, "a rule dropped it")))
         }
     }
 }
@@ -243,7 +243,7 @@ async fn check_parties(
         if node.config().sources.has_lookups()
             && new_accounts::provide(node, user).await == Lookup::Unavailable
         {
-            return Err(SendError::Unavailable("the directory of accounts does not answer"));
+            return Err(SendError::Unavailable("the account directory is not responding"));
         }
     }
     let statuses = Vec::from_iter(users.iter().map(|user| GetAccountStatus { user: user.clone() }));
@@ -299,7 +299,7 @@ fn find_destination(node: &NodeContext, stanza: &Stanza, to: &Jid) -> Result<Des
         return Ok(Destination::Component(connection));
     }
     if config.components.external.iter().any(|component| component.domain.as_str() == domain) {
-        return Err(SendError::Unavailable("the component of this domain is not connected"));
+        return Err(SendError::Unavailable("the component for this domain is not connected"));
     }
     if config.is_own_domain(domain) {
         return Err(SendError::NoReceiver);

@@ -250,7 +250,7 @@ pub fn send_stanza(
 ) -> Result<(), StanzaError> {
     let mut shared = SharedStanza::from(stanza.clone());
     if shared.xml().len() > MAX_STANZA_BYTES {
-        let text = format!("a stanza to a room has at most {MAX_STANZA_BYTES} bytes");
+        let text = format!("a stanza to a room may have at most {MAX_STANZA_BYTES} bytes");
         let error = StanzaError::new(StanzaCondition::PolicyViolation, text);
         match stanza.kind() {
             // An answer gets no error (RFC 6120 §8.2.3).
@@ -330,7 +330,7 @@ pub async fn ask(node: &Arc<NodeContext>, room: &BareJid, request: Request) -> R
         None => request,
     };
     enqueue(node, room.clone(), request, waiters).map_err(|error| error.to_string())?;
-    result.await.unwrap_or_else(|_| Err("this node has lost the other nodes of its cluster".to_owned()))
+    result.await.unwrap_or_else(|_| Err("this node has lost contact with its cluster".to_owned()))
 }
 
 fn enqueue(
@@ -425,7 +425,7 @@ async fn send_batch(node: &Arc<NodeContext>, room: &BareJid, queued: &[Queued]) 
             return Err(Failure::LeaseLost);
         }
         if last.since.elapsed() > REQUEST_TIMEOUT {
-            let text = "the room does not answer: try again later";
+            let text = "the room is not responding: try again later";
             return Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)));
         }
         let batch = Batch {

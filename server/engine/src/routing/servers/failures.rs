@@ -42,7 +42,7 @@ const MAX_REASON_CHARS: usize = 400;
 /// The error for a stanza of more than `limit` bytes.
 #[must_use]
 pub fn too_large(limit: usize) -> StanzaError {
-    let text = format!("the other server accepts stanzas of at most {limit} bytes");
+    let text = format!("the remote server accepts stanzas of at most {limit} bytes");
     StanzaError::new(StanzaCondition::PolicyViolation, text)
 }
 
@@ -59,7 +59,7 @@ pub(super) fn unreachable(pair: &Pair, failure: Option<&ConnectFailure>) -> Stan
         None | Some(FailureKind::Timeout | FailureKind::Unreachable) => StanzaCondition::RemoteServerTimeout,
         Some(_) => StanzaCondition::RemoteServerNotFound,
     };
-    let reason = failure.map_or("it does not answer in time", |failure| failure.text.as_str());
+    let reason = failure.map_or("it did not respond in time", |failure| failure.text.as_str());
     let reason: String = reason.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect();
     StanzaError::new(condition, format!("{} cannot be reached: {reason}", pair.remote()))
 }

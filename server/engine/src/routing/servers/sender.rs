@@ -527,7 +527,7 @@ impl Sender {
         self.stream = None;
         if let Some(entry) = self.queue.rewind() {
             let text =
-                format!("{} does not confirm this stanza: it may not have arrived", self.pair.remote());
+                format!("{} did not acknowledge this stanza: it may not have arrived", self.pair.remote());
             self.fail(vec![entry], &StanzaError::new(StanzaCondition::RemoteServerTimeout, text));
         }
         self.back_off(ConnectFailure {

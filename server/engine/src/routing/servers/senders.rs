@@ -237,7 +237,7 @@ pub fn submit(node: &Arc<NodeContext>, batch: Batch) -> impl Future<Output = boo
             let _ = sender.mailbox.try_send(Envelope { batch, taken });
         } else {
             drop(running);
-            let text = "this server talks to too many other servers now: try again later";
+            let text = "this server is connected to too many remote servers: try again later";
             let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
             failures::refuse_items(node, &batch.items, &error);
             let _ = taken.send(());

@@ -178,7 +178,7 @@ pub fn admit(node: &NodeContext, stanza: &Stanza) -> Result<Pair, StanzaError> {
     if node.serves(from.domain().as_str())
         && from.node().is_some_and(|name| anonymous::is_name(name.as_str()))
     {
-        let text = "users without an account cannot reach other servers";
+        let text = "anonymous users cannot reach remote servers";
         return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
     }
     if !node.config().federation.permits(to.domain().as_str()) {

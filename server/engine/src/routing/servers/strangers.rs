@@ -120,7 +120,7 @@ impl StrangerFilter {
                 return refuse(
                     &node,
                     &stanza,
-                    "too many users of your domain write to strangers: try again later",
+                    "too many users of your domain are writing to strangers: try again later",
                 );
             }
             if attempt != ContactAttempt::Subscription {
@@ -128,7 +128,11 @@ impl StrangerFilter {
             } else if !is_contact {
                 let turn = subscriptions.lock_owned().await;
                 if !has_capacity_for_request(&node, &receiver, &sender).await {
-                    return refuse(&node, &stanza, "too many requests from your domain wait for an answer");
+                    return refuse(
+                        &node,
+                        &stanza,
+                        "too many requests from your domain are awaiting a response",
+                    );
                 }
                 let end_turn = Later(Box::pin(async move {
                     drop(turn);

@@ -118,7 +118,7 @@ impl Session {
         self.node.metrics.slow_consumer();
         let error = StreamError::new(
             StreamCondition::PolicyViolation,
-            "the client reads too slowly: limits.outbox_bytes are waiting",
+            "the client is reading too slowly: limits.outbox_bytes was exceeded",
         );
         self.unsent = self.outbox.take_undelivered();
         self.outbox.abort(self.outbox.closing_bytes(Some(&error)));
@@ -135,7 +135,7 @@ impl Session {
     pub(crate) fn cut_off(&mut self) -> Shutdown {
         let error = StreamError::new(
             StreamCondition::SystemShutdown,
-            "this server has lost the other servers of its cluster: connect again",
+            "this node has lost contact with its cluster: reconnect",
         );
         self.node.metrics.stream_error(error.condition);
         debug!(jid = %self.state.jid(), "session ends: the lease is lost");

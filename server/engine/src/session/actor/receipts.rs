@@ -34,7 +34,7 @@ impl Session {
     ) -> Result<bool, Full> {
         let name = stanza.id().map(|name| self.node.seen_keys.hash_one(name));
         if self.receipts.sent(id, name, self.node.now()) == Err(TooMany) {
-            self.give_up("more receipts are owed than may be");
+            self.give_up("too many receipts are outstanding");
             return Ok(false);
         }
         self.outbox.push(entry, bytes)
@@ -103,7 +103,7 @@ impl Handler<CheckReceipts> for Session {
         let (repeat, validity) = (config.receipts.repeat(), config.receipts.validity());
         match self.receipts.due(self.node.now(), repeat, validity) {
             Due::TooOld => {
-                self.give_up("a receipt is owed for too long");
+                self.give_up("a receipt is overdue");
                 return false;
             }
             Due::Again(ids) if !ids.is_empty() => {

@@ -416,8 +416,10 @@ impl Session {
                     _ = timeout(HANDOVER_CLOSE_TIMEOUT, given) => {}
                     () = lease.lost() => {}
                 }
-                let error =
-                    StreamError::new(StreamCondition::SystemShutdown, "this server stops: resume on another");
+                let error = StreamError::new(
+                    StreamCondition::SystemShutdown,
+                    "this node is shutting down: resume on another node",
+                );
                 outbox.detach(outbox.closing_bytes(Some(&error)));
             });
         }
@@ -548,7 +550,7 @@ impl Session {
             self.outbox.acknowledged(claim.handled).map_err(TransferError::TooHigh)?;
             if self.outbox.is_open() {
                 // §5: the old stream is closed if it still seems to be open.
-                let error = StreamError::new(StreamCondition::Conflict, "the stream is resumed elsewhere");
+                let error = StreamError::new(StreamCondition::Conflict, "the stream was resumed elsewhere");
                 self.node.metrics.stream_error(error.condition);
                 self.outbox.detach(self.outbox.closing_bytes(Some(&error)));
             }

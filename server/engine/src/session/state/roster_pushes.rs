@@ -113,7 +113,7 @@ pub fn missed_pushes(jid: &FullJid, news: RosterUpdates) -> Effects {
         // The store no longer has all missed changes, so pushes cannot say which items were removed. The client has to connect
         // again and load the whole roster.
         RosterUpdates::Whole(_) => {
-            vec![connect_again("more roster changes were missed than are remembered: connect again")]
+            vec![connect_again("too many roster changes were missed: connect again")]
         }
     }
 }

@@ -294,7 +294,7 @@ pub async fn close(
             debug!(%jid, %error, "what is handled of a stream is not known");
             Err(error)
         }
-        Err(_) => Err(StorageError::Unavailable { why: "it does not answer".to_owned() }),
+        Err(_) => Err(StorageError::Unavailable { why: "it is not responding".to_owned() }),
     }
 }
 

@@ -49,7 +49,7 @@ impl Room {
             }
             (FormKind::Submit, Some(VOICE)) => self.approve_voice(&incoming.sender, &form),
             (FormKind::Submit, Some(ns::MUC_REGISTER)) => self.approve_registration(&incoming.sender, &form),
-            _ => Err(bad_request("the room does not know this form")),
+            _ => Err(bad_request("the room does not support this form")),
         }
     }
 
@@ -69,7 +69,7 @@ impl Room {
 
     fn request_voice(&mut self, incoming: &Incoming<'_>) -> Handled {
         let visitor = self.sending_occupant(&incoming.sender)?;
-        require(visitor.role == Role::Visitor, StanzaCondition::NotAllowed, "you have voice already")?;
+        require(visitor.role == Role::Visitor, StanzaCondition::NotAllowed, "you already have voice")?;
         let role = Role::Participant.name();
         let form = Form::ask("Voice request")
             .typed(VOICE)
@@ -164,7 +164,7 @@ impl Room {
         let user =
             form.value("muc#jid").and_then(|jid| Jid::new(jid).ok()).ok_or(StanzaCondition::JidMalformed)?;
         let is_applicant = self.affiliation(&user.to_bare()) <= Affiliation::Member;
-        require(is_applicant, StanzaCondition::NotAllowed, "this user is an admin or owner already")?;
+        require(is_applicant, StanzaCondition::NotAllowed, "this user is already an admin or owner")?;
         let actor = self.nicks.get(&sender.jid).cloned();
         self.add_registration(&user, form.value(NICK).unwrap_or_default(), None, actor.as_deref())
     }

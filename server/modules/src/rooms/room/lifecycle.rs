@@ -331,14 +331,14 @@ impl Room {
         let exists = self.settings.phase != Phase::Absent;
         match change {
             Change::Create { owner, options } => {
-                require(!exists, StanzaCondition::Conflict, "the room exists already")?;
+                require(!exists, StanzaCondition::Conflict, "the room already exists")?;
                 let options = with_options(&Options { is_persistent: true, ..Options::default() }, options)?;
                 self.check_persistence(&options)?;
                 self.create(&owner, false)?;
                 self.configure(options);
             }
             Change::Update(update) if update.creates => {
-                require(!exists, StanzaCondition::Conflict, "the room exists already")?;
+                require(!exists, StanzaCondition::Conflict, "the room already exists")?;
                 self.update(update)?;
             }
             Change::Erase(erasure) => self.erase(erasure)?,

@@ -59,7 +59,7 @@ impl Room {
         require(
             is_open,
             StanzaCondition::NotAuthorized,
-            "the room has a password, and the sender is no member",
+            "the room has a password, and the sender is not a member",
         )?;
         let reserved = self.members.get(user).and_then(|member| member.nick.as_deref());
         let address =

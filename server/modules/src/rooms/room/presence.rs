@@ -109,8 +109,8 @@ impl Room {
         if !self.facts.config.federation.enabled || self.facts.config.rooms.remote_domains == 0 {
             return Ok(address);
         }
-        let text = "other servers do not accept this nickname: choose one without emoji and rare letters, and with one direction \
-                    of writing";
+        let text = "remote servers do not accept this nickname: choose one without emoji, rare letters or mixed \
+             text directions";
         let portable = address
             .resource()
             .to_portable_nick()
@@ -199,11 +199,7 @@ impl Room {
             let is_right = request
                 .get_child("password", ns::MUC)
                 .is_some_and(|given| hash(&given.text()) == hash(password));
-            require(
-                is_right,
-                StanzaCondition::NotAuthorized,
-                "the password of the room is missing or wrong",
-            )?;
+            require(is_right, StanzaCondition::NotAuthorized, "the room password is missing or wrong")?;
         }
         self.check_nick_owner(nick, &sender.user)
     }

@@ -184,7 +184,7 @@ impl Room {
                 };
                 Ok(Some(Wanted::ArchivePage(Box::new(query), authors)))
             }
-            _ => Err(bad_request("neither a query nor metadata")),
+            _ => Err(bad_request("expected a query or metadata request")),
         }
     }
 

@@ -166,10 +166,10 @@ impl Room {
         let others = self.remote.by_domain.get(client.domain().as_str());
         let used: usize = others.into_iter().flatten().map(units).sum();
         let has_capacity = used + units(client) <= limits.remote_clients_per_domain;
-        require(has_capacity, condition, "the room has too many users of your server")?;
+        require(has_capacity, condition, "the room has too many users from your server")?;
         let has_capacity = (others.is_some() || self.remote.by_domain.len() < limits.remote_domains)
             && self.remote.address_bytes + client.as_str().len() <= MAX_ADDRESSES_BYTES;
-        require(has_capacity, condition, "the room has too many users of other servers")
+        require(has_capacity, condition, "the room has too many users from other servers")
     }
 
     /// Limits the stanzas of another server that no rate of an occupant covers: those of users outside the room, whose names cost
@@ -197,7 +197,7 @@ impl Room {
         if !is_limited || admit(&mut self.rates, payer, cost, &self.facts.config.rooms, self.facts.uptime) {
             return Ok(());
         }
-        let text = "this room gets too many stanzas from your server: try again later";
+        let text = "this room is receiving too many stanzas from your server: try again later";
         Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
     }
 

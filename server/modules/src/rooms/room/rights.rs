@@ -288,7 +288,9 @@ impl Room {
         // §17.4. A role was checked against the old affiliation, so a new admin could lose its voice.
         let mut targets = roles.iter().filter_map(|change| self.occupants.get(&change.nick));
         if targets.any(|target| affiliations.iter().any(|change| change.user == target.user)) {
-            return Err(bad_request("a request changes either the role or the affiliation of a user"));
+            return Err(bad_request(
+                "a request can change either the role or the affiliation of a user, not both",
+            ));
         }
         let actor = self.nicks.get(&sender.jid).cloned();
         self.change_affiliations(&affiliations, actor.as_deref())?;
@@ -300,7 +302,7 @@ impl Room {
     }
 
     fn read_role_change(&self, sender: &Sender, item: &Element, role: Role) -> Handled<RoleChange> {
-        let nick = item.attr("nick").ok_or_else(|| bad_request("a change of a role needs a nickname"))?;
+        let nick = item.attr("nick").ok_or_else(|| bad_request("a role change requires a nickname"))?;
         let target = self.occupant_named(nick)?;
         let (own, other) = (self.authority(sender), self.affiliation(&target.user));
         let is_allowed = match role {
@@ -341,7 +343,7 @@ impl Room {
                 (Jid::new(jid).map_err(|_| StanzaCondition::JidMalformed)?.into_bare(), nick)
             }
             (None, Some(nick)) => (self.occupant_named(nick)?.user.clone(), None),
-            (None, None) => return Err(bad_request("a change of an affiliation needs an address")),
+            (None, None) => return Err(bad_request("an affiliation change requires an address")),
         };
         let is_separated = self.facts.config.separates(self.jid.domain().as_str(), user.domain().as_str());
         require(
@@ -414,7 +416,7 @@ impl Room {
                 require(
                     nicks.insert(nick),
                     StanzaCondition::Conflict,
-                    "two users cannot reserve one nickname",
+                    "two users cannot reserve the same nickname",
                 )?;
             }
         }

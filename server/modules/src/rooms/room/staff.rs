@@ -61,7 +61,7 @@ impl Room {
         wanted.extend(owners.iter().flatten().map(|user| (user, Affiliation::Owner)));
         wanted.retain(|user, new| self.affiliation(user) != *new);
         if wanted.len() > MAX_ITEMS {
-            let text = format!("a form changes at most {MAX_ITEMS} owners and admins");
+            let text = format!("a form can change at most {MAX_ITEMS} owners and admins");
             return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
         }
         Ok(wanted.into_iter().map(|(user, new)| AffiliationChange::new(user.clone(), new)).collect())

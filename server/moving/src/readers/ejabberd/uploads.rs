@@ -81,7 +81,7 @@ fn read_below(path: &Path, depth: u8, owner: Option<&str>, out: &mut Output<'_>)
         return out.each(entries(path)?, |out, below| read_below(&below?, depth - 1, owner, out));
     }
     if !kind.is_file() || depth > 0 {
-        return out.skip("only files at USER/SECRET/NAME of the folder of uploads are imported");
+        return out.skip("only files at USER/SECRET/NAME in the upload folder are imported");
     }
     let Some(owner) = owner else {
         return out.skip("uploaded files of users without an account are not imported");

@@ -119,9 +119,10 @@ fn value(row: &Row<'_>) -> Outcome<Value> {
     match row.get::<_, String>(2)?.as_str() {
         "string" => Ok(Value::Bytes(bytes)),
         "boolean" if bytes == b"true" || bytes == b"false" => Ok(Value::Flag(bytes == b"true")),
-        "number" => Ok(Value::Number(Value::Bytes(bytes).number().ok_or("the value is no number")?)),
+        "number" => Ok(Value::Number(Value::Bytes(bytes).number().ok_or("the value is not a number")?)),
         "json" => from_json(
-            serde_json::from_slice(&bytes).map_err(|error| format!("the value is no JSON: {error}"))?,
+            serde_json::from_slice(&bytes)
+                .map_err(|error| format!("the value is not valid JSON: {error}"))?,
         ),
         _ => Err("the value does not have a known type".into()),
     }

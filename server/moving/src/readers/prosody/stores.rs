@@ -94,9 +94,7 @@ pub(super) fn skip(store: &str, out: &mut Output<'_>) -> Outcome {
         "auth_tokens" | "clients" | "fast_tokens" => {
             out.omit("tokens and the lists of clients are not imported: clients log in with the password")
         }
-        "accounts_cleanup" => {
-            out.skip("accounts that wait for their deletion stay disabled, and are not deleted")
-        }
+        "accounts_cleanup" => out.skip("accounts pending deletion stay disabled, and are not deleted"),
         "invite_token" => out.skip("open invitations are not imported: make new ones"),
         _ if store.starts_with("pubsub_") => {
             out.skip("nodes of the publish-subscribe service are not imported")
@@ -206,7 +204,12 @@ impl Owner {
             _ => return Err("expected a table".into()),
         };
         self.has_history = true;
-        out.put(Record::Archived { id: key, stamp: when.ok_or("the message has no time")?, author, message })
+        out.put(Record::Archived {
+            id: key,
+            stamp: when.ok_or("the message has no timestamp")?,
+            author,
+            message,
+        })
     }
 
     fn read_circle(&mut self, store: &str, value: &Value, out: &mut Output<'_>) -> Outcome {
@@ -225,7 +228,7 @@ impl Owner {
         let user = user.escape_debug();
         out.each(fields(roles), |out, field| {
             let (key, value) = field?;
-            match if key == "_default" { value.text().ok_or("the role is no text")? } else { key } {
+            match if key == "_default" { value.text().ok_or("the role is not a string")? } else { key } {
                 _ if !value.is_true() => Ok(()),
                 "prosody:member" | "prosody:normal" | "prosody:registered" | "prosody:user" => Ok(()),
                 "prosody:admin" | "prosody:operator" => {
@@ -266,7 +269,8 @@ fn read_account(account: &Value, out: &mut Output<'_>) -> Outcome {
     let key =
         |name| account.get(name).text().and_then(from_hex).ok_or(format!("`{name}` is not hexadecimal"));
     let keys = ScramKeys {
-        iterations: account.get("iteration_count").number().ok_or("`iteration_count` is no number")? as u32,
+        iterations: account.get("iteration_count").number().ok_or("`iteration_count` is not a number")?
+            as u32,
         salt: account.get("salt").bytes().unwrap_or_default().to_vec(),
         stored_key: key("stored_key")?,
         server_key: key("server_key")?,
@@ -284,7 +288,7 @@ fn read_roster(roster: &Value, out: &mut Output<'_>) -> Outcome {
         if jid == "pending" && old_requests.is_some() {
             return Ok(());
         }
-        item.table().ok_or("a contact is no table")?;
+        item.table().ok_or("a contact is not a table")?;
         let contact = Contact {
             jid,
             name: item.get("name").text(),
@@ -341,7 +345,7 @@ fn read_node(node: &str, state: &Value, out: &mut Output<'_>) -> Outcome {
     out.put(Record::Node { node: node.to_owned(), config })?;
     out.each(fields(state.get("affiliations")), |out, field| {
         let (jid, affiliation) = field?;
-        let affiliation = affiliation.text().ok_or("an affiliation is no text")?.to_owned();
+        let affiliation = affiliation.text().ok_or("an affiliation is not a string")?.to_owned();
         out.put(Record::NodeAffiliation { node: node.to_owned(), jid: jid.to_owned(), affiliation })
     })?;
     out.each(fields(state.get("subscribers")), |out, field| {

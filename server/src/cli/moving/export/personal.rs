@@ -125,7 +125,7 @@ pub(super) fn export(args: &ExportArgs, store: Store, user: &BareJid) -> anyhow:
         // The first error is the one to report.
         let _ = fs::remove_dir_all(folder);
     })?;
-    ensure!(missing == 0, "{} is written, but lacks {missing} of the uploaded files", folder.display());
+    ensure!(missing == 0, "{} was written, but lacks {missing} of the uploaded files", folder.display());
     Ok(())
 }
 

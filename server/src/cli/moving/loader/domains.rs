@@ -142,7 +142,7 @@ impl Loader<'_> {
         let all = draft.into_nodes(&mut Context { settings, now, origin: &origin, report: &mut self.report });
         for data in all {
             if data.check(&service).is_err() {
-                self.report.skip(&origin, "pubsub nodes and items: larger than this server stores");
+                self.report.skip(&origin, "pubsub nodes and items: larger than this server can store");
                 continue;
             }
             let kind = match data {

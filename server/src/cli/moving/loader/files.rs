@@ -29,7 +29,7 @@ pub(super) struct IncomingFile {
 /// Opens a file, and returns its size. A link could publish any file that the operator can read.
 fn open(path: &Path) -> io::Result<(File, u64)> {
     if !path.symlink_metadata()?.is_file() {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     let file = File::open(path)?;
     let size = file.metadata()?.len();
@@ -72,7 +72,7 @@ impl Loader<'_> {
         let Some(mut file) = self.file.take() else { return Ok(()) };
         let size = file.upload.size;
         if bytes.len() as u64 > size - file.written {
-            self.report.broken(&file.origin, "the uploaded file is longer than its size");
+            self.report.broken(&file.origin, "the uploaded file is longer than its declared size");
             return Ok(());
         }
         for piece in bytes.chunks(usize::try_from(PIECE_BYTES)?) {

@@ -420,6 +420,27 @@ def test_logins_and_bundles_need_few_round_trips(postgres, nodes):
     assert cost(lambda: client.ask("get", request, contacts[0]))[0] == 3
 
 
+def test_publications_of_different_users_share_no_lock(postgres, nodes):
+    database = postgres.create()
+    node = nodes(f"{postgres.chat_url(database)}?sslmode=disable")
+    node.start()
+    publish = f"<pubsub xmlns='{PUBSUB}'><publish node='n'><item><x xmlns='x'/></item></publish></pubsub>"
+    # A row's xmax names the last transaction that locked it.
+    lockers = lambda: set(postgres.sql("SELECT slot || ':' || xmax FROM althing_slots", database).split())
+
+    def slots_of_publication():
+        client = session(node, node.add_user(), bind2())
+        # The first change in a bucket reads the counter of earlier releases.
+        assert outcome(client.ask("set", publish)) == "result"
+        before = lockers()
+        assert outcome(client.ask("set", publish)) == "result"
+        return {locker.partition(":")[0] for locker in lockers() - before}
+
+    # Two users can share a bucket by chance.
+    slots = [slots_of_publication() for _ in range(3)]
+    assert all(slots) and not set.intersection(*slots)
+
+
 needs_pooler = pytest.mark.skipif(
     not pgbouncer.PROGRAM.exists(), reason="PgBouncer is not installed: apt install pgbouncer"
 )

@@ -9,6 +9,7 @@ import contextlib
 import gc
 import math
 import pathlib
+import signal
 import sys
 import time
 import traceback
@@ -201,6 +202,8 @@ def main() -> None:
     options = parse_options()
     keep_outer_proc()
     enter_lab({"postgresql": DATABASE_PACKAGES["postgresql"]} if "postgres" in options.stores else {})
+    # The first process of a namespace would ignore the signal, and the cgroups must be removed.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     # A collection would count as latency.
     gc.disable()
     population, failed = Population(options.users, ARCHIVED), []

@@ -1,6 +1,7 @@
 """Disconnected sessions give way to connected ones, and calls reach phones quickly. On one node and across three."""
 
 import secrets
+import socket
 
 import pytest
 
@@ -124,6 +125,31 @@ def test_a_later_login_gets_the_chats_of_a_sleeper_which_keeps_them_too(server, 
     assert desktop.body() == "last", "the next login does not get them again"
     phone = phone.resume_at(server.nodes[1])
     assert [phone.body() for _ in range(122)] == ["private", *texts, "last"]
+
+
+@pytest.mark.parametrize("end", ["closed", "cut", "replaced"])
+def test_a_login_right_after_an_acknowledgement_gets_no_duplicate(server, friend, end):
+    ann = server.user()
+    phone = Device(server.nodes[0], ann, "phone").online()
+    later = Client(server.nodes[1]).open().authenticate(ann)
+    friend.chat(ann.jid, "read")
+    assert phone.body() == "read"
+    if end != "replaced":
+        later.bind("desktop")
+    phone.acknowledge()
+    if end == "closed":
+        phone.close()
+    elif end == "cut":
+        phone.socket.shutdown(socket.SHUT_WR)
+        while phone.socket.recv(4096):
+            pass
+    else:
+        phone.ask("get", PING, phone.domain)
+        later.bind("phone")
+    later.send("<presence/>")
+    later.next("presence")
+    friend.chat(later.jid, "new")
+    assert later.body() == "new"
 
 
 def test_a_connected_session_outranks_a_sleeper(server, friend):

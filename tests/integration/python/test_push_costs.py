@@ -1,4 +1,4 @@
-"""Push notifications share commits and store requests."""
+"""Push notifications and receipts share commits and store requests."""
 
 import time
 
@@ -10,10 +10,11 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster
 from harness.postgres import STORE, store_config
 from harness.wait import until
-from harness.xmpp import ENABLE, SM, bind2, outcome
+from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
 SERVICE = f"gateway.{DOMAIN}"
 UNHURRIED_S = 0.2
+READS = 'althing_storage_duration_seconds_count{op="read"}'
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +26,15 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="module")
 def api(cluster):
     return Api(cluster.nodes[0])
+
+
+@pytest.fixture(scope="module")
+def service(cluster):
+    return Client(cluster.nodes[0], "component", SERVICE).handshake(SECRET)
+
+
+def accept(service, push):
+    service.send(f"<iq type='result' id='{push.get('id')}' from='{SERVICE}' to='{push.get('from')}'/>")
 
 
 def commits(cluster):
@@ -62,9 +72,53 @@ def test_a_chat_to_an_online_phone_takes_one_commit_and_a_share(cluster, api):
     assert chats <= commits(cluster) - before <= chats + (time.monotonic() - began) / UNHURRIED_S + 5
 
 
-def test_a_room_reads_its_absent_members_together(cluster, api):
+def test_receipts_share_commits_and_keep_their_order(cluster, api):
+    senders = [new_phone(api, cluster.nodes[0])[1] for _ in range(8)]
+    _, phone = new_phone(api, cluster.nodes[1])
+    phone.send("<presence/>")
+    phone.next("presence")
+    message = lambda id, content: f"<message to='{phone.jid}' type='chat' id='{id}'>{content}</message>"
+    receipt = message("receipt", "<received xmlns='urn:xmpp:receipts' id='1'/>")
+
+    def cost():
+        before = commits(cluster)
+        for sender in senders:
+            sender.send(receipt)
+            # Simultaneous receipts would be batched anyway.
+            time.sleep(UNHURRIED_S / 10)
+        assert [phone.message().get("id") for _ in senders] == ["receipt"] * len(senders)
+        return commits(cluster) - before
+
+    until(lambda: cost() <= len(senders) / 2, "a busy node commits receipts together")
+    state = message("state", "<composing xmlns='http://jabber.org/protocol/chatstates'/>")
+    senders[0].send(receipt, state, receipt, chat(phone.jid, "hello"), receipt)
+    senders[0].close()
+    assert [phone.message().get("id") for _ in range(5)] == ["receipt", "state", "receipt", None, "receipt"]
+
+
+def test_a_notification_for_a_sleeper_takes_one_read(cluster, api, service):
+    (_, sender), (user, phone) = (new_phone(api, node) for node in cluster.nodes[:2])
+    phone.send("<presence/>")
+    phone.next("presence")
+    phone.send(ENABLE)
+    phone.next("enabled")
+    phone.drop()
+    until(lambda: api.items("/v1/sessions", user=user)[0]["detached"], "the disconnection")
+
+    def cost():
+        before = cluster.nodes[1].metric(READS)
+        sender.chat(user, "hello")
+        push = service.wait_for(".//{*}publish")
+        count = cluster.nodes[1].metric(READS) - before
+        accept(service, push)
+        until(lambda: not is_owed(api, user), "the result is stored")
+        return count
+
+    until(lambda: cost() == 1, "the phone's node reads once")
+
+
+def test_a_room_reads_its_absent_members_together(cluster, api, service):
     room, members, node = f"team@conference.{DOMAIN}", 12, cluster.nodes[0]
-    service = Client(node, "component", SERVICE).handshake(SECRET)
     api.put(f"/v1/rooms/{room}", {})
     absent = []
     for number in range(members + 1):
@@ -75,7 +129,7 @@ def test_a_room_reads_its_absent_members_together(cluster, api):
         if number < members:
             phone.close()
             absent.append(user)
-    reads = lambda: sum(it.metric('althing_storage_duration_seconds_count{op="read"}') for it in cluster.nodes)
+    reads = lambda: sum(it.metric(READS) for it in cluster.nodes)
 
     def cost():
         before = reads()
@@ -83,7 +137,7 @@ def test_a_room_reads_its_absent_members_together(cluster, api):
         pushes = [service.wait_for(".//{*}publish") for _ in range(members)]
         count = reads() - before
         for push in pushes:
-            service.send(f"<iq type='result' id='{push.get('id')}' from='{SERVICE}' to='{push.get('from')}'/>")
+            accept(service, push)
         until(lambda: not any(is_owed(api, user) for user in absent), "the results are stored")
         return count
 

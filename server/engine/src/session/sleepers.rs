@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,6 +25,10 @@ use crate::core::jobs::{Job, Next, Scope};
 
 /// A node wakes one device in this time. Each then needs a TLS handshake and a login.
 const WAKE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Ended sessions whose registrations are read concurrently. On a busy node, one read takes longer than [`WAKE_INTERVAL`]. A module has
+/// several times as many workers, so a slow store lowers the pace instead of filling the module's queue.
+const CONCURRENT_WAKEUPS: usize = 16;
 
 /// Interval between two checks of the memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,23 +167,36 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut HashSet<[u8; 32]>) -> anyhow
     }
     // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
     let mut found = HashSet::new();
-    let wake_once = async |record: &StreamRecord| {
-        let (jid, hash) = (&record.key.jid, record.key.hash);
-        if !Schedule::is_record_of_sleeper(&node.config(), record.seconds)
-            || node.routes.locate(jid).is_some()
-        {
-            return Ok(());
+    let earlier: &HashSet<[u8; 32]> = woken;
+    let wake_page = async |page: Vec<StreamRecord>| -> Result<(), StorageError> {
+        let mut results = stream::iter(page)
+            .map(|record| wake_once(node, record, earlier))
+            .buffer_unordered(CONCURRENT_WAKEUPS);
+        while let Some(hash) = results.next().await {
+            found.extend(hash?);
         }
-        if !woken.contains(&hash) && can_wake(node, jid).await? {
-            wake(Arc::clone(node), jid.clone()).await;
-        }
-        found.insert(hash);
         Ok(())
     };
-    let swept = stream_records::sweep_and_visit(node, node.now(), || node.lease.holds(), wake_once).await;
+    let swept = stream_records::sweep_pages(node, node.now(), || node.lease.holds(), wake_page).await;
     if swept.is_ok() {
         woken.clear();
     }
     woken.extend(found);
     Ok(swept.map(|()| Next::Interval)?)
+}
+
+/// Wakes the device of an ended stream, unless it is among the `woken`. Returns the stream's hash if its device is still absent.
+async fn wake_once(
+    node: &Arc<NodeContext>,
+    record: StreamRecord,
+    woken: &HashSet<[u8; 32]>,
+) -> Result<Option<[u8; 32]>, StorageError> {
+    let (jid, hash) = (&record.key.jid, record.key.hash);
+    if !Schedule::is_record_of_sleeper(&node.config(), record.seconds) || node.routes.locate(jid).is_some() {
+        return Ok(None);
+    }
+    if !woken.contains(&hash) && can_wake(node, jid).await? {
+        wake(Arc::clone(node), jid.clone()).await;
+    }
+    Ok(Some(hash))
 }

@@ -317,6 +317,22 @@ pub async fn sweep_and_visit(
     mine: impl Fn() -> bool,
     mut visit: impl AsyncFnMut(&StreamRecord) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
+    let visit_page = async |page: Vec<StreamRecord>| -> Result<(), StorageError> {
+        for record in &page {
+            visit(record).await?;
+        }
+        Ok(())
+    };
+    sweep_pages(node, now, mine, visit_page).await
+}
+
+/// As [`sweep_and_visit`], with one call for each page.
+pub(crate) async fn sweep_pages(
+    node: &NodeContext,
+    now: Timestamp,
+    mine: impl Fn() -> bool,
+    mut visit: impl AsyncFnMut(Vec<StreamRecord>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
     let mut after: Option<FullJid> = None;
     while mine() {
         let page = node.storage.ask(ListStreams { after: after.clone(), limit: u32::MAX }).await?;
@@ -332,13 +348,11 @@ pub async fn sweep_and_visit(
         if let Err(error) = node.routes.barrier().await {
             return Err(StorageError::Unavailable { why: error.to_string() });
         }
-        let mut gone = Vec::new();
-        for record in page.iter().filter(|record| is_gone(record)) {
-            visit(record).await?;
-            gone.push(StreamChange::GoneOf(record.key.clone(), record.bind, now));
-        }
+        let gone: Vec<StreamRecord> = page.into_iter().filter(is_gone).collect();
         if !gone.is_empty() {
-            node.storage.run(ChangeStreams { changes: gone }).await?;
+            let changes = gone.iter().map(|it| StreamChange::GoneOf(it.key.clone(), it.bind, now)).collect();
+            visit(gone).await?;
+            node.storage.run(ChangeStreams { changes }).await?;
         }
     }
     Ok(())

@@ -3,6 +3,9 @@
 A sleeper needs one round trip and no password hash: it logs in with a JSON Web Token, which also creates its account,
 and binds a resumable stream in the same request (XEP-0386). Then it resets its connection, which frees its port at
 once. The nodes keep such sessions for a day.
+
+With `--phones`, each sleeper registers with a push service. Every phone that loses its session in a restart or a crash
+must be woken, a drain must wake none, and messages must still cause alerts afterwards.
 """
 
 import argparse
@@ -20,28 +23,33 @@ import select
 import socket
 import struct
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import NamedTuple
 
+from harness.client import Client
 from harness.endpoint import Account, Endpoint
 from harness.lab import Server
-from harness.wait import TIMEOUT_S, until
+from harness.wait import TIMEOUT_S, eventually, until
 from harness.xmpp import ENABLE, SM, bind2, iq, plain, resume, stream_header
 from load import Crowd, Result
 from servers import BenchLab, BenchServer, administer, enter_lab, metric
-from sessions import register
+from sessions import Session, register
 from usage import cpu_s, resident_bytes
 
 # The domain of the sleepers. The lab's certificate has this name too.
 DOMAIN = "push.althing.test"
 KEY = secrets.token_bytes(32)
+PUSH_SERVICE, SECRET = "notifications.test", secrets.token_hex(16)
 DAY_S = 86_400
 SESSIONS_PER_ACCOUNT = 10
 CONNECTIONS_PER_NODE = 128
 # Sessions that try to resume, each time.
 SAMPLE = 300
+# Accounts that get a message to check their push registrations.
+ALERTED_ACCOUNTS = 30
 CHAT_USERS = 50
 CHAT_RATE = 200
 # The longest wait for a node to be drained, to start or to stop.
@@ -83,7 +91,7 @@ def fall_asleep(number: int, is_phone: bool, sample: list[Sleeper] | None) -> Di
     if not enabled:
         return "not resumable"
     if is_phone:
-        push = iq("set", f"<enable xmlns='urn:xmpp:push:0' jid='{DOMAIN}' node='{number}'/>")
+        push = iq("set", f"<enable xmlns='urn:xmpp:push:0' jid='{PUSH_SERVICE}' node='{number}'/>")
         handled = len(STANZA.findall((yield f"<presence/>{push}", b"<iq ")))
         yield f"<a xmlns='{SM}' h='{handled}'/><r xmlns='{SM}'/>", b"<a "
     if sample is not None:
@@ -147,6 +155,36 @@ def converse(endpoints: list[Endpoint], dialogues: Iterable[Dialogue]) -> collec
                     connections.pop(descriptor).socket.close()
 
 
+class PushService:
+    """A component (XEP-0114) that accepts all notifications (XEP-0357). When it loses its node, it tries the next."""
+
+    def __init__(self, endpoints: list[Endpoint]) -> None:
+        # The numbers of the phones that have received a silent notification, and an alert.
+        self.woken: set[int] = set()
+        self.alerted: set[int] = set()
+        threading.Thread(target=self._run, args=(endpoints,), daemon=True).start()
+
+    def _run(self, endpoints: list[Endpoint]) -> None:
+        for endpoint in itertools.cycle(endpoints):
+            with contextlib.suppress(OSError):
+                client = Client(endpoint, "component", PUSH_SERVICE)
+                with client.socket:
+                    self._serve(client.handshake(SECRET))
+            time.sleep(0.2)
+
+    def _serve(self, client: Client) -> None:
+        while True:
+            request = client.poll(TIMEOUT_S)
+            if request is None or request.get("type") not in ("get", "set"):
+                continue
+            client.send(
+                f"<iq type='result' id='{request.get('id')}' from='{PUSH_SERVICE}' to='{request.get('from')}'/>"
+            )
+            if (publish := request.find(".//{*}publish")) is not None:
+                is_alert = publish.find(".//*[@var='last-message-body']") is not None
+                (self.alerted if is_alert else self.woken).add(int(publish.attrib["node"]))
+
+
 def describe(outcomes: collections.Counter[str]) -> str:
     return ", ".join(f"{count:,} {outcome}" for outcome, count in outcomes.most_common(5))
 
@@ -155,16 +193,25 @@ def show(name: str, figures: str) -> None:
     print(f"{name}: {figures}", flush=True)
 
 
-def start(lab: BenchLab, nodes: int) -> BenchServer:
+def start(lab: BenchLab, nodes: int, are_phones: bool) -> BenchServer:
     keys = lab.directory / "keys.json"
     keys.write_text(json.dumps({"keys": [{"kty": "oct", "alg": "HS256", "k": base64url(KEY)}]}))
     variables = {
         "ALTHING__XMPP__DOMAINS": f'["althing.test", "{DOMAIN}"]',
         "ALTHING__SOURCES__JWT": f'[{{domain="{DOMAIN}",issuer="{DOMAIN}",audience="{DOMAIN}",keys_file="{keys}"}}]',
-        "ALTHING__LIMITS__RESUME_S": str(DAY_S),
         "ALTHING__LIMITS__BINDS_AT_ONCE": str(CONNECTIONS_PER_NODE),
     }
-    return lab.start_althing(nodes, variables=variables)
+    # Phones are kept for `push.sleep_s`.
+    if not are_phones:
+        variables["ALTHING__LIMITS__RESUME_S"] = str(DAY_S)
+
+    def keys_of(address: str) -> str:
+        return f"""
+            components.listen = ["{address}:5347"]
+            components.external = [{{ domain = "{PUSH_SERVICE}", secret = "{SECRET}" }}]
+            """
+
+    return lab.start_althing(nodes, variables=variables, keys_of=keys_of)
 
 
 class Benchmark:
@@ -174,6 +221,9 @@ class Benchmark:
         self.server, self.seconds = server, seconds
         self.sample: list[Sleeper] = []
         self.failed: list[str] = []
+        self.push = PushService(server.endpoints)
+        # The time of the last start or kill of a node.
+        self.disturbed_at = 0.0
 
     @contextlib.contextmanager
     def step(self, name: str) -> Iterator[None]:
@@ -252,6 +302,29 @@ class Benchmark:
             show(name, describe(outcomes))
             assert set(outcomes) <= {"resumed", *allowed}
 
+    def check_wakeups(self, name: str, expected: int) -> None:
+        with self.step(name):
+            woken = self.push.woken
+            # Wake-ups are paced, so only a stall is a failure.
+            while (count := len(woken)) < expected:
+                until(lambda: len(woken) > count, f"more than {count:,} of {expected:,} wake-ups")
+            show(name, f"{count:,} in {time.monotonic() - self.disturbed_at:,.1f} s" if count else "0")
+            assert count == expected, f"{expected:,} were expected"
+
+    def check_alerts(self, name: str, sessions: int) -> None:
+        with self.step(name):
+            accounts = range(sessions // SESSIONS_PER_ACCOUNT)
+            accounts = accounts[:: max(1, len(accounts) // ALERTED_ACCOUNTS)]
+            phones = {phone for phone in range(sessions) if phone // SESSIONS_PER_ACCOUNT in accounts}
+            self.push.alerted.clear()
+            sender = Session(self.running(), 0)
+            for number in accounts:
+                message = f"<message to='{account(number).jid}' type='chat'><body>Hello</body></message>"
+                sender.socket.sendall(message.encode())
+            eventually(lambda: len(phones - self.push.alerted), lambda missing: not missing, "no missing alerts")
+            sender.close()
+            show(name, f"all {len(phones)} phones of {len(accounts)} recipients")
+
     def drain_first(self) -> None:
         with self.timed("drain"):
             administer(self.server, "drain", "--timeout", str(NODE_TIMEOUT_S))
@@ -264,6 +337,7 @@ class Benchmark:
     def restart_first(self) -> None:
         self.stop_first()
         with self.timed("start"):
+            self.disturbed_at = time.monotonic()
             process = self.server.processes[0] = self.server.launchers[0]()
             until(lambda: self.server.endpoints[0].is_ready() or process.poll(), "the start", NODE_TIMEOUT_S)
             assert process.poll() is None
@@ -273,6 +347,7 @@ class Benchmark:
             others = self.running(without=1)
             lost = self.server.endpoints[1].metric("althing_sessions") * len(others.endpoints)
             left = metric(others, "althing_routes") - lost
+            self.disturbed_at = time.monotonic()
             self.server.processes[1].kill()
             self.server.processes[1].wait()
             until(lambda: metric(others, "althing_routes") <= left, "the end of its routes")
@@ -287,15 +362,31 @@ class Benchmark:
         self.chat("chat beside them", self.seconds)
         self.count("asleep", sessions)
         if len(self.server.processes) == 1:
-            self.resume("sample", self.sample)
-            self.stop_first()
-            return
+            self.disturb_single_node(sessions, are_phones)
+        else:
+            self.disturb_cluster(sessions, are_phones)
+
+    def disturb_single_node(self, sessions: int, are_phones: bool) -> None:
+        self.resume("sample", self.sample[::2])
+        self.restart_first()
+        if are_phones:
+            self.chat("chat during the wake-ups", 1, lambda: self.check_wakeups("woken after the restart", sessions))
+            self.check_alerts("alerted after the restart", sessions)
+        self.resume("sample after the restart", self.sample[1::2], "ended with a known count")
+
+    def disturb_cluster(self, sessions: int, are_phones: bool) -> None:
         self.chat("chat during the drain", 1, self.drain_first, on=0)
         self.chat("chat during the restart", 1, self.restart_first, on=0)
         self.count("asleep after the drain", sessions)
         self.resume("sample after the drain", self.sample[::2])
+        if are_phones:
+            self.check_alerts("alerted after the restart", sessions)
+            self.check_wakeups("woken by the drain and restart", 0)
+        lost = int(self.server.endpoints[1].metric("althing_sessions_detached"))
         self.chat("chat after the kill", self.seconds, self.kill_second, on=1)
-        self.count("asleep after the kill")
+        self.count("asleep after the kill", sessions - lost)
+        if are_phones:
+            self.check_wakeups("woken after the kill", lost)
         # The sessions of a killed node end with it.
         self.resume("sample after the kill", self.sample[1::2], "ended with a known count")
 
@@ -309,7 +400,7 @@ def main() -> None:
     options = parser.parse_args()
     enter_lab({})
     with BenchLab.open("certs") as lab:
-        benchmark = Benchmark(start(lab, options.nodes), options.seconds)
+        benchmark = Benchmark(start(lab, options.nodes, options.phones), options.seconds)
         benchmark.run(options.sessions, options.phones)
         if benchmark.failed:
             sys.exit(f"{lab.log_ends()}\nfailed: {', '.join(benchmark.failed)}")

@@ -6,6 +6,7 @@ unchanged, so they delete expired messages each minute.
 """
 
 import argparse
+import concurrent.futures
 import dataclasses
 import multiprocessing
 import pathlib
@@ -13,13 +14,13 @@ import statistics
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import usage
 import visits
 from harness.lab import Server
 from harness.wait import TIMEOUT_S
-from load import Crowd
+from load import Crowd, Result
 from servers import BenchLab, enter_lab, metric, report
 from sessions import Session, in_parallel, register
 
@@ -37,17 +38,23 @@ SETTINGS = {
     # This limit follows the time of day, so it is 5 real seconds.
     "ALTHING__LIMITS__LOGIN_TIMEOUT_S": "3600",
 }
+# Bounded caches look like a leak while they fill. So memory is checked only if the first third of the run has this many
+# messages and minutes, and the store then gets a cache that they fill.
+WARM_UP_MESSAGES, WARM_UP_MINUTES = 150_000, 8
+SMALL_CACHE = {"ALTHING__STORAGE__CACHE_MIB": "32"}
 
 
 @dataclasses.dataclass(frozen=True)
 class Tolerance:
-    """The growth of a median from the middle third to the last third that passes: a share of it, plus a constant."""
+    """The growth of an average from the middle third to the last third that passes: a share of it, plus a constant."""
 
     share: float
     constant: float
+    average: Callable[[Iterable[float]], float] = statistics.median
 
 
-MEMORY_MIB = Tolerance(0.10, 8)
+# Memory rises and falls with the store's write buffer, so a median would depend on the phase.
+MEMORY_MIB = Tolerance(0.10, 8, statistics.fmean)
 DESCRIPTORS = Tolerance(0.10, 10)
 P99_MS = Tolerance(0.50, 2)
 
@@ -60,27 +67,41 @@ class Sample:
     descriptors: list[int]
     threads: list[int]
     disk_mib: list[int]
+    cpu_cores: float
+    median_ms: float
     p99_ms: float
     expired: int
-
-    @classmethod
-    def take(cls, server: Server, p99_ms: float) -> "Sample":
-        nodes = server.processes
-        return cls(
-            memory_mib=[usage.resident_bytes(node) >> 20 for node in nodes],
-            descriptors=[usage.descriptors(node) for node in nodes],
-            threads=[usage.threads(node) for node in nodes],
-            disk_mib=[usage.disk_bytes(node) >> 20 for node in nodes],
-            p99_ms=p99_ms,
-            expired=int(metric(server, EXPIRED)),
-        )
 
     def __str__(self) -> str:
         each = lambda values: " ".join(map(str, values))
         return (
-            f"RSS {each(self.memory_mib)} MiB; descriptors {each(self.descriptors)}; threads {each(self.threads)}; "
-            f"disk {each(self.disk_mib)} MiB; p99 {self.p99_ms:.1f} ms; expired {self.expired}"
+            f"memory {each(self.memory_mib)} MiB; descriptors {each(self.descriptors)}; threads {each(self.threads)}; "
+            f"disk {each(self.disk_mib)} MiB; CPU {self.cpu_cores:.2f} cores; "
+            f"median {self.median_ms:.1f} ms; p99 {self.p99_ms:.1f} ms; expired {self.expired}"
         )
+
+
+def measure(server: Server, chat: Callable[[], Result]) -> Sample:
+    """Runs `chat`. Memory is the mean of a reading each second."""
+    nodes, readings = server.processes, []
+    began, cpu_before_s = time.monotonic(), server.cpu_s()
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        chatting = pool.submit(chat)
+        while True:
+            readings.append([usage.anonymous_bytes(node) >> 20 for node in nodes])
+            if concurrent.futures.wait([chatting], timeout=1).done:
+                break
+    result = chatting.result()
+    return Sample(
+        memory_mib=[round(statistics.fmean(values)) for values in zip(*readings)],
+        descriptors=[usage.descriptors(node) for node in nodes],
+        threads=[usage.threads(node) for node in nodes],
+        disk_mib=[usage.disk_bytes(node) >> 20 for node in nodes],
+        cpu_cores=(server.cpu_s() - cpu_before_s) / (time.monotonic() - began),
+        median_ms=result.percentile_ms(50),
+        p99_ms=result.percentile_ms(99),
+        expired=int(metric(server, EXPIRED)),
+    )
 
 
 class FastClock:
@@ -112,13 +133,13 @@ class FastClock:
         new.replace(self.path)
 
 
-def check_growth(samples: list[Sample]) -> list[str]:
+def check_growth(samples: list[Sample], checks_memory: bool, checks_latency: bool) -> list[str]:
     """Prints the comparison of the last two thirds. Returns the names of the figures that have grown too much."""
     third, grown = len(samples) // 3, []
 
     def compare(name: str, tolerance: Tolerance, value: Callable[[Sample], float]) -> None:
-        middle = statistics.median(map(value, samples[-2 * third : -third]))
-        last = statistics.median(map(value, samples[-third:]))
+        middle = tolerance.average(map(value, samples[-2 * third : -third]))
+        last = tolerance.average(map(value, samples[-third:]))
         limit = middle * (1 + tolerance.share) + tolerance.constant
         rule = f"+{tolerance.share:.0%} +{tolerance.constant:g}"
         print(f"  {name:24}{middle:12.1f}{last:12.1f}{limit:10.1f} ({rule})")
@@ -126,22 +147,33 @@ def check_growth(samples: list[Sample]) -> list[str]:
             grown.append(name)
 
     def compare_node(node: int) -> None:
-        compare(f"RSS of node {node + 1}, MiB", MEMORY_MIB, lambda sample: sample.memory_mib[node])
+        if checks_memory:
+            compare(f"memory of node {node + 1}, MiB", MEMORY_MIB, lambda sample: sample.memory_mib[node])
         compare(f"descriptors of node {node + 1}", DESCRIPTORS, lambda sample: sample.descriptors[node])
 
-    print(f"{'medians':26}middle third  last third     limit")
+    print(f"{'averages':26}middle third  last third     limit")
     for node in range(len(samples[0].memory_mib)):
         compare_node(node)
-    compare("p99, ms", P99_MS, lambda sample: sample.p99_ms)
+    if checks_latency:
+        compare("p99, ms", P99_MS, lambda sample: sample.p99_ms)
+    else:
+        print("Latency was not checked: that needs an idle machine, and expiry throughout the last two thirds.")
+    if not checks_memory:
+        print(
+            f"Memory was not checked: that needs {3 * WARM_UP_MINUTES} minutes and {3 * WARM_UP_MESSAGES:,} messages."
+        )
     return grown
 
 
 def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
     """Returns the failures. A lost message or an error raises an exception."""
     clock = FastClock(lab.directory / "clock")
-    server = lab.start_althing(options.nodes, variables=SETTINGS | clock.variables())
-    register(server, CLIENTS + visits.ACCOUNTS)
     seconds, samples = options.minutes * options.interval, []
+    checks_memory = seconds / 3 >= max(WARM_UP_MINUTES * 60, WARM_UP_MESSAGES / options.rate)
+    checks_latency = seconds / 3 >= MAX_AGE_S and not options.busy_machine
+    variables = SETTINGS | clock.variables() | (SMALL_CACHE if checks_memory else {})
+    server = lab.start_althing(options.nodes, variables=variables)
+    register(server, CLIENTS + visits.ACCOUNTS)
     # In the process of the generator, the visits would add to the latency.
     with multiprocessing.Pool(1) as pool:
         crowd = Crowd(server, CLIENTS, options.management)
@@ -149,18 +181,22 @@ def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
         visited = pool.apply_async(visits.run_visits, (address, CLIENTS, seconds, DAY_S / 2))
         threading.Thread(target=clock.run, daemon=True).start()
         report(f"nodes: {options.nodes}; {CLIENTS} clients send {options.rate} messages a second")
-        for minute in range(1, options.minutes + 1):
+
+        def chat() -> Result:
             result = crowd.run_open(options.rate, options.interval, backlog_s=30)
             assert result.messages >= round(options.rate * options.interval), "the server does not keep the rate"
-            samples.append(Sample.take(server, result.percentile_ms(99)))
+            return result
+
+        for minute in range(1, options.minutes + 1):
+            samples.append(measure(server, chat))
             print(f"minute {minute:2}: {samples[-1]}", flush=True)
             if visited.ready():
                 visited.get()
+        failures = [f"{name} has grown" for name in check_growth(samples, checks_memory, checks_latency)]
         visits_done = visited.get(2 * TIMEOUT_S)
         print(f"All {crowd.messages} chat messages have arrived once, and those of {visits_done} visits too.")
     archived = sum(in_parallel(Session.count_archive, crowd.clients)) // 2
     print(f"{archived} chat messages are still archived; {samples[-1].expired} messages for absent users have expired.")
-    failures = [f"{name} has grown" for name in check_growth(samples)]
     if archived < options.rate * min(seconds, DAY_S / 2) - 1:
         failures.append("the archives lack recent messages")
     if seconds <= MAX_AGE_S:
@@ -177,6 +213,7 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=1000, help="chat messages a second")
     parser.add_argument("--interval", type=float, default=60, help="seconds in a minute; fewer to try the script")
     parser.add_argument("--management", action="store_true", help="chat with stream management (XEP-0198)")
+    parser.add_argument("--busy-machine", action="store_true", help="report latency without checking its growth")
     options = parser.parse_args()
     if options.minutes < 3 or min(options.nodes, options.rate, options.interval) <= 0:
         parser.error("it needs at least 3 minutes, and the other numbers must be positive")

@@ -43,6 +43,12 @@ def resident_bytes(process: Process) -> int:
     return int(pathlib.Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+def anonymous_bytes(process: Process) -> int:
+    """The RSS without mapped files, which the kernel evicts and reloads at any time."""
+    _, resident, mapped, *_ = map(int, pathlib.Path(f"/proc/{process.pid}/statm").read_text().split())
+    return (resident - mapped) * os.sysconf("SC_PAGE_SIZE")
+
+
 def proportional_bytes(pid: int) -> int:
     """The proportional set size (PSS) of a process and its descendants, in which shared memory counts once."""
     total, folder = 0, pathlib.Path(f"/proc/{pid}")

@@ -4,12 +4,16 @@ A visitor logs in, enters a room, talks with an occupant, leaves, passes through
 user and logs out. An error or a missing message ends the benchmark.
 """
 
+import collections
 import concurrent.futures
 import dataclasses
 import itertools
 import time
+from xml.etree.ElementTree import ParseError
 
 from harness.lab import Server
+from harness.wait import TIMEOUT_S
+from servers import report
 from sessions import Session
 
 ROOMS = 5
@@ -20,6 +24,9 @@ ACCOUNTS = ROOMS * (OCCUPANTS + VISITORS + ABSENT)
 VISITS_PER_SECOND = 2
 MESSAGES_FOR_ABSENT = 5
 OWN_PRESENCE = r"code=.110"
+# The login timeout follows the nodes' fast wall clock, so a login may time out after this many real seconds.
+LOGIN_TIMEOUT_S = 2
+LOGIN_RETRIES = 5
 
 
 @dataclasses.dataclass
@@ -39,14 +46,14 @@ class Room:
         self.visitors = itertools.cycle(range(first + OCCUPANTS, first + OCCUPANTS + VISITORS))
         self.absent = range(first + OCCUPANTS + VISITORS, first + OCCUPANTS + VISITORS + ABSENT)
         self.visits = 0
-        self.letters: list[Letter] = []
-        self.occupants = [Session(server, account) for account in range(first, first + OCCUPANTS)]
+        self.letters: collections.deque[Letter] = collections.deque()
+        self.occupants = [log_in(server, account) for account in range(first, first + OCCUPANTS)]
         create(self.occupants[0], self.jid)
         for occupant in self.occupants[1:]:
             enter(occupant, self.jid)
 
     def visit(self) -> None:
-        visitor = Session(self.server, next(self.visitors))
+        visitor = log_in(self.server, next(self.visitors))
         enter(visitor, self.jid)
         for speaker in (visitor, self.occupants[self.visits % OCCUPANTS]):
             body = f"<body>{speaker.user} in visit {self.visits}</body>"
@@ -72,14 +79,29 @@ class Room:
         while (now := time.monotonic()) < start + seconds:
             time.sleep(max(0, start + self.visits / VISITS_PER_SECOND - now))
             self.visit()
+            while self.letters and self.letters[0].sent < now - valid_s:
+                self.letters.popleft()
         for account in self.absent:
             oldest = time.monotonic() - valid_s
-            client = Session(self.server, account)
+            client = log_in(self.server, account)
             for letter in self.letters:
                 if letter.account == account and letter.sent > oldest:
                     client.ask("", letter.body)
             client.socket.close()
         return self.visits
+
+
+def log_in(server: Server, account: int) -> Session:
+    """Retries only a login that was slow enough to time out."""
+    for _ in range(LOGIN_RETRIES):
+        began = time.monotonic()
+        try:
+            return Session(server, account)
+        except (ConnectionError, ParseError) as error:
+            if not LOGIN_TIMEOUT_S <= (took_s := time.monotonic() - began) < TIMEOUT_S:
+                raise
+            report(f"retrying a login that failed after {took_s:.1f} s: {error}")
+    return Session(server, account)
 
 
 def enter(client: Session, room: str) -> None:

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 use crate::admin::{self, ClusterStatus, RouteReport};
-use crate::deadline::{eventually, step, within_time};
+use crate::deadline::{eventually, pause, step, within_time};
 use crate::endpoint::Endpoint;
 use crate::node::{POLL, START_TIMEOUT, TestNode};
 use crate::postgres::Database;
@@ -157,7 +157,12 @@ impl TestCluster {
             if began.elapsed() > limit {
                 bail!("{what}: not within {limit:?}; the nodes say {view:#?}");
             }
-            tokio::time::sleep(POLL).await;
+            // A short limit is itself under test, and needs precise polling.
+            if limit < step() {
+                tokio::time::sleep(POLL).await;
+            } else {
+                pause(began).await;
+            }
         }
     }
 
@@ -191,7 +196,7 @@ impl TestCluster {
                     return Ok(index);
                 }
             }
-            tokio::time::sleep(POLL).await;
+            pause(began).await;
         }
         bail!("no node knows a leader of the routes")
     }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::future::Future;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
@@ -36,6 +36,12 @@ pub async fn within_time<T>(
     tokio::time::timeout(limit, future).await.with_context(|| format!("{what}: not within {limit:?}"))?
 }
 
+/// Sleeps between two polls of a wait that started at `began`. The pause grows with the wait, because each poll costs a debug
+/// build milliseconds of CPU time.
+pub async fn pause(began: Instant) {
+    tokio::time::sleep((POLL + began.elapsed() / 20).min(POLL * 10)).await;
+}
+
 /// Polls `observe` until its value is the expected one, and returns that value.
 ///
 /// A response orders only the events of its own stream. Use this function for everything else: metrics, logs and the state
@@ -48,7 +54,7 @@ pub async fn eventually<T: Debug, F: Future<Output = Result<T>>>(
     observe: impl Fn() -> F,
     is_expected: impl Fn(&T) -> bool,
 ) -> Result<T> {
-    let mut last = None;
+    let (began, mut last) = (Instant::now(), None);
     let polling = Box::pin(async {
         loop {
             let value = observe().await?;
@@ -56,7 +62,7 @@ pub async fn eventually<T: Debug, F: Future<Output = Result<T>>>(
                 return Ok(value);
             }
             last = Some(value);
-            tokio::time::sleep(POLL).await;
+            pause(began).await;
         }
     });
     let result = within(what, polling).await;

@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 
 use crate::cluster::TestCluster;
-use crate::node::{POLL, START_TIMEOUT, TestNode};
+use crate::deadline::pause;
+use crate::node::{START_TIMEOUT, TestNode};
 use crate::setup::Membership;
 
 impl TestCluster {
@@ -70,7 +71,7 @@ impl TestNode {
                 return Ok(());
             }
             ensure!(began.elapsed() < START_TIMEOUT, "althing cluster init: {output}");
-            tokio::time::sleep(POLL).await;
+            pause(began).await;
         }
     }
 }

@@ -150,12 +150,13 @@ impl TestNode {
     /// # Errors
     /// The process ends, or does not serve in time. The error has the end of its log.
     pub async fn until_ready(&mut self) -> Result<()> {
+        let began = std::time::Instant::now();
         let ready = within_time(START_TIMEOUT, "serving", async {
             loop {
                 ensure!(self.is_alive(), "the node ended");
                 match self.http("/readyz").await {
                     Ok((200, _)) => return Ok(()),
-                    _ => tokio::time::sleep(POLL).await,
+                    _ => crate::deadline::pause(began).await,
                 }
             }
         });
@@ -405,9 +406,10 @@ impl TestNode {
     /// # Errors
     /// It takes too long. The error has the end of the log.
     pub async fn until_logged(&self, words: &[&str]) -> Result<()> {
+        let began = std::time::Instant::now();
         let logged = within_time(START_TIMEOUT, "a line of the log", async {
             while !self.log().lines().any(|line| words.iter().all(|word| line.contains(word))) {
-                tokio::time::sleep(POLL).await;
+                crate::deadline::pause(began).await;
             }
             Ok(())
         });

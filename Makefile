@@ -78,7 +78,7 @@ test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client te
 	@seed=$(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)); failed=; \
 	for target in $(ALL_TESTS); do \
 		printf '\n== make %s SEED=%s\n' $$target $$seed; \
-		$(MAKE) $$target SEED=$$seed || failed="$$failed $$target"; \
+		ALTHING_TEST_SIZE=full $(MAKE) $$target SEED=$$seed || failed="$$failed $$target"; \
 	done; \
 	[ -z "$$failed" ] || { echo "failed with SEED=$$seed:$$failed"; exit 1; }
 

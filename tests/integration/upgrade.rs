@@ -17,7 +17,7 @@ use althing_tests::archive::catch_up_at;
 use althing_tests::client::{Client, Security};
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
-use althing_tests::deadline::{number, step};
+use althing_tests::deadline::{number, sized, step};
 use althing_tests::login::newcomer;
 use althing_tests::rooms;
 use althing_tests::tls::Versions;
@@ -30,16 +30,18 @@ const NAME: &str = "a_cluster_is_upgraded_node_by_node_while_clients_talk";
 /// Number of chat rooms. They are spread over the nodes, so some of them move when a node stops.
 const ROOMS: usize = 6;
 
-/// Number of messages in each direction before both sides wait for each other.
-const ROUND: usize = 300;
+/// Number of messages in each direction before both sides wait for each other. It exceeds the window between two nodes.
+const LONG_ROUND: usize = 300;
 
-/// The same for new sessions and while a node is upgraded, and the pause between two rounds. Without a limit, two optimized nodes would write faster
-/// than a debug build can catch up.
-const SHORT_ROUND: usize = 20;
-const PAUSE: Duration = Duration::from_millis(200);
+/// The same for new sessions and while a node is upgraded.
+fn short_round() -> usize {
+    sized(5, 20)
+}
 
-/// Number of short conversations between an upgraded node and each other node.
-const NEW_SESSIONS: usize = 8;
+/// Waits between two rounds. Without a limit, two optimized nodes would write faster than a debug build can catch up.
+async fn pause() {
+    sleep(Duration::from_millis(sized(500, 200) as u64)).await;
+}
 
 fn nodes() -> usize {
     number("ALTHING_UPGRADE_NODES", 3)
@@ -204,22 +206,22 @@ async fn upgrade_in_use(cluster: &mut TestCluster, node: usize, stored: &mut Sto
     };
     let talking = async {
         while !is_upgraded.get() {
-            round(&mut alice, &mut bob, SHORT_ROUND).await.context("messages")?;
-            sleep(PAUSE).await;
+            round(&mut alice, &mut bob, short_round()).await.context("messages")?;
+            pause().await;
         }
         anyhow::Ok(())
     };
     let in_rooms = async {
         while !is_upgraded.get() {
             occupants.talk(&mut stored.sent).await.context("rooms")?;
-            sleep(PAUSE).await;
+            pause().await;
         }
         Ok(())
     };
     let publishing = async {
         while !is_upgraded.get() {
             feed.publish().await.context("personal eventing")?;
-            sleep(PAUSE).await;
+            pause().await;
         }
         Ok(())
     };
@@ -238,12 +240,14 @@ async fn upgrade_in_use(cluster: &mut TestCluster, node: usize, stored: &mut Sto
 /// Checks that new clients of an upgraded node and of another one work together, and find what was stored before.
 async fn check_pair(cluster: &TestCluster, [node, other]: [usize; 2], stored: &mut Stored) -> Result<()> {
     // The first messages to a new session may be routed before the sender's node knows it.
-    for _ in 0..NEW_SESSIONS {
+    for _ in 0..sized(2, 8) {
         let (mut alice, mut bob) = speakers(cluster, node, other).await?;
-        round(&mut alice, &mut bob, SHORT_ROUND).await?;
+        round(&mut alice, &mut bob, short_round()).await?;
     }
     let (mut alice, mut bob) = speakers(cluster, node, other).await?;
-    round(&mut alice, &mut bob, ROUND).await?;
+    // Nodes 0 and 1 are checked twice: with different releases, and with the same one.
+    let length = if node + other == 1 { LONG_ROUND } else { sized(20, LONG_ROUND) };
+    round(&mut alice, &mut bob, length).await?;
     let mut readers = [alice.finish().await?, bob.finish().await?];
     let mut occupants = Occupants::join(cluster, [node, other]).await.context("rooms")?;
     occupants.talk(&mut stored.sent).await.context("rooms")?;

@@ -426,3 +426,8 @@ on_every_backend!(
     the_secret_of_streams_is_made_once,
     a_closed_store_says_so,
 );
+
+/// The size of an expensive test: `full` with `ALTHING_TEST_SIZE=full`, which `make test-all` sets.
+pub(crate) fn sized(usual: u32, full: u32) -> u32 {
+    if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { full } else { usual }
+}

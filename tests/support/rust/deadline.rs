@@ -74,3 +74,9 @@ pub async fn eventually<T: Debug, F: Future<Output = Result<T>>>(
 pub fn number(variable: &str, usual: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
+
+/// The size of an expensive test: `full` with `ALTHING_TEST_SIZE=full`, which `make test-all` sets.
+#[must_use]
+pub fn sized(usual: usize, full: usize) -> usize {
+    if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { full } else { usual }
+}

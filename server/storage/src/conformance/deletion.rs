@@ -46,7 +46,8 @@ async fn ends_subscriptions(
                 .unwrap();
         }
     };
-    let contacts: Vec<BareJid> = (0..450).map(|number| jid(&format!("c{number}@example.com"))).collect();
+    let contacts: Vec<BareJid> =
+        (0..super::sized(210, 450)).map(|number| jid(&format!("c{number}@example.com"))).collect();
     // Concurrently, because each change waits for the disk.
     join_all(contacts.iter().map(async |contact| {
         storage.run(CreateAccount { user: contact.clone(), account: account(1) }).await.unwrap();

@@ -86,7 +86,7 @@ async fn copy(mut from: Box<dyn RowReader>, to: &Node) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(ProptestConfig::with_cases(crate::conformance::sized(2, 8)))]
     #[test]
     fn replicas_have_the_same_rows(
         commands in prop::collection::vec(any_command(), 1..200),

@@ -11,7 +11,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::{DeleteAccount, GetLastNumber};
 
 use super::LONG;
-use super::support::{Client, Node, cluster, message};
+use super::support::{Client, Node, cluster, message, sized};
 
 /// Number of messages from each sender.
 const COUNT: usize = 60;
@@ -133,22 +133,22 @@ async fn copies_of_unstored_messages_wait_for_a_device_up_to_a_limit() {
     assert_eq!(device.read.matches("<received ").count(), LIMIT);
 }
 
-/// The burst is larger than any queue of the receiver, and another device of the account reads nothing.
+/// The burst is larger than the receiver's mailbox and reorder queue together, and another device of the account reads nothing.
 #[actix_rt::test]
-async fn ten_thousand_messages_arrive_in_order_beside_a_device_that_reads_nothing() {
-    const MANY: usize = 10_000;
+async fn thousands_of_messages_arrive_in_order_beside_a_device_that_reads_nothing() {
+    let count = sized(2_500, 10_000);
     let (_log, nodes) = cluster(2).await;
     let mut desk = available(&nodes[0], "desk", 0).await;
     let stalled = nodes[1].bind_with("a", "stalled", 8_192).await;
     stalled.send("<presence id='p'/>").await;
     let bob = nodes[1].bind("b", "r").await;
     let send = async {
-        for number in 0..MANY {
+        for number in 0..count {
             bob.send(&message("a@localhost/desk", "chat", number)).await;
         }
     };
-    tokio::join!(send, desk.until("</message>", MANY));
-    assert!(desk.ids().iter().copied().eq(0..MANY), "{} messages", desk.ids().len());
+    tokio::join!(send, desk.until("</message>", count));
+    assert!(desk.ids().iter().copied().eq(0..count), "{} messages", desk.ids().len());
 }
 
 /// The other device has acknowledged later messages by then, and gets none of them again.

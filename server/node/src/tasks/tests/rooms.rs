@@ -15,7 +15,7 @@ use althing_proto::stanza::Stanza;
 use super::lease::{LONG, granted, renew_lease};
 use super::log::Log;
 use super::store::CommitFault;
-use super::support::{Client, Node, cluster, cluster_with, message};
+use super::support::{Client, Node, cluster, cluster_with, message, sized};
 
 /// The address of a room that this node runs.
 fn room_on(node: &Node) -> String {
@@ -67,14 +67,15 @@ fn kill_last(log: &Log, nodes: &mut Vec<Node>) {
 }
 
 #[actix_rt::test]
-async fn a_message_to_ten_thousand_occupants_is_one_task_a_node_and_joins_cost_the_same_each() {
-    const OCCUPANTS: usize = 10_000;
+async fn a_message_to_a_large_room_is_one_task_a_node_and_joins_cost_the_same_each() {
     const SHOWN: usize = 3;
+    let occupants = sized(1_000, 10_000);
     let (_log, nodes) = cluster(3).await;
     configure(&nodes, |rooms| rooms.broadcast_occupants = SHOWN);
+    configure(&nodes, |rooms| rooms.occupants = occupants);
     let room = room_on(&nodes[0]);
     let mut clients = vec![occupant(&nodes[0], "owner", &room).await];
-    for number in 1..OCCUPANTS {
+    for number in 1..occupants {
         clients.push(nodes[number % 3].bind(&format!("u{number}"), "r").await);
         ask_to_enter(&clients[number], &room).await;
     }

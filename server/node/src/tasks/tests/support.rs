@@ -341,3 +341,8 @@ impl Client {
 pub(crate) fn message(to: &str, kind: &str, number: usize) -> String {
     format!("<message to='{to}' type='{kind}' id='n{number}'><body>{number}</body></message>")
 }
+
+/// The size of an expensive test: `full` with `ALTHING_TEST_SIZE=full`, which `make test-all` sets.
+pub(crate) fn sized(usual: usize, full: usize) -> usize {
+    if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { full } else { usual }
+}

@@ -242,8 +242,10 @@ async fn a_client_that_never_reads_costs_little() {
     logged_in(&endpoint, &sleeper, Some("deaf"), Security::StartTls).await.unwrap();
 }
 
-/// Number of messages to a client that reads late.
+/// Maximum number of messages to a client that reads late. They must overflow the socket buffers of any system.
 const MESSAGES: usize = 2_000;
+/// Number of messages that are still sent after the sender was blocked: more than the server buffers.
+const AFTER_BLOCK: usize = 200;
 
 /// A client begins to read late. Its sender is slowed down, and nothing is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -269,22 +271,24 @@ async fn a_client_that_reads_late_is_waited_for_beside_one_that_reads() {
     let mut fast = connect(&endpoint, &late, "fast").await.unwrap();
     fast.come_online().await.unwrap();
     let account = jid.split('/').next().unwrap().to_owned();
-    let beside = tokio::spawn(async move {
-        for _ in 0..MESSAGES {
-            fast.recv_until(|element| element.name() == "message").await.unwrap();
-        }
-    });
-    reads_late(&endpoint, account, slow).await;
-    beside.await.unwrap();
+    // A bound client reads ahead, so it can be checked afterwards.
+    for _ in 0..reads_late(&endpoint, account, slow).await {
+        fast.recv_until(|element| element.name() == "message").await.unwrap();
+    }
 }
 
 /// Sends messages to `jid` as fast as possible. The client `reading` begins to read after the sender was blocked.
-async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Client) {
+/// Returns the number of messages.
+async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Client) -> usize {
     let mut sender = newcomer(endpoint, "fast").await.unwrap();
 
     let (sent, mut progress) = watch::channel(0);
+    let (set_limit, limit) = watch::channel(MESSAGES);
     let sending = tokio::spawn(async move {
         for number in 0..MESSAGES {
+            if number >= *limit.borrow() {
+                break;
+            }
             sender.send(&large_message(&jid, number)).await.unwrap();
             sent.send_replace(number + 1);
         }
@@ -295,8 +299,11 @@ async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Client) {
     {
     }
     assert!(*progress.borrow() < MESSAGES, "the sender was never held up: send more");
+    // The lock keeps the sender from passing the new limit meanwhile.
+    set_limit.send_modify(|limit| *limit = MESSAGES.min(*progress.borrow() + AFTER_BLOCK));
+    let count = *set_limit.borrow();
 
-    for number in 0..MESSAGES {
+    for number in 0..count {
         loop {
             if let Event::Element(element) = reading.event().await.unwrap()
                 && element.name() == "message"
@@ -307,4 +314,5 @@ async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Client) {
         }
     }
     sending.await.unwrap().ping().await.unwrap();
+    count
 }

@@ -62,7 +62,8 @@ pub fn piece(from: u64, length: usize) -> Vec<u8> {
 pub async fn slot(client: &mut Client, size: u64) -> Slot {
     let service = format!("upload.{}", client.domain());
     let request = format!("<request xmlns='{UPLOAD}' filename='film.mp4' size='{size}'/>");
-    for _ in 0..100 {
+    let began = std::time::Instant::now();
+    while began.elapsed() < crate::deadline::step() {
         let answer = client.iq("get", Some(&service), &request).await.unwrap();
         match Slot::read(&answer) {
             Some(slot) => return slot,

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import socket
 import socketserver
 import ssl
@@ -26,7 +27,9 @@ class Files:
         self.folder = folder
 
     def openssl(self, words):
-        return subprocess.run(["openssl", *words.split()], cwd=self.folder, check=True, capture_output=True).stdout
+        # Loading the system's CA certificates would take most of each call.
+        command, variables = ["openssl", *words.split()], os.environ | {"SSL_CERT_FILE": os.devnull}
+        return subprocess.run(command, cwd=self.folder, env=variables, check=True, capture_output=True).stdout
 
     def make(self, name, subject=HOST, issuer=None, extensions="", curve="P-256", days=9):
         """Without extensions, OpenSSL before 3.2 signs in version 1."""

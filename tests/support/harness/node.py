@@ -125,13 +125,17 @@ class Node(Endpoint):
         matching = lambda: [line for line in self.log.splitlines() if all(part in line for part in parts)]
         return until(matching, f"a log line with {parts}")
 
-    def members(self) -> list[Table]:
-        """The cluster members as this node sees them. Unlike `althing cluster status`, this starts no process."""
+    def _ask(self, request: str, **fields: str) -> Table:
+        """Sends a request to the admin socket, which is much cheaper than starting a command."""
         with socket.socket(socket.AF_UNIX) as admin, admin.makefile() as responses:
             admin.settimeout(TIMEOUT_S)
-            admin.connect(f"{self.settings['node']['data_dir']}/admin.sock")
-            admin.sendall(b'{"request": "cluster_status.1"}\n')
-            return json.loads(responses.readline())["members"]
+            admin.connect(str(self.directory / self.settings["node"]["data_dir"] / "admin.sock"))
+            admin.sendall(json.dumps({"request": request, **fields}).encode() + b"\n")
+            return json.loads(responses.readline())
+
+    def members(self) -> list[Table]:
+        """The cluster members as this node sees them."""
+        return self._ask("cluster_status.1")["members"]
 
     def command(self, *words: object) -> list[str]:
         """The command line of `althing` with the configuration of this node."""
@@ -156,7 +160,14 @@ class Node(Endpoint):
     def add_user(self, account: Account | str = "user") -> Account:
         """Adds this account, or a unique one with this prefix."""
         account = Account.unique(account) if isinstance(account, str) else account
-        self.run("user", "add", account.jid, "--password-stdin", stdin=account.password)
+        try:
+            response = self._ask("user_add.1", jid=account.jid, password=account.password)
+            assert response.get("changed"), f"{account.jid} was not added: {response}"
+        except TimeoutError:
+            raise
+        except OSError:
+            # The command also works while the node is not running.
+            self.run("user", "add", account.jid, "--password-stdin", stdin=account.password)
         return account
 
     def start(self) -> None:

@@ -22,9 +22,10 @@ export no_proxy := localhost,127.0.0.0/8,$(or $(no_proxy),$(NO_PROXY))
 # nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.
 NEXTEST ?= $(shell command -v cargo-nextest)
 RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
-# The Python tests mostly wait, so they run while the Rust tests are compiled.
+# The Python tests mostly wait, so they run while the Rust tests are compiled. Only doctests have `.rs` in their names;
+# `--doc` would also search the large crates that have `doctest = false`.
 OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 --durations 10 --junit-xml target/test-logs/python.xml' \
-	$(if $(NEXTEST),--beside examples='$(CARGO) test --workspace --doc')
+	$(if $(NEXTEST),--beside examples='nice $(CARGO) test -q --workspace -- .rs')
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/modules/src -name '*.rs')

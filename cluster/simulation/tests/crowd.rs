@@ -13,7 +13,9 @@ use crate::{clients, operator};
 
 const SIZES: [usize; 4] = [3, 9, 25, 50];
 /// Long enough for the leaders to separate.
-const SETTLING_TIME: Duration = Duration::from_secs(70);
+const SEPARATION_TIME: Duration = Duration::from_secs(70);
+/// Long enough for all nodes to connect to new members.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// Includes one keepalive of each connection.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 const BINDS: usize = 300;
@@ -72,12 +74,15 @@ async fn bind_on_all_nodes(site: &Site) {
 }
 
 pub(crate) async fn count_work(site: &Site) -> Totals {
-    heals::check(site, async {}).await;
+    heals::check(site, sleep(SETTLING_TIME)).await;
+    sleep(SEPARATION_TIME).await;
+    let mut checks = Vec::new();
     for size in SIZES {
         for host in site.hosts[..size].iter().filter(|host| host.plan.get() == Plan::Off) {
             operator::join(host);
         }
         heals::check(site, sleep(SETTLING_TIME)).await;
+        sleep(SETTLING_TIME).await;
         let idle = measure(site, sleep(IDLE_TIME)).await;
         let busy = measure(site, bind_on_all_nodes(site)).await;
         let (idle_rate, leader_rate) = (idle.packets / idle.seconds, idle.leader_packets / idle.seconds);
@@ -92,12 +97,21 @@ pub(crate) async fn count_work(site: &Site) -> Totals {
         );
         // Each node sends every peer two heartbeats a second and some keepalives. Raft and leases add a constant rate per node.
         let nodes = size as f64;
-        assert!(idle_rate < 2.2 * nodes * (nodes - 1.0) + 25.0 * nodes, "too many idle packets");
-        assert!(leader_flushes > 0.5 && learner_flushes < 0.02, "only voters flush each entry");
-        assert!(
-            site.servers().all(|server| server.cluster.groups().iter().any(|group| !group.is_leader)),
-            "one node leads both groups"
-        );
+        let are_apart =
+            site.servers().all(|server| server.cluster.groups().iter().any(|group| !group.is_leader));
+        checks.extend([
+            (
+                idle_rate < 2.2 * nodes * (nodes - 1.0) + 25.0 * nodes,
+                size,
+                "idle connections share heartbeats",
+            ),
+            (leader_flushes > 0.5 && learner_flushes < 0.02, size, "only voters flush each entry"),
+            (are_apart, size, "the groups have different leaders"),
+        ]);
+    }
+    // Print the counts of all sizes before failing.
+    for (holds, size, expectation) in checks {
+        assert!(holds, "expected with {size} nodes: {expectation}");
     }
     Totals::of(0, site.hosts.len() - SIZES[0])
 }

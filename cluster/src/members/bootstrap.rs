@@ -27,6 +27,8 @@ use crate::wire;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// First and maximum delay between two rounds.
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Limits the delays after unreachable nodes in one pass over the known nodes, so that a pass takes no longer in a large cluster.
+const MAX_PAUSES_PER_PASS: usize = 8;
 /// Minimum interval between log messages about the reason for waiting, if the reason has changed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval, if the reason has not changed.
@@ -277,7 +279,8 @@ impl Bootstrap {
         waiting: &mut Waiting,
     ) -> Result<ClusterId, BootstrapError> {
         let seeds = self.seeds();
-        let mut turn = 0;
+        let turns_per_pause = seeds.len().div_ceil(MAX_PAUSES_PER_PASS).max(1);
+        let mut turn: usize = 0;
         let mut hint: Option<Seed> = None;
         loop {
             // A leader without a majority may have been deposed and removed, and learns that only by asking.
@@ -317,7 +320,7 @@ impl Bootstrap {
                     let repeated = address.name == seed.name;
                     let why = format!("{address} leads the group of {}", group.name().label());
                     hint = Some(Seed { name: address.name, address: address.address });
-                    if !repeated && turn % 4 != 0 {
+                    if !repeated && !turn.is_multiple_of(4) {
                         continue;
                     }
                     why
@@ -325,6 +328,7 @@ impl Bootstrap {
                 Ok(Answer::Elsewhere(_)) => "this node is about to lead".to_owned(),
                 Ok(Answer::Later(why)) => why,
                 Ok(Answer::Iam(_)) => "its response does not match the request".to_owned(),
+                Err(_) if !turn.is_multiple_of(turns_per_pause) => continue,
                 Err(why) => why,
             };
             waiting.pause(&format!("{}: {why}", seed.name)).await;

@@ -382,11 +382,13 @@ impl Scene {
     /// Causes faults until the time is over. A database fails over after half of it.
     async fn disturb(&mut self, time: Duration) -> Result<()> {
         let began = Instant::now();
-        let is_enough = |faults, crowd: &Crowd| {
-            faults >= LEAST_FAULTS && crowd.progress().acknowledged >= LEAST_ACKNOWLEDGED
+        let is_enough = |scene: &Self| {
+            scene.faults.len() >= LEAST_FAULTS
+                && scene.crowd.progress().acknowledged >= LEAST_ACKNOWLEDGED
+                && scene.hits.is_enough()
         };
         while began.elapsed() < time
-            || (!is_enough(self.faults.len(), &self.crowd) && began.elapsed() < 2 * time)
+            || (!is_enough(self) && began.elapsed() < 4 * time)
             || self.database_faults.is_some_and(|faults| !faults.is_enough())
         {
             let fault = match self.database_faults {

@@ -24,7 +24,7 @@ def relayed(cluster, transport="tls", *then):
     client = Client(cluster.nodes[1], transport).open(plain(account, resume(stream_id)), *then)
     assert "resumed" in names(client.success())
     assert "conflict" in names(first.stream_error())
-    assert cluster.nodes[1].metric("althing_relayed_connections") == 1
+    cluster.nodes[1].until_metric("althing_relayed_connections", lambda count: count == 1)
     client.jid = first.jid
     return client, account, stream_id
 

@@ -159,7 +159,10 @@ async fn uploaded_files_come_back_with_a_backup() {
     assert!(text.contains("not in the backup: 4 uploaded files (--no-files)"), "{text}");
     std::fs::copy(path("one"), path("small")).unwrap();
     let text = succeeds(&old, "backup", &[&path("one"), "--replace"]).await;
-    assert!(text.contains("rows, 3 uploaded files") && text.contains("1 uploaded file (lost"), "{text}");
+    assert!(
+        text.contains("rows, 3 uploaded files") && text.contains("1 uploaded file (already lost"),
+        "{text}"
+    );
 
     let dated =
         || std::fs::read_dir(path("folder")).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();

@@ -527,7 +527,7 @@ mod tests {
                 .rows(later)
                 .unwrap_err()
                 .to_string()
-                .contains("a kind (0xf0) that this release does not know")
+                .contains("a type (0xf0) that this release does not know")
         );
     }
 }

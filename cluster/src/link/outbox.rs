@@ -107,12 +107,6 @@ impl<W> Outbox<W> {
         too_old.into_iter().filter_map(|number| self.remove(number)).collect()
     }
 
-    /// Whether frames are ready to be written, and no caller waits for a reply to any of them.
-    pub(crate) fn has_only_tasks_to_write(&self) -> bool {
-        let mut unwritten = self.entries.range(self.sent + 1..).peekable();
-        unwritten.peek().is_some() && unwritten.all(|(_, entry)| entry.waiter.is_none())
-    }
-
     /// Removes the tasks up to `number`, which have been executed. Requests stay until their replies arrive.
     pub(crate) fn acknowledged(&mut self, number: u64) {
         let up_to = self.entries.range(..=number);
@@ -238,16 +232,6 @@ mod tests {
         assert!(outbox.write(1, crate::link::io::BATCH, reader.buffer()).is_empty());
         assert!(reader.buffer().len() <= 20 * TASKS, "{} bytes", reader.buffer().len());
         assert_eq!(std::iter::from_fn(|| reader.next_frame().unwrap()).count(), TASKS);
-    }
-
-    #[test]
-    fn an_unwritten_request_does_not_wait_for_more_tasks() {
-        let mut outbox = outbox(&[("a", None), ("b", Some(1))]);
-        assert!(!outbox.has_only_tasks_to_write());
-        written(&mut outbox, 1000);
-        assert!(!outbox.has_only_tasks_to_write());
-        outbox.push(entry("c", None)).unwrap();
-        assert!(outbox.has_only_tasks_to_write());
     }
 
     #[test]

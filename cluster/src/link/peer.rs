@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::backoff::Backoff;
 use crate::executor::TaskRefusal;
@@ -25,9 +25,6 @@ use crate::link::outbox::{Entry, Outbox, OutboxLimits};
 use crate::link::tls::Stream;
 use crate::link::{Context, Peer, wake};
 use crate::node_id::Incarnation;
-
-/// Tasks that follow a write within this time wait for the rest of it, so that a burst shares a packet and an acknowledgement.
-const COALESCING_WINDOW: Duration = Duration::from_millis(1);
 
 /// The receiver of the reply to a request.
 #[derive(Debug)]
@@ -409,12 +406,8 @@ impl Line {
     where
         W: AsyncWrite + Unpin,
     {
-        let mut coalesce_until = Instant::now();
         let mut out = BytesMut::new();
         loop {
-            if Instant::now() < coalesce_until && self.state.lock().outbox.has_only_tasks_to_write() {
-                sleep_until(coalesce_until).await;
-            }
             out.clear();
             let (too_old, lowest, is_busy) = {
                 let mut state = self.state.lock();
@@ -433,9 +426,6 @@ impl Line {
             if !liveness.begin_write(!out.is_empty(), is_busy) {
                 wake(&self.wake, liveness.next_check()).await;
                 continue;
-            }
-            if self.lane == Lane::Tasks && out.len() < BATCH {
-                coalesce_until = Instant::now() + COALESCING_WINDOW;
             }
             context.traffic.count_write(self.lane, count_frames(&out));
             // Each write ends with a heartbeat, which lets the peer drop its cached replies without an additional packet.

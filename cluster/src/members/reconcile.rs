@@ -160,10 +160,10 @@ mod tests {
 
     #[test]
     fn voters_change_only_between_two_majorities() {
-        assert_eq!(store("UUBu", ["0123", "012", "03"], true), Step::Wait("a-1, a-2 to answer".to_owned()));
+        assert_eq!(store("UUBu", ["0123", "012", "03"], true), Step::Wait("a-1, a-2 to respond".to_owned()));
         assert_eq!(
             store("UUUUU", ["01234", "01234", "034"], true),
-            Step::Wait("a-1, a-2 to answer".to_owned())
+            Step::Wait("a-1, a-2 to respond".to_owned())
         );
     }
 

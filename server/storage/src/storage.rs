@@ -246,7 +246,11 @@ impl Storage {
     }
 
     /// As [`store_receipt`](Self::store_receipt), in the node's [next commit](Self::run_unhurried).
-    pub fn store_receipt_unhurried(&self, message: StoreMessage, options: StoreOptions) -> StoreMessageFuture {
+    pub fn store_receipt_unhurried(
+        &self,
+        message: StoreMessage,
+        options: StoreOptions,
+    ) -> StoreMessageFuture {
         if !self.counts_as_receipt(&message) {
             return self.store_stream_message(message, options);
         }

@@ -269,7 +269,9 @@ impl Replicated {
         let mut attempts = Attempts::until(deadline);
         loop {
             let written = match in_order {
-                true if is_unhurried => self.log.write_in_order_unhurried(bytes.clone(), deadline - ANSWERING),
+                true if is_unhurried => {
+                    self.log.write_in_order_unhurried(bytes.clone(), deadline - ANSWERING)
+                }
                 true => self.log.write_in_order(bytes.clone(), deadline - ANSWERING),
                 false if is_unhurried => self.log.write_unhurried(bytes.clone()),
                 false => self.log.write(bytes.clone()),

@@ -134,8 +134,8 @@ def test_a_gateway_does_not_wait_for_the_recipient_of_a_burst(nodes, gateway, tr
 
 def test_a_stream_is_resumed_during_a_burst(nodes, gateway):
     phone = Phone(nodes[0])
-    texts = room_texts(phone.jid, 61, 50_000)
-    gateway.send(*texts[:60])
+    texts = room_texts(phone.jid, 101, 50_000)
+    gateway.send(*texts[:100])
     flush(gateway)
     # This round trip shows that the session has queued the burst.
     phone.send(xmpp.iq("get", xmpp.PING, GATEWAY))
@@ -143,8 +143,8 @@ def test_a_stream_is_resumed_during_a_burst(nodes, gateway):
     phone.stream = Client(nodes[-1]).open().authenticate(phone.account)
     phone.stream.send(xmpp.resume(phone.stream_id))
     phone.stream.next("resumed")
-    gateway.send(texts[60])
-    assert numbers(phone.read(61)) == list(range(61))
+    gateway.send(texts[100])
+    assert numbers(phone.read(101)) == list(range(101))
 
 
 def test_a_session_that_is_too_large_to_move_ends_visibly(cluster):
@@ -154,7 +154,9 @@ def test_a_session_that_is_too_large_to_move_ends_visibly(cluster):
         flush(gateway)
         phone.send(f"<presence to='room@{GATEWAY}/me'/>")
         gateway.next("presence")
-        stream = Client(cluster.nodes[1]).open().authenticate(phone.account)
+        # BOSH is not relayed, so the session has to move.
+        stream = BoshClient([cluster.nodes[1]]).open()
+        stream.authenticate(phone.account)
         stream.send(xmpp.resume(phone.stream_id))
         assert stream.next("failed").get("h") == "1"
         assert gateway.next("presence", skip=("message",)).get("type") == "unavailable"

@@ -88,7 +88,7 @@ async fn the_data_of_a_single_server_is_never_mixed_with_other_data() {
     assert_eq!(cluster.node_mut(1).ended().await.unwrap(), Some(1));
     cluster
         .node(1)
-        .until_logged(&["but node-0 belongs to cluster", "cluster.enabled = false"])
+        .until_logged(&["but node-0 already belongs to cluster", "cluster.enabled = false"])
         .await
         .unwrap();
     cluster.node_mut(1).set_membership(None).unwrap();

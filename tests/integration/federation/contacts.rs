@@ -372,9 +372,15 @@ async fn slow_a_dead_node_withdraws_its_sessions_but_not_those_that_have_moved()
         join(&mut client, resource).await;
         until_fence(&mut bob, &mut client).await;
         let stream = Resumable::enable(&mut client, &account_of("alice")).await.unwrap();
-        moved.push(stream.resume(&north.endpoint(1 + moved.len()), 0).await.unwrap());
+        moved.push((stream, client));
     }
-    let (mut tablet, mut phone) = (moved.pop().unwrap(), moved.pop().unwrap());
+    // Sessions that a drain has disconnected move to the node where their client resumes.
+    assert!(north.node_mut(0).terminate().await.unwrap());
+    let mut phone = moved[0].0.resume(&north.endpoint(1), 0).await.unwrap();
+    let mut tablet = moved[1].0.resume(&north.endpoint(2), 0).await.unwrap();
+    north.start_all().await.unwrap();
+    let mut alice = log_in(&north, 0, "alice", "laptop").await;
+    until_fence(&mut alice, &mut bob).await;
     until_fence(&mut phone, &mut bob).await;
 
     north.node_mut(0).kill().unwrap();

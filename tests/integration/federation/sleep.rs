@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use althing_proto::ns;
+use althing_tests::admin;
 use althing_tests::client::Client;
 use althing_tests::component;
 use althing_tests::federation::{NORTH, Network, Server, account_of, chat};
@@ -168,7 +169,7 @@ async fn a_phone_is_woken_after_a_crash_of_a_single_node() {
     expect_wake(&mut component::attach(&north.endpoint(0), SERVICE).await.unwrap(), "ann").await;
 }
 
-/// The session moves twice while it sleeps: with the stop of its node, and to its client.
+/// The session moves while it sleeps, because its node stops. Later its new node crashes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sleeper_gets_the_state_of_a_room_and_its_events() {
     let (_network, mut north, mut service) = start(3, SMALL_OUTBOX).await;
@@ -216,8 +217,14 @@ async fn a_sleeper_gets_the_state_of_a_room_and_its_events() {
         .await
         .unwrap();
     assert!(accept(&mut service).await.text.is_some());
+    drop(service);
     north.start_all().await.unwrap();
-    north.node_mut(1).kill().unwrap();
+    // Either of the other nodes may have the session, so only the first one is sure to survive.
+    let mut service = component::attach(&north.endpoint(0), SERVICE).await.unwrap();
+    let name =
+        admin::route(&north.node(1).setup().data(), &to).await.unwrap().sessions.remove(0).node.unwrap();
+    let owner = (1..3).find(|index| north.node(*index).setup().name == name).unwrap();
+    north.node_mut(owner).kill().unwrap();
     // The room learns of the end, and the alert may be repeated.
     loop {
         match Notification::of(&service.element().await.unwrap()) {

@@ -94,9 +94,12 @@ impl Scene {
         let refused = self.history.refused(began..healed, before);
         ensure!(refused.is_empty(), "{} messages came back between them: {refused:?}", refused.len());
         self.history.check()?;
+        let away = self.history.generations();
         for talker in &self.talkers {
             talker.move_to(talker.home());
         }
+        // The old streams keep talking meanwhile, so hearing everyone does not show that the clients are home.
+        self.until_rebound("all clients at home", &away).await?;
         self.until_all_heard().await?;
         eprintln!("  healed: {:?}", self.history.summary());
         Ok(())
@@ -128,17 +131,26 @@ impl Scene {
         });
         let given_away = closed + given_away.await?;
         let moved = before.iter().filter(|(jid, _)| self.is_of(jid, node));
-        within_time(HEAL_TIMEOUT, "its clients online elsewhere", async {
-            for (jid, generation) in moved {
+        self.until_rebound("its clients online elsewhere", moved).await?;
+        eprintln!("  closed after {closed:?}, given away after {given_away:?}");
+        self.heal(began, &before).await
+    }
+
+    /// Waits until each of these JIDs has a later bind than the given one.
+    async fn until_rebound(
+        &self,
+        what: &str,
+        generations: impl IntoIterator<Item = (&String, &usize)>,
+    ) -> Result<()> {
+        within_time(HEAL_TIMEOUT, what, async {
+            for (jid, generation) in generations {
                 while self.history.generations().get(jid) <= Some(generation) {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
             Ok(())
         })
-        .await?;
-        eprintln!("  closed after {closed:?}, given away after {given_away:?}");
-        self.heal(began, &before).await
+        .await
     }
 
     /// Whether the home of the talker with this JID is `node`.

@@ -25,6 +25,9 @@ const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of sessions in one request to the store, and the delay after it.
 const BATCH_SESSIONS: usize = 50;
 const BATCH_DELAY: Duration = Duration::from_millis(250);
+/// The time for a revocation in progress to end its sessions itself. It names the reason, and an owner who deletes the account gets
+/// the response first (XEP-0077 §3.2).
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Whether the credential of `connection` was revoked since its authentication. A new session checks this too, but by then it has
 /// already replaced another one.
@@ -83,7 +86,10 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
             if !access.is_some_and(|access| may_continue(&session, &access)) {
                 info!(jid = %session.jid, "ending a session whose access was revoked");
                 let reason = EndReason::Error(StreamCondition::NotAuthorized.into());
-                tokio::spawn(async move { session.end(reason).await });
+                tokio::spawn(async move {
+                    sleep(GRACE_PERIOD).await;
+                    session.end(reason).await;
+                });
             }
         }
         sleep(BATCH_DELAY).await;

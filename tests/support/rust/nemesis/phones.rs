@@ -52,7 +52,7 @@ struct Shared {
 /// The phones, their service, and those who write to them.
 pub struct Phones {
     shared: Arc<Shared>,
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 fn service_domain() -> String {
@@ -60,7 +60,7 @@ fn service_domain() -> String {
 }
 
 impl Phones {
-    /// Prepares a phone for each of `accounts`, and begins to write to them. Rooms get the numbers from `first_room` on.
+    /// Prepares a phone for each of `accounts`. Rooms get the numbers from `first_room` on.
     ///
     /// # Errors
     /// The first node refuses a step, or does not answer in time.
@@ -102,16 +102,20 @@ impl Phones {
                 }
             });
         }
-        for phone in 0..accounts.len() {
-            let shared = Arc::clone(&shared);
-            tasks.spawn(async move {
+        Ok(Phones { shared, tasks })
+    }
+
+    /// Begins to write to each phone.
+    pub fn start_writing(&mut self) {
+        for phone in 0..self.shared.phones.len() {
+            let shared = Arc::clone(&self.shared);
+            self.tasks.spawn(async move {
                 for attempt in (phone..).take_while(|_| !shared.is_over.load(SeqCst)) {
                     let _lost = shared.write(phone, attempt).await;
                     sleep(PAUSE).await;
                 }
             });
         }
-        Ok(Phones { shared, _tasks: tasks })
     }
 
     /// Ends the texts and the refusals.

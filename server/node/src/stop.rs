@@ -148,14 +148,11 @@ pub(super) async fn wait_for_other_transfers(context: &NodeContext) {
 /// Transfers or ends these sessions. Returns the number of those that were transferred.
 async fn hand_over(context: &Arc<NodeContext>, sessions: &[Arc<SessionHandle>]) -> usize {
     let giver = Handoff::new(context, HANDOFF_START_TIMEOUT);
-    let leave = async |session: &Arc<SessionHandle>| {
-        let given = giver.give(session).await;
-        if !given {
-            session.end(EndReason::Error(StreamCondition::SystemShutdown.into())).await;
-        }
-        usize::from(given)
-    };
-    join_all(sessions.iter().map(leave)).await.into_iter().sum()
+    join_all(sessions.iter().map(|session| giver.give_or_end(session)))
+        .await
+        .into_iter()
+        .map(usize::from)
+        .sum()
 }
 
 /// Returns when the cluster has lost its majority, for example because all nodes stop. Never returns for a single server.

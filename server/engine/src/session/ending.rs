@@ -112,14 +112,15 @@ async fn end(
 /// when a later bind took the address.
 #[must_use]
 pub fn overtaken(node: &NodeContext, session: &SessionHandle) -> Option<EndReason> {
+    let shutdown = || EndReason::Error(StreamCondition::SystemShutdown.into());
+    without_route(node, session).or_else(|| node.stopping.borrow().then(shutdown))
+}
+
+/// As [`overtaken`], for a session that can move on if the node stops.
+pub(super) fn without_route(node: &NodeContext, session: &SessionHandle) -> Option<EndReason> {
     if node.lease.state() == LeaseState::Lost {
         return Some(EndReason::LeaseLost);
     }
     let owner = node.routes.locate(&session.jid).is_some_and(|route| route.index == session.index);
-    let condition = match (owner, *node.stopping.borrow()) {
-        (true, false) => return None,
-        (false, _) => StreamCondition::Conflict,
-        (true, true) => StreamCondition::SystemShutdown,
-    };
-    Some(EndReason::Error(condition.into()))
+    (!owner).then(|| EndReason::Error(StreamCondition::Conflict.into()))
 }

@@ -73,6 +73,15 @@ impl Handoff {
         Handoff { node: Arc::clone(node), targets, turns, next: AtomicUsize::new(0), until, stored }
     }
 
+    /// As [`give`](Self::give), but ends a session that cannot be transferred.
+    pub async fn give_or_end(&self, session: &Arc<SessionHandle>) -> bool {
+        let given = self.give(session).await;
+        if !given {
+            session.end(EndReason::Error(StreamCondition::SystemShutdown.into())).await;
+        }
+        given
+    }
+
     /// Transfers a session. Returns `false` if it has to end here: its stream cannot be resumed, or there is no time left.
     pub async fn give(&self, session: &Arc<SessionHandle>) -> bool {
         // Sessions that have to end here neither take a permit nor wait for one.
@@ -169,7 +178,9 @@ async fn place(
             // The other node is stopping too, or cannot accept the session.
             Answer::Refused => {}
         }
-        let Some(next) = targets.next() else { break false };
+        // A move to a node that has gone down in the meantime would fail.
+        let is_up = |(peer, start): &Target| node.routes.node_state(*peer) == Some(NodeState::Up(*start));
+        let Some(next) = targets.find(is_up) else { break false };
         match node.routes.move_to(jid, handed.index, next).await {
             Ok(index) => (handed.index, asked) = (index, next),
             Err(_) => break false,
@@ -296,13 +307,24 @@ async fn wait(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession)
     debug!(%jid, member = node.links.name(handed.from), "session taken");
     let session = Session::resume(node, jid, handed, &outbox, None);
     outbox.detach(Bytes::new());
-    node.sessions.insert(Arc::clone(&session));
-    if let Some(reason) = ending::overtaken(node, &session) {
-        return session.end(reason).await;
-    }
-    let _ = session.advance(Work::default()).await;
+    register(node, &session).await;
     if !session.detach().await {
         debug!(jid = %session.jid, "a session that was taken has ended");
+    }
+}
+
+/// Registers a session that has moved here, and waits until it has loaded its data or ended. A later bind, or the stop of this node,
+/// may have looked for it too early. In the second case it moves on, which is common when several nodes drain together.
+pub(super) async fn register(node: &Arc<NodeContext>, session: &Arc<SessionHandle>) {
+    node.sessions.insert(Arc::clone(session));
+    if let Some(reason) = ending::without_route(node, session) {
+        return session.end(reason).await;
+    }
+    let is_late = *node.stopping.borrow();
+    let _ = session.advance(Work::default()).await;
+    if is_late {
+        let (handoff, session) = (Handoff::new(node, ACCEPT_TIMEOUT), Arc::clone(session));
+        actix_rt::spawn(async move { handoff.give_or_end(&session).await });
     }
 }
 

@@ -24,13 +24,13 @@ use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
 use crate::session::actor::Session;
 use crate::session::bind::is_futile;
-use crate::session::handle::{ClientConnection, SessionHandle, Work};
+use crate::session::handle::{ClientConnection, SessionHandle};
 use crate::session::outbox::Outbox;
 use crate::session::stream_management::handover::{
     Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of,
 };
 use crate::session::stream_management::stream_records;
-use crate::session::{ending, handoff, recheck};
+use crate::session::{handoff, recheck};
 
 /// How long to wait until this node's route table shows that the session has moved.
 const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -143,14 +143,7 @@ pub async fn resume(
     let handled = handed.handled;
     debug!(%jid, member = node.links.name(handed.from), "stream resumed");
     let session = Session::resume(node, jid, handed, outbox, connection);
-    node.sessions.insert(Arc::clone(&session));
-    // A later bind, or the stop of the node, may have looked for this session before it was registered.
-    if let Some(reason) = ending::overtaken(node, &session) {
-        session.end(reason).await;
-        return Ok((session, handled));
-    }
-    // When this returns, the session has loaded its data, or has ended itself with a stream error.
-    let _ = session.advance(Work::default()).await;
+    handoff::register(node, &session).await;
     Ok((session, handled))
 }
 

@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use althing_cluster::link::hello::VERSION_MAX;
 use althing_cluster::node_id::Incarnation;
-use althing_engine::session::handoff::move_sleeper;
+use althing_cluster::task::GiveStream;
+use althing_engine::session::handoff::{move_sleeper, take};
 use althing_engine::session::sleepers::keep_budget;
 use althing_storage::MAX_MAILBOXES;
 
@@ -128,6 +132,30 @@ async fn a_sleeper_stays_if_its_target_refuses_it_or_is_down() {
         assert!(!move_sleeper(Arc::clone(&nodes[0].context), Arc::clone(&sleeper.session), to).await);
         nodes[0].resume(&format!("s{number}"), id, 0).await.unwrap().0.until("id='n1'", 1).await;
     }
+}
+
+#[actix_rt::test]
+async fn a_sleeper_moves_on_if_its_target_starts_to_drain_during_the_transfer() {
+    let (_log, nodes) = cluster(3).await;
+    let (sleeper, id) = sleepers(&nodes[0], 1).await.remove(0);
+    let (jid, target) = (&sleeper.session.jid, &nodes[1].context);
+    for node in &nodes {
+        node.context.has_account(&jid.to_bare()).await;
+    }
+    let to = (target.node_id, Incarnation(1));
+    let handed = sleeper.session.give(to, oneshot::channel().1, Instant::now()).await.unwrap();
+    let session = handed.encode(VERSION_MAX).unwrap();
+    let is_on_target = || target.routes.locate(jid).is_some_and(|route| route.node == target.node_id);
+    until(is_on_target).await;
+
+    let task = GiveStream { jid: jid.clone(), owner: handed.index, sent: 0, session };
+    let mut taking = Box::pin(take(target, task));
+    assert_eq!(taking.as_mut().now_or_never(), None);
+    target.stopping.send_replace(true);
+    assert!(taking.await);
+
+    until(|| !is_on_target()).await;
+    nodes[2].resume("s0", &id, 0).await.unwrap();
 }
 
 #[actix_rt::test]

@@ -21,6 +21,8 @@ impl Scene {
         let first_step_with_phones = if release_retries_pushes()? { 0 } else { nodes };
         for step in 0..2 * nodes {
             if step == first_step_with_phones {
+                // Version 0.3 has not recorded which members want alerts.
+                self.phones.revisit_rooms().await?;
                 self.phones.start_writing();
             }
             let (node, is_upgraded) = (step % nodes, step >= nodes);

@@ -30,6 +30,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Phone {
+    account: Account,
     jid: String,
     /// The room in which it gets its texts, if they are no chats.
     room: Option<usize>,
@@ -87,7 +88,7 @@ impl Phones {
                 client.close().await?
             }
             let (alerts, is_owed, texts) = Default::default();
-            phones.push(Phone { jid, room, alerts, is_owed, texts });
+            phones.push(Phone { account: account.clone(), jid, room, alerts, is_owed, texts });
         }
         owner.close().await?;
         let (notifications, is_over) = Default::default();
@@ -103,6 +104,20 @@ impl Phones {
             });
         }
         Ok(Phones { shared, tasks })
+    }
+
+    /// The phones without a session visit their rooms once more.
+    ///
+    /// # Errors
+    /// As for [`start`](Self::start).
+    pub async fn revisit_rooms(&self) -> Result<()> {
+        for phone in &self.shared.phones[PHONES / 2..] {
+            let Some(room) = phone.room else { continue };
+            let mut client = connect(&self.shared.endpoints[0], &phone.account, "phone").await?;
+            rooms::join(&mut client, room, "phone").await?;
+            client.close().await?;
+        }
+        Ok(())
     }
 
     /// Begins to write to each phone.

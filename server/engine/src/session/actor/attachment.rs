@@ -29,6 +29,8 @@ use crate::session::stream_management::handover::Claim;
 
 /// How long the old connection may take to let go of the session. It takes longer if its socket is full.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a session with a buffered burst, which may be too large to move. It outlasts the last write to a full socket.
+const BURST_RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An authenticated connection that claims a session. Nodes exchange this type, so it never changes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -85,8 +87,10 @@ impl Handler<Attach> for Session {
             return Box::pin(std::future::ready(None).into_actor(self));
         };
         let outbox = Rc::clone(&self.outbox);
+        let has_burst = outbox.held_bytes() > self.node.bounds.outbox_bytes.get();
+        let release_timeout = if has_burst { BURST_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
         let settled = async move {
-            timeout(RELEASE_TIMEOUT, outbox.released()).await.ok()?;
+            timeout(release_timeout, outbox.released()).await.ok()?;
             // §5: the client resends everything after `h`, so `h` has to cover all that the counter has seen.
             timeout(HANDLED_TIMEOUT, received.all_recorded()).await.ok()?;
             Some(received.answer_request())

@@ -31,22 +31,29 @@ def attach_gateway(node):
 
 
 @contextlib.contextmanager
-def quiet_user(node):
-    """Another account pings the server twice a second, and is not slowed down."""
-    account, done = node.add_user("quiet"), threading.Event()
-    client = log_in(node, account)
+def repeating(jobs, interval_s=0):
+    """Repeats each job in a thread of its own."""
+    done = threading.Event()
 
-    def ping():
-        while not done.wait(0.5):
-            client.sync()
+    def repeat(work):
+        while not done.wait(interval_s):
+            work()
 
-    with ThreadPoolExecutor(1) as pool:
-        pinging = pool.submit(ping)
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        results = pool.map(repeat, jobs)
         try:
             yield
         finally:
             done.set()
-        pinging.result()
+            list(results)
+
+
+@contextlib.contextmanager
+def quiet_user(node):
+    """Another account pings the server twice a second, and is not slowed down."""
+    account = node.add_user("quiet")
+    with repeating([log_in(node, account).sync], interval_s=0.5):
+        yield
     assert not any(row["slowed"] for row in top(node) if row["account"] == account.jid)
 
 
@@ -66,11 +73,17 @@ def repeat_until_slowed(node, prepare, count=2):
     """Each of `count` accounts repeats the work that `prepare` returns for it. Two of them make the node busy."""
     accounts = [node.add_user() for _ in range(count)]
     jobs = [prepare(account) for account in accounts]
-    with quiet_user(node):
-        until(lambda: ([work() for work in jobs], node.metric(PAUSES))[1], "an account pauses")
-        first = top(node)[:count]
-    assert {row["account"] for row in first} == {account.jid for account in accounts}
-    assert any(row["slowed"] and row["work_ms_per_second"] for row in first)
+    with quiet_user(node), repeating(jobs):
+        until(lambda: node.metric(PAUSES), "an account pauses")
+        until(lambda: any(row["slowed"] and row["work_ms_per_second"] for row in top(node)[:count]), "it is listed")
+        assert {row["account"] for row in top(node)[:count]} == {account.jid for account in accounts}
+
+
+def query_missing_room(node, client, count):
+    """Each query counts as 4 ms of the 500 ms allowance, and is cheap to answer."""
+    client.send(xmpp.iq("set", "<query xmlns='urn:xmpp:mam:2'/>", f"room@conference.{node.domain}") * count)
+    for _ in range(count):
+        client.next("iq")
 
 
 @pytest.mark.parametrize(
@@ -79,16 +92,18 @@ def repeat_until_slowed(node, prepare, count=2):
     ids=["archive", "publication"],
 )
 def test_requests_are_slowed_and_answered(small_node, payload):
-    repeat_until_slowed(small_node, lambda account: partial(ask_all, log_in(small_node, account), "set", payload, 200))
+    def prepare(account):
+        client = log_in(small_node, account)
+        query_missing_room(small_node, client, 110)
+        assert not small_node.metric(PAUSES)
+        return partial(ask_all, client, "set", payload, 60)
+
+    repeat_until_slowed(small_node, prepare)
 
 
 def test_a_heavy_account_does_not_pause_on_an_idle_node(tmp_path):
     with Node(tmp_path, "runtime.workers = 4") as node, quiet_user(node):
-        client = log_in(node, node.add_user())
-        # Twice the allowance, at 4 ms each.
-        client.send(xmpp.iq("set", "<query xmlns='urn:xmpp:mam:2'/>", f"room@conference.{node.domain}") * 250)
-        for _ in range(250):
-            client.next("iq")
+        query_missing_room(node, log_in(node, node.add_user()), 250)
         assert not node.metric(PAUSES)
 
 
@@ -101,7 +116,7 @@ def test_logins_are_slowed_and_succeed(small_node):
 
 
 def test_texts_to_rooms_are_slowed_and_arrive(small_node):
-    rooms = (f"room{number}@conference.{small_node.domain}" for number in range(100))
+    rooms = iter([f"room{number}@conference.{small_node.domain}" for number in range(100)])
     texts = [str(number) for number in range(80)]
 
     def write(client):

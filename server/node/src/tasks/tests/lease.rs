@@ -77,8 +77,16 @@ async fn two(lease: &Lease) -> (Node, Node) {
 #[actix_rt::test]
 async fn while_a_node_is_suspended_nothing_moves_and_then_it_goes_on() {
     let lease = granted(LONG * 2, Duration::from_secs(1));
+    let renewed = lease.clone();
+    let renewing = actix_rt::spawn(async move {
+        loop {
+            renewed.grant(boot_time(), Duration::from_secs(1));
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
     let (first, second) = two(&lease).await;
     let (mut a, mut b) = (first.bind("a", "r").await, second.bind("b", "r").await);
+    renewing.abort();
     until(&lease, LeaseState::Suspended).await;
 
     a.send(&message("b@localhost/r", "normal", 1)).await;
@@ -105,18 +113,14 @@ async fn while_a_node_is_suspended_nothing_moves_and_then_it_goes_on() {
 /// A node that has lost its lease closes its streams. It sends no unavailable presence and removes no route.
 #[actix_rt::test]
 async fn a_lost_lease_closes_the_sessions_and_nothing_else() {
-    let times =
-        LeaseTimes { suspend: Duration::from_secs(1), close: Duration::from_millis(1_500), down: LONG };
-    let lease = Lease::new(times);
-    lease.begin_anew();
-    lease.grant(boot_time(), LONG);
+    let lease = granted(LONG * 2, LONG);
     let (first, second) = two(&lease).await;
     actix_rt::spawn(node_loss::watch(Arc::clone(&second.context)));
     let (mut here, mut there) = (first.bind("b", "here").await, second.bind("b", "there").await);
     here.send("<presence />").await;
     there.send("<presence />").await;
     here.until("from='b@localhost/there'", 1).await;
-    until(&lease, LeaseState::Lost).await;
+    lease.lose();
     there.until("</stream:stream>", 1).await;
     assert!(there.read.contains("<system-shutdown "), "{}", there.read);
     assert_eq!((second.context.sessions.len(), second.context.routes.sessions()), (0, 2));

@@ -37,10 +37,10 @@ def accept(service, push):
     service.send(f"<iq type='result' id='{push.get('id')}' from='{SERVICE}' to='{push.get('from')}'/>")
 
 
-def commits(cluster):
+def commits(nodes):
     if STORE == "embedded":
-        return max(node.metric('althing_raft_last_log_index{group="store"}') for node in cluster.nodes)
-    return sum(node.metric("althing_database_transactions_total") for node in cluster.nodes)
+        return max(node.metric('althing_raft_last_log_index{group="store"}') for node in nodes)
+    return sum(node.metric("althing_database_transactions_total") for node in nodes)
 
 
 def new_phone(api, node):
@@ -61,7 +61,7 @@ def test_a_chat_to_an_online_phone_takes_one_commit_and_a_share(cluster, api):
     phone.next("presence")
     phone.send(ENABLE)
     phone.next("enabled")
-    chats, began, before = 40, time.monotonic(), commits(cluster)
+    chats, began, before = 40, time.monotonic(), commits(cluster.nodes)
     for received in range(chats):
         phone.send(f"<a xmlns='{SM}' h='{received}'/>")
         sender.chat(user, "hello")
@@ -69,7 +69,7 @@ def test_a_chat_to_an_online_phone_takes_one_commit_and_a_share(cluster, api):
     assert is_owed(api, user), "a connection without an acknowledgement may be dead"
     phone.send(f"<a xmlns='{SM}' h='{chats}'/>")
     until(lambda: not is_owed(api, user), "the acknowledgement settles the notification")
-    assert chats <= commits(cluster) - before <= chats + (time.monotonic() - began) / UNHURRIED_S + 5
+    assert chats <= commits(cluster.nodes) - before <= chats + (time.monotonic() - began) / UNHURRIED_S + 5
 
 
 def test_receipts_share_commits_and_keep_their_order(cluster, api):
@@ -81,13 +81,16 @@ def test_receipts_share_commits_and_keep_their_order(cluster, api):
     receipt = message("receipt", "<received xmlns='urn:xmpp:receipts' id='1'/>")
 
     def cost():
-        before = commits(cluster)
+        # A node commits 20 receipts immediately, and then one per second.
+        senders[0].send(receipt * 20)
+        assert {phone.message().get("id") for _ in range(20)} == {"receipt"}
+        before = commits(cluster.nodes[:1])
         for sender in senders:
             sender.send(receipt)
             # Simultaneous receipts would be batched anyway.
             time.sleep(UNHURRIED_S / 10)
         assert [phone.message().get("id") for _ in senders] == ["receipt"] * len(senders)
-        return commits(cluster) - before
+        return commits(cluster.nodes[:1]) - before
 
     until(lambda: cost() <= len(senders) / 2, "a busy node commits receipts together")
     state = message("state", "<composing xmlns='http://jabber.org/protocol/chatstates'/>")

@@ -24,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of messages that are acknowledged before the backup begins.
 const BEFORE: usize = 60;
+/// Stays within the quota for offline messages from one stranger, however long the backup takes.
+const MAX_WRITTEN: usize = 190;
 
 async fn althing(node: &TestNode, command: &str, more: &[&str]) -> Result<Output> {
     let mut run = tokio::process::Command::new(binary()?);
@@ -79,6 +81,9 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
         let arguments = [name];
         let mut backup = std::pin::pin!(althing(cluster.node(2), "backup", &arguments));
         let made = loop {
+            if written >= MAX_WRITTEN {
+                break backup.await.unwrap();
+            }
             let from = written;
             written += 5;
             let wrote = writer.write(&to, from..written);

@@ -637,6 +637,12 @@ cluster_tasks! {
     /// Requests the node's recent samples for the charts of the console. The reply is in the server's own encoding.
     180 ReadHistory {} -> Bytes, since 5, Aside;
 
+    /// Requests the node's health conditions, in the server's own encoding. Neither node needs a lease.
+    250 ExchangeHealth {
+        /// The sender's claim to send the notifications, and its record of them. `None` if it only reads.
+        poll: Option<Bytes>,
+    } -> Bytes, since 6, Aside;
+
     /// Has the node drain itself for a user of the console. The reply says what the drain waits for, or why it is refused.
     181 DrainFor {
         /// The user's name in the audit log.

@@ -116,6 +116,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("0066043c612f3e", SendToServer { batch: xml() }.into()),
         ("0067", ListServerLinks {}.into()),
         ("00b4", ReadHistory {}.into()),
+        ("00fa01043c612f3e", ExchangeHealth { poll: Some(xml()) }.into()),
         ("00b5016101", DrainFor { name: "a".to_owned(), is_administrator: true }.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
         (
@@ -220,6 +221,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("00d700", TaskReply::EndKeySessions(Ok(()))),
         ("00bf00", TaskReply::ReloadDomains(Ok(()))),
         ("00b40161", TaskReply::ReadHistory(Bytes::from_static(b"a"))),
+        ("00fa0161", TaskReply::ExchangeHealth(Bytes::from_static(b"a"))),
         ("00b50000", TaskReply::DrainFor(Ok(None))),
         ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
         ("00d801", TaskReply::EndTokenSession(true)),

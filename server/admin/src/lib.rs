@@ -4,6 +4,7 @@ pub mod admins;
 pub mod api;
 pub mod control;
 pub mod drain;
+pub mod health;
 pub mod operations;
 mod privileges;
 pub mod reload;
@@ -22,6 +23,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     althing_services::add_state(context);
     context.add_state(operations::CurrentOperations::default());
     context.add_state(operations::audit::Audit::default());
+    context.add_state(health::SharedState::default());
     api::add_state(context);
     Ok(())
 }

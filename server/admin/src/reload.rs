@@ -17,6 +17,7 @@ use althing_modules::REGISTRY;
 use althing_net::servers::resolve::Dns;
 use althing_net::servers::trust::Authorities;
 use althing_services::certificates::{publish_certificate, warn_uncovered_domains};
+use althing_services::conditions::{self, Condition, Severity, Topic};
 use althing_services::domains;
 use althing_services::health::Health;
 use althing_storage::StoredDomain;
@@ -46,6 +47,7 @@ impl Reloader {
     /// Creates a reloader for a node that was started from `source`.
     pub fn new(context: Arc<NodeContext>, health: Arc<Health>, source: Source) -> Self {
         context.metrics.config_loaded(context.config().fingerprint());
+        report_settings(&context, &[]);
         Reloader { context, health, source }
     }
 
@@ -60,6 +62,8 @@ impl Reloader {
         match &result {
             Ok(report) => {
                 self.context.metrics.config_reloaded(true);
+                conditions::set(&self.context, Topic::Reload, Vec::new());
+                report_settings(&self.context, &report.restart);
                 info!(changed = ?report.changed, restart = ?report.restart, "configuration reloaded");
                 if report.changed.iter().any(|key| key == "xmpp.admins") {
                     let context = Arc::clone(&self.context);
@@ -68,6 +72,15 @@ impl Reloader {
             }
             Err(error) => {
                 self.context.metrics.config_reloaded(false);
+                // The error may quote the file, which readers of the health list must not see.
+                let name = self.context.config().node.name.clone();
+                let summary = format!(
+                    "{name} rejected its new configuration and is still using the old one. A restart may fail."
+                );
+                let fix =
+                    "Run `althing reload` on that node to see the errors, correct them, and run it again.";
+                let failed = Condition::new(Topic::Reload, Severity::Warning, summary, fix).on(name);
+                conditions::set(&self.context, Topic::Reload, vec![failed]);
                 warn!(error = %format!("{error:#}"), "configuration not reloaded: the old one stays");
             }
         }
@@ -150,6 +163,25 @@ impl Reloader {
         node.offer(stream);
         Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })
     }
+}
+
+/// Reports the ineffective settings as health conditions. `restart` has the changed keys that need a restart.
+fn report_settings(node: &NodeContext, restart: &[String]) {
+    let (config, mut found) = (node.config(), Vec::new());
+    for warning in config.warnings() {
+        let (summary, fix) = (warning.to_string(), "Unless this is intended, change the configuration.");
+        // One key can have several warnings.
+        let subject = format!("{}: {}", warning.key, warning.what());
+        found.push(Condition::new(Topic::Configuration, Severity::Notice, summary, fix).about(subject));
+    }
+    if !restart.is_empty() {
+        let name = &config.node.name;
+        let summary = format!("{name} has not applied the changes to {}.", restart.join(", "));
+        found.push(
+            Condition::new(Topic::Configuration, Severity::Notice, summary, "Restart that node.").on(name),
+        );
+    }
+    conditions::set(node, Topic::Configuration, found);
 }
 
 /// Logs the settings that do not have their effect, and returns the texts.

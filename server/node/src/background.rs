@@ -68,6 +68,7 @@ impl TaskGroup {
     /// Starts the tasks that need only the context, and that the listeners do not depend on.
     pub(crate) fn start_housekeeping(&mut self) {
         self.restarting("admin_accounts", |node| async move { warn_missing_admins(&node).await });
+        self.restarting("health", althing_admin::health::run);
         self.restarting("disk_space", ticks::watch_free_space);
         self.with_domains("retention", |node| retention::run(node, clock::now));
         self.restarting("last_backup", backup::last::follow);

@@ -192,7 +192,10 @@ impl NodeExecutor {
         Box::pin(async move {
             let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
             debug!(stop = "task_executor", task = task.kind().label(), member = node.links.name(source.node));
-            self.admit(&node, source, bind_of(&task)).await?;
+            // Health matters most when there is no quorum, and the task touches no session.
+            if !matches!(task, ClusterTask::ExchangeHealth(_)) {
+                self.admit(&node, source, bind_of(&task)).await?;
+            }
             // The room or session may belong to an added domain.
             let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
             if is_for_domain && !althing_services::domains::are_known_soon(&node).await {
@@ -263,6 +266,10 @@ impl NodeExecutor {
                 TaskReply::ReadHistory(
                     samples.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )
+            }
+            ClusterTask::ExchangeHealth(task) => {
+                let reply = althing_admin::health::respond(node, &task);
+                TaskReply::ExchangeHealth(reply.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
             }
             ClusterTask::DrainFor(task) => {
                 TaskReply::DrainFor(Box::pin(althing_admin::operations::server::drain_for(node, task)).await)

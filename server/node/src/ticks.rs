@@ -4,9 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use althing_base::config::Backend;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_services::conditions::{self, Condition, Severity, Topic};
 use althing_services::health::Health;
+use althing_storage::FreeSpace;
 
 use super::memory_limit;
 
@@ -36,8 +39,30 @@ pub(super) async fn watch_free_space(context: Arc<NodeContext>) {
     let round = async || {
         if let Some(space) = context.storage.engine.free_space().await? {
             context.metrics.storage_free_space(space.free, space.is_low);
+            conditions::set(&context, Topic::Disk, Vec::from_iter(disk_condition(&context, space)));
         }
         Ok(Next::Interval)
     };
     Job::new("disk_space", FREE_SPACE_INTERVAL, Scope::EveryNode).run(&context, round).await;
+}
+
+/// The health condition of a disk with less than twice the reserve free.
+fn disk_condition(context: &NodeContext, space: FreeSpace) -> Option<Condition> {
+    let config = context.config();
+    let reserve = config.storage.reserve_bytes();
+    let (severity, state) = match space.is_low {
+        false if space.free >= reserve.saturating_mul(2) => return None,
+        false => (Severity::Warning, "is running out of space"),
+        true if config.storage.backend == Backend::Embedded && context.storage.engine.is_full() => {
+            (Severity::Critical, "is nearly full, so new messages are being rejected")
+        }
+        // Other replicas or the database still accept new data.
+        true => (Severity::Warning, "is nearly full"),
+    };
+    let (name, free_mib, reserve_mib) = (&config.node.name, space.free >> 20, reserve >> 20);
+    let summary =
+        format!("The disk of {name} {state}: {free_mib} MiB are free, and the reserve is {reserve_mib} MiB.");
+    let fix =
+        "Enlarge the disk or delete other files on it, such as old backups. Never delete the store's files.";
+    Some(Condition::new(Topic::Disk, severity, summary, fix).on(name))
 }

@@ -22,6 +22,7 @@ mod erase;
 mod events;
 mod filter;
 mod group;
+mod health;
 mod init;
 mod invite;
 mod log_level;
@@ -87,6 +88,8 @@ enum Command {
     CheckConfig(check_config::CheckConfigArgs),
     /// Test the database, DNS, certificates, login, web clients, file upload, calls and federation, and suggest fixes
     Check(check::CheckArgs),
+    /// List the problems of all nodes and how to fix them; exit code 1 while users are affected
+    Health(health::HealthArgs),
     /// Create, change, list and delete accounts; also works while a single server is stopped
     #[command(subcommand)]
     User(user::UserCommand),
@@ -257,6 +260,7 @@ impl Cli {
             Command::Dev(args) => return dev::dev(&args),
             Command::Check(args) => check::check(&args)?,
             Command::CheckConfig(args) => return check_config::check_config(&args),
+            Command::Health(args) => return block_on(health::health(&args)),
             Command::User(command) => block_on(user::user(&command))?,
             Command::Invite(args) => block_on(invite::invite(args))?,
             Command::Domain(command) => block_on(domain::domain(command))?,

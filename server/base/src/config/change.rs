@@ -69,6 +69,8 @@ impl Config {
         for (key, same) in [
             ("components.external", self.components.external == wanted.components.external),
             ("services.external", self.services.external == wanted.services.external),
+            ("health.notify_url", self.health.notify_url == wanted.health.notify_url),
+            ("health.heartbeat_url", self.health.heartbeat_url == wanted.health.heartbeat_url),
         ] {
             if !same && !changed.iter().any(|known| known == key) {
                 changed.push(key.to_owned());

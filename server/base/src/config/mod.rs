@@ -17,6 +17,7 @@ mod error;
 mod events;
 mod federation;
 mod filters;
+mod health;
 mod hidden;
 mod hosts;
 mod invitations;
@@ -61,6 +62,7 @@ pub use federation::{Federation, HostEntry};
 pub use filters::{
     AddressPattern, FilterAction, FilterKind, FilterOutage, FilterRelation, FilterRule, Filters,
 };
+pub use health::Health;
 pub use hidden::Hidden;
 pub use hosts::{AddedDomains, DomainService, Host, HostError, RefusedDomain};
 pub use invitations::Invitations;
@@ -151,6 +153,8 @@ pub struct Config {
     pub limits: Limits,
     /// Section `[storage]`.
     pub storage: Storage,
+    /// Section `[health]`.
+    pub health: Health,
     /// Section `[log]`.
     pub log: Log,
     /// Section `[http]`.
@@ -210,6 +214,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Filters>(),
     info::<Limits>(),
     info::<Storage>(),
+    info::<Health>(),
     info::<Log>(),
     info::<Http>(),
     info::<Runtime>(),

@@ -403,6 +403,7 @@ mod tests {
         let metrics = NodeMetrics::register(&registry, "node-0").unwrap();
         let _of_a_module = metrics.module("ping");
         metrics.upkeep.add_job("bans");
+        metrics.upkeep.set_condition("disk", 0);
         let shown: BTreeSet<String> =
             registry.gather().iter().map(|family| family.name().to_owned()).collect();
         let process = PROCESS_METRICS.iter().map(|(name, _)| *name).filter(|_| cfg!(target_os = "linux"));

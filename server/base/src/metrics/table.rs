@@ -83,6 +83,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Panics in this process. Each one is a bug; the log has the details.",
     ),
+    gauge(
+        "althing_health_condition",
+        &["condition"],
+        "Severity of each condition of `althing health`, as this node sees it: 0 none, 1 notice, 2 warning, 3 critical.",
+    ),
     counter("althing_job_failures_total", &["task"], "Rounds of a periodic job that failed or panicked."),
     gauge(
         "althing_job_last_success_timestamp_seconds",

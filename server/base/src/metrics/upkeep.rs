@@ -15,12 +15,18 @@ metrics! {
         pub drain_deferrals: IntCounter = "althing_drain_deferrals_total",
         /// The memory that this process can use, in bytes; 0 if that is not known.
         pub memory_limit: IntGauge = "althing_memory_limit_bytes",
+        conditions: IntGaugeVec = "althing_health_condition",
         job_successes: IntGaugeVec = "althing_job_last_success_timestamp_seconds",
         job_failures: IntCounterVec = "althing_job_failures_total",
     }
 }
 
 impl UpkeepMetrics {
+    /// Sets the severity of a health condition, from 0 (none) to 3 (critical).
+    pub fn set_condition(&self, name: &str, level: i64) {
+        self.conditions.with_label_values(&[name]).set(level);
+    }
+
     /// Creates the series of a job, because a rate needs a zero before the first failure.
     pub fn add_job(&self, name: &str) {
         self.job_successes.with_label_values(&[name]);

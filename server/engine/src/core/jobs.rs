@@ -3,9 +3,11 @@
 //! Nodes learn of a membership change at different times, so two may briefly do the same work, and a round can be cancelled at any
 //! `await`. Rounds must be idempotent.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 
@@ -95,6 +97,27 @@ impl Job {
     }
 }
 
+/// The jobs whose last round on this node has failed, by name.
+#[derive(Default)]
+pub(crate) struct FailingJobs(Mutex<BTreeMap<&'static str, Failures>>);
+
+/// Consecutive failed rounds of a job.
+struct Failures {
+    scope: Scope,
+    first: Instant,
+    last: Instant,
+    error: String,
+}
+
+/// The last error of each job that this node is responsible for, and whose retries keep failing.
+#[must_use]
+pub fn failing(node: &NodeContext) -> BTreeMap<&'static str, String> {
+    let jobs = node.state::<FailingJobs>().0.lock();
+    let lasting =
+        jobs.iter().filter(|(_, job)| job.last >= job.first + QUIET_PERIOD && job.scope.includes(node));
+    lasting.map(|(name, job)| (*name, job.error.clone())).collect()
+}
+
 /// The facts whose change makes a round due.
 #[derive(PartialEq)]
 struct Membership {
@@ -144,6 +167,15 @@ impl Runner<'_> {
         }
     }
 
+    /// Records the result of a round for [`failing`].
+    fn record(&self, error: Option<String>) {
+        let (mut jobs, last) = (self.node.state::<FailingJobs>().0.lock(), Instant::now());
+        let first = jobs.remove(self.job.name).map_or(last, |earlier| earlier.first);
+        if let Some(error) = error {
+            jobs.insert(self.job.name, Failures { scope: self.job.scope, first, last, error });
+        }
+    }
+
     /// Runs one round, and returns the delay until the next one.
     async fn attempt(&mut self, round: LocalBoxFuture<'_, anyhow::Result<Next>>) -> Duration {
         let (Job { name, interval, scope, is_cleanup }, node) = (self.job, self.node);
@@ -159,6 +191,12 @@ impl Runner<'_> {
             result = catch_panic(name, round) => result,
             () = replaced, if scope == Scope::OneNode => return retry,
         };
+        self.record(match &result {
+            // Without a lease, the job is not the problem.
+            Ok(Err(error)) if had_lease && node.lease.holds() => Some(format!("{error:#}")),
+            Ok(_) => None,
+            Err(_panic) => Some("it panicked, which is a bug".to_owned()),
+        });
         match result {
             Ok(Ok(Next::NotReady)) => retry,
             Ok(Ok(next)) => {

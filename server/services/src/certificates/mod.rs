@@ -1,6 +1,7 @@
 //! The certificates that a node presents to clients, to other nodes and on its admin port. [`acme`](crate::acme) orders them.
 
 mod admin_tls;
+pub mod expiry;
 mod issuer;
 pub mod node;
 pub mod renewal;

@@ -28,6 +28,8 @@ pub struct NodeCertificate {
     pub admin: AdminTls,
     /// When the certificate, or one between it and the CA, expires.
     pub until: Timestamp,
+    /// When the certificate that expires first became valid.
+    pub(crate) from: Timestamp,
     /// The reason why other nodes would refuse the certificate now.
     pub refused: Option<String>,
     /// The files, as they were just before they were read.
@@ -58,8 +60,9 @@ impl NodeCertificate {
         let tls = LinkTls::from_pem(&ca, &pair.certificate, &pair.key).context("[cluster]")?;
         let admin = AdminTls::new(&ca, &pair).context("[cluster]")?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate).flatten().collect();
-        let ends = chain.iter().filter_map(|der| Some(validity(&parse(der).ok()?).1));
-        let until = ends.min().unwrap_or(Timestamp::from_millis(0));
+        let periods = chain.iter().filter_map(|der| Some(validity(&parse(der).ok()?)));
+        let epoch = Timestamp::from_millis(0);
+        let (from, until) = periods.min_by_key(|(_, until)| *until).unwrap_or((epoch, epoch));
         let mut refused = refusal(&ca, &chain, name, now)?;
         let issued = cluster.ca_key.is_some().then_some(now);
         if issued.is_some() && refused.is_some() {
@@ -68,7 +71,7 @@ impl NodeCertificate {
                  constraints: make a CA with `althing cert cluster`"
             ));
         }
-        Ok(NodeCertificate { tls, admin, until, refused, files, issued })
+        Ok(NodeCertificate { tls, admin, until, from, refused, files, issued })
     }
 
     /// The present hash of the files that [`NodeCertificate::load`] reads. Blocks.

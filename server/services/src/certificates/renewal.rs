@@ -4,7 +4,7 @@
 //! how Kubernetes changes a Secret.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use tracing::{info, warn};
@@ -16,17 +16,27 @@ use althing_base::tls::certificate::FilesHash;
 use althing_base::tls::{ServedCertificate, TlsContext};
 use althing_engine::core::context::NodeContext;
 
-use super::{NodeCertificate, publish_certificate, warn_uncovered_domains};
+use super::{NodeCertificate, expiry, publish_certificate, warn_uncovered_domains};
+use crate::conditions::{self, Topic};
 use crate::health::Health;
 
 /// Interval between two reads of the files.
 const PERIOD: Duration = Duration::from_secs(1);
+/// Interval between two health checks of unchanged certificates. A check parses one for each name.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the certificate for clients current. Runs until it is dropped.
 pub async fn follow_client_certificate(node: Arc<NodeContext>, health: Arc<Health>) {
     let mut files = FileWatch::default();
+    let mut checked: Option<(Arc<TlsContext>, Instant)> = None;
     repeat(move || {
-        let (Some(served), config) = (node.tls(), node.config()) else { return };
+        let (Some(served), config) = (node.tls(), node.config()) else {
+            return conditions::set(&node, Topic::Certificate, Vec::new());
+        };
+        if checked.as_ref().is_none_or(|(last, at)| !Arc::ptr_eq(last, &served) || at.elapsed() >= EXPIRY_INTERVAL) {
+            conditions::set(&node, Topic::Certificate, expiry::of_served(&served, &config, clock::now()));
+            checked = Some((Arc::clone(&served), Instant::now()));
+        }
         if !files.should_load(TlsContext::hash_files(&config.tls), served.files, false) {
             return;
         }
@@ -65,6 +75,8 @@ pub async fn follow_node_certificate(
     let (mut files, links, admin) = (FileWatch::default(), current.tls.clone(), current.admin.clone());
     repeat(move || {
         let (config, now) = (node.config(), clock::now());
+        let expiring = expiry::of_node(&current, &config.node.name, now);
+        conditions::set(&node, Topic::NodeCertificate, Vec::from_iter(expiring));
         if !files.should_load(NodeCertificate::hash_files(&config), current.files, current.is_due(now)) {
             return;
         }
@@ -73,7 +85,7 @@ pub async fn follow_node_certificate(
         match loaded {
             Ok(new) => {
                 links.replace(&new.tls);
-admin.replace(&new.admin);
+                admin.replace(&new.admin);
                 metrics.certificate_expires(new.until);
                 info!(until = %new.until.to_xep0082(), "certificate for other nodes replaced");
                 current = new;

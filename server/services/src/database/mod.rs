@@ -9,12 +9,14 @@
 //! | `fences`    | keeps lost nodes from writing                                    |
 //! | `report`    | the state of the database, for `althing check`                   |
 //! | `take_over` | `althing database take-over`                                     |
+//! | `trouble`   | health conditions                                                |
 //! | `watch`     | reacts to lost commits, and to the take-over by another server   |
 
 mod claim;
 mod fences;
 pub mod report;
 mod take_over;
+mod trouble;
 mod watch;
 
 use std::fs::File;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use althing_cluster::routes::NodeState;
@@ -13,21 +13,24 @@ use althing_engine::session::handle::EndReason;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::postgres::DatabaseError;
 
+use super::trouble::Trouble;
 use super::{Database, fences};
+use crate::conditions::{self, Topic};
 
 /// Interval between two checks of the status.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Database {
     /// Ends the sessions of all nodes each time the database has lost commits. It then gives the numbers of the lost messages to
-    /// new ones, which these sessions would take for duplicates. Runs until it is dropped.
+    /// new ones, which these sessions would take for duplicates. Also reports health conditions. Runs until it is dropped.
     pub async fn follow_losses(&self, node: &NodeContext) {
-        let mut known = 0;
+        let (mut known, mut trouble) = (0, Trouble::default());
         loop {
             sleep(CHECK_INTERVAL).await;
             // Before the status: a node gets a new lease only after it has attached again.
             let (losses, holds) = (node.lease.losses(), node.lease.holds());
             let status = self.engine.status();
+            conditions::set(node, Topic::Database, trouble.update(&status, Instant::now()));
             if std::mem::replace(&mut known, status.losses) < status.losses {
                 warn!(
                     sessions = node.sessions.len(),

@@ -35,6 +35,7 @@ use althing_storage::{
     ChangeDirectory, DirectoryChange, DirectoryState, GetDirectoryState, StorageError, SyncCounts,
 };
 
+use crate::conditions::{self, Condition, Severity, Topic};
 use round::Round;
 
 /// Interval at which a node reads the state of the directories.
@@ -58,18 +59,25 @@ pub async fn run(node: Arc<NodeContext>) {
     );
 }
 
-/// Updates this node's copy of the administrators, and the metric. If the store does not answer, both stay as they are.
+/// Updates this node's copy of the administrators, the metric and the health conditions. They stay as they are if the store fails.
 pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
-    let (config, mut admins, mut failing) = (Arc::clone(&node.config()), Vec::new(), 0);
+    let (config, mut admins, mut failing) = (Arc::clone(&node.config()), Vec::new(), Vec::new());
     for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
         let state = *node.storage.ask(GetDirectoryState { domain: source.domain.clone() }).await?;
-        failing += i64::from(state.report.is_some_and(|report| report.failure.is_some()));
+        if let Some(error) = state.report.as_ref().and_then(|report| report.failure.as_ref()) {
+            let summary = format!("The directory synchronization for {} is failing: {error}", source.domain);
+            let fix = "See `althing directory status`, fix the cause, then run `althing directory sync`.";
+            failing.push(
+                Condition::new(Topic::Directory, Severity::Warning, summary, fix).about(&source.domain),
+            );
+        }
         if settings.admin_group.is_some() {
             admins.extend(state.admins);
         }
     }
     node.state::<DirectoryAdmins>().set(admins);
-    node.metrics.sources.failed_syncs.set(failing);
+    node.metrics.sources.failed_syncs.set(i64::try_from(failing.len()).unwrap_or(i64::MAX));
+    conditions::set(node, Topic::Directory, failing);
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use althing_proto::xml::Element;
 use althing_storage::{AuditedAction, EventCursor, EventKind, EventKinds, Fact, LoggedEvent};
 
 use super::Filter;
+use crate::conditions::SENDER_RESOURCE;
 use crate::values::{Time, payload_of};
 
 /// An event, in the JSON format of CloudEvents 1.0.
@@ -169,11 +170,13 @@ impl Filter {
             | Fact::AccountEnabled(user)
             | Fact::PasswordChanged(user)
             | Fact::RosterChanged { user, .. } => has(user.domain().as_str()),
-            // A message from a hosted domain itself, such as an abuse report, belongs to that domain.
+            // A message from a hosted domain itself, such as an abuse report, belongs to that domain. A health notification
+            // belongs to the whole server.
             Fact::MessageStored { from, .. } | Fact::MessageUndelivered { room: None, from, .. }
                 if from.node().is_none()
                     && config.serves(from.domain().as_str())
-                    && !has(from.domain().as_str()) =>
+                    && (!has(from.domain().as_str())
+                        || from.resource().is_some_and(|it| it.as_str() == SENDER_RESOURCE)) =>
             {
                 false
             }

@@ -122,7 +122,8 @@ impl Endpoint {
     }
 }
 
-async fn new_client(node: &NodeContext) -> io::Result<HttpClient> {
+/// An HTTP client that also trusts `events.webhook_ca`.
+pub async fn new_client(node: &NodeContext) -> io::Result<HttpClient> {
     let ca = node.config().events.webhook_ca.clone();
     tokio::task::spawn_blocking(move || HttpClient::new(ca.as_deref())).await?
 }

@@ -21,6 +21,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::senders::hosts;
 use althing_storage::{ClaimWebhook, ListWebhooks, OutboxHolder, StorageError, Webhook};
 
+use crate::conditions::{self, Condition, Severity, Topic};
 use sender::Oldest;
 
 /// Interval between two checks whether nodes have come or gone.
@@ -29,6 +30,8 @@ const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a change waits until the other nodes know of it.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A webhook with an older pending event raises a health condition.
+const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
 
 /// What the webhooks of a node share.
 #[derive(Default)]
@@ -72,10 +75,21 @@ fn holder_of(webhook: &Webhook, candidates: &[OutboxHolder]) -> Option<OutboxHol
 
 /// A running sender. It ends when this is dropped.
 struct Held {
+    name: String,
     revision: u64,
     holder: OutboxHolder,
     oldest: Oldest,
     task: AbortHandle,
+}
+
+impl Held {
+    fn condition(&self, node: &NodeContext) -> Option<Condition> {
+        let oldest = (*self.oldest.lock()).filter(|oldest| node.now().since(*oldest) >= MAX_HEALTHY_LAG)?;
+        let summary =
+            format!("The webhook {} has not accepted the events since {}.", self.name, oldest.to_xep0082());
+        let fix = "`althing webhook list` shows the last error. Repair the endpoint, or remove the webhook.";
+        Some(Condition::new(Topic::Webhook, Severity::Warning, summary, fix).about(&self.name))
+    }
 }
 
 impl Drop for Held {
@@ -114,10 +128,10 @@ impl Senders {
                 is_settled = false;
             } else {
                 self.held.entry(id).or_insert_with(|| {
-                    let oldest = Oldest::default();
+                    let (name, oldest) = (webhook.name.clone(), Oldest::default());
                     let sending = Box::pin(sender::run(Arc::clone(node), webhook, Arc::clone(&oldest)));
                     let task = self.tasks.spawn(catch_panic("webhook_sender", sending));
-                    Held { revision, holder: own, oldest, task }
+                    Held { name, revision, holder: own, oldest, task }
                 });
             }
         }
@@ -136,6 +150,11 @@ impl Senders {
         let oldest = self.held.values().filter_map(|held| *held.oldest.lock()).min();
         let lag_s = oldest.map_or(0, |oldest| node.now().since(oldest).as_secs());
         node.metrics.webhooks.lag.set(i64::try_from(lag_s).unwrap_or(i64::MAX));
+        conditions::set(
+            node,
+            Topic::Webhook,
+            self.held.values().filter_map(|held| held.condition(node)).collect(),
+        );
     }
 }
 

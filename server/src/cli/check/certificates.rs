@@ -1,7 +1,5 @@
 //! Tests the certificates that the ports of a node serve, and shows the state of their orders by ACME.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
@@ -12,13 +10,11 @@ use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, uncovered, validity};
 use althing_base::tls::trust::verify_chain;
 use althing_proto::time::Timestamp;
+use althing_services::certificates::expiry::expires_soon;
 
 use super::checklist::Context;
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
-
-/// The remaining validity that gets a warning, unless that is more than a quarter of the whole. Renewals are due earlier.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 /// The certificates of a domain and of its services.
 pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
@@ -110,7 +106,7 @@ fn judge(
     let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
     let expiry = format!("valid until {}, issued by {issuer}", day(until));
-    if until.since(now) < EXPIRY_WARNING_PERIOD.min(until.since(from) / 4) {
+    if expires_soon(from, until, now) {
         return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
     }
     // Only a warning: the clients may trust an authority that this machine does not know.

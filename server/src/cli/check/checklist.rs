@@ -13,6 +13,7 @@ use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::config::Config;
 use althing_base::runtime::http_client::HttpClient;
 use althing_net::servers::resolve::Dns;
+use althing_services::conditions::{Severity, Topic};
 
 use super::finding::{Finding, Verdict};
 use super::login::Account;
@@ -29,6 +30,7 @@ const PARTS_AT_ONCE: usize = Part::ALL.len();
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Part {
+    Health,
     Database,
     Dns,
     Certificates,
@@ -41,6 +43,7 @@ pub(super) enum Part {
 
 impl Part {
     const ALL: &[Part] = &[
+        Part::Health,
         Part::Database,
         Part::Dns,
         Part::Certificates,
@@ -53,6 +56,7 @@ impl Part {
 
     fn title(self) -> &'static str {
         match self {
+            Part::Health => "health of",
             Part::Database => "database of",
             Part::Dns => "DNS of",
             Part::Certificates => "certificates of",
@@ -79,6 +83,8 @@ pub(super) struct Context {
     pub(super) slots: Vec<UploadCheck>,
     /// The findings about the database, which are the same for all domains.
     database: Vec<Finding>,
+    /// The same for the health conditions.
+    health: Vec<Finding>,
 }
 
 /// The result of one part for one domain.
@@ -144,6 +150,8 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         // The other parts need accounts.
         parts = vec![Part::Database];
     }
+    let health = if parts.contains(&Part::Health) { health_findings(&mut node).await } else { Vec::new() };
+    parts.retain(|part| *part != Part::Health || !health.is_empty());
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
     let dns = Dns::without_hosts_file();
@@ -156,10 +164,17 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         certificates: None,
         slots: Vec::new(),
         database,
+        health,
     };
     let outcome = async {
         // A signal does not cancel this step: the deletion could overtake the request for an account.
-        prepare(&mut context, &mut node, &parts).await?;
+        if let Err(error) = prepare(&mut context, &mut node, &parts).await {
+            if context.health.iter().all(|finding| finding.verdict != Verdict::Failed) {
+                return Err(error);
+            }
+            note(format_args!("only the health conditions are shown: {error:#}"));
+            parts = vec![Part::Health];
+        }
         tokio::select! {
             biased;
             signal = signals.next() => bail!("stopped by {signal}"),
@@ -173,6 +188,18 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         }
     }
     outcome
+}
+
+/// The health conditions, except for warnings that other parts explain in more detail.
+async fn health_findings(node: &mut AdminClient) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for problem in crate::cli::health::problems(node).await {
+        let verdict = if problem.severity == Severity::Critical { Verdict::Failed } else { Verdict::Warning };
+        if verdict == Verdict::Failed || !(problem.is(Topic::Certificate) || problem.is(Topic::Database)) {
+            findings.push(verdict.of("condition", problem.summary).with_cure(problem.fix));
+        }
+    }
+    findings
 }
 
 /// Asks the node for what `parts` need.
@@ -198,6 +225,7 @@ async fn prepare(context: &mut Context, node: &mut AdminClient, parts: &[Part]) 
 async fn section(context: &Context, domain: &DomainSetup, part: Part) -> Section {
     let mut upload = None;
     let findings = match part {
+        Part::Health => context.health.clone(),
         Part::Database => context.database.clone(),
         Part::Dns => Box::pin(records::for_clients(context, domain)).await,
         Part::Certificates => Box::pin(certificates::check(context, domain)).await,

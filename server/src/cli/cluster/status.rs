@@ -12,7 +12,7 @@ use althing_admin::control::status::{ClusterStatus, MemberState, MemberStatus, R
 
 use crate::cli::console::Format;
 use crate::cli::table::table;
-use crate::cli::{NodeOptions, OTHER_ANSWER};
+use crate::cli::{NodeOptions, OTHER_ANSWER, health};
 
 /// Arguments of `althing cluster status`.
 #[derive(Debug, Args)]
@@ -24,8 +24,15 @@ pub(in crate::cli) struct StatusArgs {
 }
 
 pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let status = read(&mut args.node_options.connect().await?).await?;
-    args.format.print(&status, || text(&status))?;
+    let mut node = args.node_options.connect().await?;
+    let status = read(&mut node).await?;
+    let mut out = text(&status);
+    if !args.format.json {
+        for problem in health::problems(&mut node).await {
+            let _ = write!(out, "\n{:10}{}", problem.severity.name(), problem.summary);
+        }
+    }
+    args.format.print(&status, || out)?;
     Ok(if status.settled() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

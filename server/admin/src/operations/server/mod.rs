@@ -1,10 +1,11 @@
-//! The whole server: statistics, the cluster, other servers, and the bans of IP addresses.
+//! The whole server: health, statistics, the cluster, other servers, and the bans of IP addresses.
 
 mod add_ban;
 mod bans;
 mod cluster;
 mod drain;
 mod get_cluster;
+mod get_health;
 mod list_bans;
 mod list_servers;
 mod remove_ban;
@@ -23,6 +24,7 @@ pub use bans::ListedBan;
 pub use drain::drain_for;
 pub use drain::{DrainNode, drain_member};
 pub use get_cluster::GetCluster;
+pub use get_health::GetHealth;
 pub use list_bans::ListBans;
 pub use list_servers::NodeLinks;
 pub use list_servers::{Link, LinkStream, ListServers, ServersReport};
@@ -33,6 +35,7 @@ pub use statistics::{GetStatistics, NodeStatistics, StatisticsReport};
 pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
 
 pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<GetHealth>(),
     Entry::of::<GetStatistics>(),
     Entry::of::<ListTopAccounts>(),
     Entry::of::<ListServers>(),

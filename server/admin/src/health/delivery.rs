@@ -1,0 +1,216 @@
+//! Delivers notifications to the administrators and to `health.notify_url`, and sends the heartbeat.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use futures_util::future::join_all;
+use hyper::Request;
+use hyper::header::CONTENT_TYPE;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+use althing_base::config::{Config, Hidden};
+use althing_base::runtime::http_client::{HttpError, empty, full};
+use althing_cluster::backoff::Backoff;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_engine::routing::messages::submission::{SendError, Submission, submit};
+use althing_engine::routing::nodes::account_events;
+use althing_proto::jid::{self, BareJid};
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::{Element, name};
+use althing_services::conditions::{self, Condition, SENDER_RESOURCE, Severity, Topic};
+use althing_services::values::Time;
+use althing_services::webhooks::endpoint::new_client;
+use althing_storage::SendKey;
+
+use super::exchange::state;
+use super::ledger::{Notification, Recipient, Step};
+
+/// Interval between two checks for pending notifications.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
+/// After this time without a commit, a chat message bypasses the store.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// Limits the recipients if a directory's `admin_group` is huge.
+const MAX_DIRECTORY_ADMINS: usize = 50;
+
+/// The administrators of the whole server. Those of a single domain get no notifications.
+fn administrators(node: &NodeContext) -> BTreeSet<String> {
+    let of_directories = node.state::<DirectoryAdmins>().all();
+    let mut admins: BTreeSet<String> = node.config().xmpp.admins.iter().cloned().collect();
+    admins.extend(of_directories.iter().take(MAX_DIRECTORY_ADMINS).map(|admin| admin.as_str().to_owned()));
+    admins
+}
+
+/// The recipients of a new change.
+pub(super) fn recipients(node: &NodeContext) -> BTreeSet<Recipient> {
+    let url = node.config().health.notify_url.is_some().then_some(Recipient::Url);
+    administrators(node).into_iter().map(Recipient::Admin).chain(url).collect()
+}
+
+/// The notification that this node should send to `recipient` now.
+fn pending(node: &NodeContext, recipient: Recipient) -> Option<Notification> {
+    let own = state(node);
+    if own.is_notifier { own.ledger.pending(recipient) } else { None }
+}
+
+/// Sends the chat messages. Never returns.
+pub(super) async fn send_chats(node: &Arc<NodeContext>) {
+    let mut backoff = RETRY_DELAYS;
+    loop {
+        let admins = administrators(node);
+        let results = join_all(admins.iter().map(|admin| send_chat(node, admin))).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            debug!(%error, "a health notification has not reached an administrator; it will be retried");
+            sleep(backoff.next_delay()).await;
+        } else {
+            backoff.reset();
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Sends a stored message, which also reaches absent devices. If that fails, the current sessions get it directly.
+async fn send_chat(node: &Arc<NodeContext>, admin: &str) -> anyhow::Result<()> {
+    let Some(notification) = pending(node, Recipient::Admin(admin.to_owned())) else { return Ok(()) };
+    if !node.lease.holds() {
+        bail!("this node has no lease");
+    }
+    let (account, id) = (BareJid::new(admin)?, notification.id());
+    let from = jid::parse(&format!("{}/{SENDER_RESOURCE}", account.domain().as_str()))?;
+    let mut message = Element::bare("message", ns::CLIENT);
+    message.set(name!("id"), id.to_string());
+    message.set(name!("type"), MessageType::Chat.name());
+    message.append_child(Element::builder("body", ns::CLIENT).append(notification.text()).build());
+    let stanza = Stanza::from_parts(
+        Kind::Message(MessageType::Chat),
+        Some(from),
+        Some(account.clone().into()),
+        message,
+    );
+    let key = Some(SendKey { name: id, content: id });
+    let submission = Submission { stanza: stanza.clone(), id, application: 0, key, is_delivered: false };
+    let stored = timeout(STORE_TIMEOUT, Box::pin(submit(node, submission))).await;
+    match stored.unwrap_or(Err(SendError::Unavailable("the store is not responding"))) {
+        Ok(_) => {}
+        Err(error @ (SendError::NoAccount(_) | SendError::Disabled(_))) => {
+            warn!(%error, "an administrator cannot receive health notifications");
+        }
+        Err(error) => {
+            if Box::pin(account_events::to_sessions(node, &account, &stanza)).await.sessions == 0 {
+                return Err(error.into());
+            }
+        }
+    }
+    state(node).ledger.confirm(&notification);
+    Ok(())
+}
+
+/// The schedule and the last result of the requests to one URL.
+struct Target {
+    /// The configuration key.
+    key: &'static str,
+    due: Instant,
+    backoff: Backoff,
+    failure: Option<Condition>,
+}
+
+impl Target {
+    fn new(key: &'static str) -> Self {
+        Target { key, due: Instant::now(), backoff: RETRY_DELAYS, failure: None }
+    }
+
+    /// Sends a request if one is due, and returns whether it was accepted.
+    async fn attempt(&mut self, node: &NodeContext, url: &Hidden, body: Option<Value>) -> bool {
+        if Instant::now() < self.due {
+            return false;
+        }
+        let Err(error) = Box::pin(request(node, url, body)).await else {
+            *self = Target::new(self.key);
+            return true;
+        };
+        let summary = format!("Requests to {} are failing: {error:#}", self.key);
+        if self.failure.is_none() {
+            warn!(reason = summary.as_str(), "a health request failed; it will be retried");
+        }
+        let fix = "Check the endpoint, or correct the URL and run `althing reload`.";
+        self.failure =
+            Some(Condition::new(Topic::Notification, Severity::Warning, summary, fix).about(self.key));
+        self.due = Instant::now() + self.backoff.next_delay();
+        false
+    }
+}
+
+/// Posts the notifications and sends the heartbeat. Never returns.
+pub(super) async fn send_requests(node: &NodeContext) {
+    let (mut notify, mut heartbeat) = (Target::new("health.notify_url"), Target::new("health.heartbeat_url"));
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let config = Arc::clone(&node.config());
+        if let Some((url, notification)) =
+            config.health.notify_url.as_ref().zip(pending(node, Recipient::Url))
+        {
+            if notify.attempt(node, url, Some(payload(&config, &notification))).await {
+                state(node).ledger.confirm(&notification);
+            }
+        } else {
+            notify = Target::new(notify.key);
+        }
+        if let Some(url) = config.health.heartbeat_url.as_ref().filter(|_| has_heartbeat(node)) {
+            if heartbeat.attempt(node, url, None).await {
+                heartbeat.due += HEARTBEAT_INTERVAL;
+            }
+        } else {
+            heartbeat = Target::new(heartbeat.key);
+        }
+        conditions::set(
+            node,
+            Topic::Notification,
+            notify.failure.iter().chain(&heartbeat.failure).cloned().collect(),
+        );
+    }
+}
+
+/// The heartbeat also stops while no node is serving, because administrators cannot log in to get a chat message then.
+fn has_heartbeat(node: &NodeContext) -> bool {
+    let own = state(node);
+    own.is_notifier && own.is_serving
+}
+
+/// PURE: the body for `health.notify_url`. Incoming webhooks of chat services display its `text`.
+fn payload(config: &Config, notification: &Notification) -> Value {
+    let server = config.xmpp.domains.first().map_or("", String::as_str);
+    let mut changes = Vec::new();
+    for entry in &notification.entries {
+        let resolved = (entry.step == Step::Resolved).then_some(Time(entry.changed));
+        changes
+            .push(json!({ "condition": entry.condition, "since": Time(entry.since), "resolved": resolved }));
+    }
+    let text = format!("{server}: {}", notification.text());
+    json!({ "id": notification.id().to_string(), "server": server, "text": text, "changes": changes })
+}
+
+/// Sends a POST request with `body`, or else a GET request. No error contains the URL's path, which is often a secret.
+async fn request(node: &NodeContext, url: &Hidden, body: Option<Value>) -> anyhow::Result<()> {
+    let request = match body {
+        Some(body) => Request::post(url.expose())
+            .header(CONTENT_TYPE, "application/json")
+            .body(full(body.to_string().into()))?,
+        None => Request::get(url.expose()).body(empty())?,
+    };
+    let client = new_client(node).await.context("events.webhook_ca cannot be read")?;
+    match client.send(request, REQUEST_TIMEOUT).await {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => bail!("the response is {}", response.status()),
+        Err(HttpError::Url(_)) => bail!("the URL cannot be used"),
+        Err(error) => bail!("{error}"),
+    }
+}

@@ -1,0 +1,155 @@
+//! Collects the conditions of all nodes, and elects the one that sends notifications.
+//!
+//! Raft cannot elect the notifier, because lost quorum must be reported too. Instead, every node polls the others unless a better
+//! candidate has recently polled it. That leaves one notifier per network partition. Polls and replies carry the [`Ledger`], so a
+//! successor neither repeats nor forgets anything. They are JSON, to which later releases can add optional fields.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tracing::warn;
+
+use althing_cluster::node_id::NodeId;
+use althing_cluster::task::{ClusterTask, ExchangeHealth, TaskReply};
+use althing_engine::core::context::NodeContext;
+use althing_proto::time::Timestamp;
+
+use super::ledger::Ledger;
+use super::local;
+use super::report::{HealthReport, NodeHealth, Survey, combine};
+use crate::operations::Operations;
+
+/// How long an operator's request waits for other nodes.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a poll waits for them.
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// This node's part in the notifications.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) ledger: Ledger,
+    /// When a better candidate last polled this node.
+    pub(super) outranked_at: Option<Instant>,
+    /// Whether this node sends the notifications.
+    pub(super) is_notifier: bool,
+    /// Whether any node was serving clients at this node's last poll.
+    pub(super) is_serving: bool,
+    /// Whether this process has ever seen a node serving.
+    pub(super) has_served: bool,
+}
+
+/// The [`State`] in the node's context.
+#[derive(Default)]
+pub(crate) struct SharedState(Mutex<State>);
+
+pub(super) fn state(node: &NodeContext) -> MutexGuard<'_, State> {
+    node.state::<SharedState>().0.lock()
+}
+
+/// The lowest rank is the best candidate.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Rank {
+    /// Chat messages need a lease.
+    lacks_lease: bool,
+    /// A node in a crash loop must not keep taking over.
+    started: Timestamp,
+    node: NodeId,
+}
+
+fn rank(node: &NodeContext) -> Rank {
+    Rank { lacks_lease: !node.lease.holds(), started: node.started, node: node.node_id }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Poll {
+    rank: Rank,
+    ledger: Ledger,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Reply {
+    health: NodeHealth,
+    /// Only in the reply to a poll, and only if it differs from the poll's.
+    ledger: Option<Ledger>,
+}
+
+/// Executes another node's task.
+///
+/// # Errors
+/// The task is malformed, or this node is still starting.
+pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Bytes> {
+    let operations = Operations::of(node)?;
+    let mut reply = Reply { health: local::evaluate(&operations), ledger: None };
+    if let Some(poll) = &task.poll {
+        let poll: Poll = serde_json::from_slice(poll)?;
+        let mut own = state(node);
+        if poll.rank < rank(node) {
+            own.outranked_at = Some(Instant::now());
+            own.is_notifier = false;
+        }
+        own.ledger.merge(poll.ledger.clone(), node.now());
+        reply.ledger = (own.ledger != poll.ledger).then(|| own.ledger.clone());
+    }
+    Ok(serde_json::to_vec(&reply)?.into())
+}
+
+/// Returns the current conditions of all nodes.
+pub(crate) async fn read(operations: &Operations) -> HealthReport {
+    survey(operations, None, READ_TIMEOUT).await.report
+}
+
+/// Collects the conditions as a candidate for notifier, and synchronizes the ledgers.
+pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> {
+    let ledger = state(&operations.node).ledger.clone();
+    let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger })?;
+    Ok(survey(operations, Some(poll.into()), POLL_TIMEOUT).await)
+}
+
+async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration) -> Survey {
+    let (node, task) = (&operations.node, ClusterTask::from(ExchangeHealth { poll }));
+    let mut peers = node.links.peers();
+    peers.retain(|peer| node.links.is_connected(*peer));
+    let replies = Box::pin(node.links.ask_each(peers, &task, deadline)).await;
+    let mut nodes = vec![local::evaluate(operations)];
+    for (peer, reply) in replies {
+        // The report names the nodes without a reply.
+        let Ok(TaskReply::ExchangeHealth(bytes)) = reply else { continue };
+        match serde_json::from_slice::<Reply>(&bytes) {
+            Ok(Reply { health, ledger }) => {
+                nodes.push(health);
+                state(node).ledger.merge(ledger.unwrap_or_default(), node.now());
+            }
+            Err(error) => {
+                warn!(member = node.links.name(peer), %error, "a node's health report cannot be read")
+            }
+        }
+    }
+    state(node).has_served |= nodes.iter().any(|health| health.is_serving);
+    combine(nodes, (operations.status)().members.into_iter().map(|member| member.name).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The JSON also pins the format between releases.
+    #[actix_rt::test]
+    async fn a_node_yields_only_to_a_better_candidate() {
+        let operations = crate::operations::tests::operations();
+        let ledger = serde_json::json!({ "disk/a/": {
+            "condition": { "name": "disk", "severity": "critical", "node": "a", "summary": "", "fix": "" },
+            "step": "raised", "generation": 1, "since": 1, "changed": 1, "is_flapping": false,
+            "pending": ["url", { "admin": "ann@example.org" }],
+        }});
+        for (lacks_lease, started, yields) in [(true, 0, false), (false, u64::MAX, false), (false, 0, true)] {
+            let rank = serde_json::json!({ "lacks_lease": lacks_lease, "started": started, "node": 0 });
+            let poll = serde_json::json!({ "rank": rank, "ledger": ledger }).to_string();
+            respond(&operations.node, &ExchangeHealth { poll: Some(poll.into()) }).unwrap();
+            let own = state(&operations.node);
+            assert_eq!((own.outranked_at.is_some(), own.ledger.active().count()), (yields, 1));
+        }
+    }
+}

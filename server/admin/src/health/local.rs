@@ -1,0 +1,127 @@
+//! The conditions of this node: those that its services report, and those that follow from its status.
+
+use althing_cluster::cluster::ExternalStore as _;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs;
+use althing_services::conditions::{self, Condition, Severity, Topic};
+
+use super::report::NodeHealth;
+use crate::control::status::{ClusterStatus, MemberState, Role, Standing};
+use crate::operations::Operations;
+
+/// Returns this node's view, and updates the metric to match. It does not block.
+pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
+    let (node, status) = (&operations.node, (operations.status)());
+    let (name, is_stopping) = (&status.node.name, *node.stopping.borrow());
+    let has_lease = status.node.standing == Standing::Serving;
+    let mut found = conditions::reported(node);
+    if is_stopping {
+        let severity = if status.members.len() > 1 { Severity::Warning } else { Severity::Critical };
+        let summary = format!("{name} is being drained or stopped, and accepts no clients.");
+        found.push(
+            Condition::new(Topic::Node, severity, summary, "Restart it after the maintenance.").on(name),
+        );
+    } else {
+        let database = operations.members.database.as_ref().and_then(|database| database.waiting_for());
+        found.extend(outage(&status, database));
+    }
+    // Without a lease, the route table may be outdated.
+    if has_lease {
+        found.extend(redundancy(&status));
+    }
+    if node.storage.engine.is_restoring() {
+        let summary = "A backup is being restored, so users cannot log in.";
+        let fix = "Wait for it to finish. If it was interrupted, run `althing restore` again.";
+        found.push(Condition::new(Topic::Restore, Severity::Critical, summary, fix));
+    }
+    for (job, error) in jobs::failing(node) {
+        let summary = format!("The periodic job {job} keeps failing on {name}: {error}");
+        let fix = "Fix the cause, starting with any other conditions. The job is retried automatically.";
+        found.push(Condition::new(Topic::Job, Severity::Warning, summary, fix).about(job));
+    }
+    publish(node, &found);
+    NodeHealth {
+        name: name.clone(),
+        has_lease,
+        is_serving: status.settled() && !is_stopping,
+        conditions: found,
+    }
+}
+
+fn publish(node: &NodeContext, found: &[Condition]) {
+    for topic in Topic::ALL {
+        let level = match found.iter().filter(|it| it.is(*topic)).map(|it| it.severity).max() {
+            None => 0,
+            Some(Severity::Notice) => 1,
+            Some(Severity::Warning) => 2,
+            Some(Severity::Critical) => 3,
+        };
+        node.metrics.upkeep.set_condition(topic.name(), level);
+    }
+}
+
+/// PURE: the reason why the node is not serving, if any. `database` describes its wait for the database.
+fn outage(status: &ClusterStatus, database: Option<String>) -> Option<Condition> {
+    if status.settled() {
+        return None;
+    }
+    let name = &status.node.name;
+    let waiting = |what: &str| format!("{name} is not serving clients. It is waiting for {what}.");
+    let unreachable =
+        status.members.iter().filter(|member| member.role == Some(Role::Replica) && !member.connected);
+    let unreachable: Vec<&str> = unreachable.map(|member| member.name.as_str()).collect();
+    let (topic, summary, fix) = if status.may_fail.is_some_and(|count| count < 0) && !unreachable.is_empty() {
+        let summary = format!(
+            "{name} has no quorum and is not serving clients. It cannot reach {}.",
+            unreachable.join(", ")
+        );
+        (
+            Topic::Quorum,
+            summary,
+            "Start these nodes or repair the network. If they are permanently lost, see `althing help cluster recover`.",
+        )
+    } else if database.is_some() || status.groups.is_empty() {
+        let summary = waiting(database.as_deref().unwrap_or("the database"));
+        (Topic::Database, summary, "Run `althing check database` on that node. It reconnects automatically.")
+    } else {
+        let summary = waiting(status.waiting_for.as_deref().unwrap_or("a leader"));
+        (Topic::Quorum, summary, "Run `althing cluster status` on that node, and check its log.")
+    };
+    Some(Condition::new(topic, Severity::Critical, summary, fix))
+}
+
+/// PURE: the members that are down, or else the lack of fault tolerance.
+fn redundancy(status: &ClusterStatus) -> Vec<Condition> {
+    let mut found = Vec::new();
+    for member in status.members.iter().filter(|member| member.state != MemberState::Up || !member.connected)
+    {
+        let name = &member.name;
+        let state = match member.state {
+            MemberState::Up => format!("unreachable from {}", status.node.name),
+            MemberState::Down | MemberState::Unknown => "down".to_owned(),
+        };
+        let fix = format!(
+            "Check that node and its network. If it is permanently gone, run `althing cluster remove {name}`."
+        );
+        let condition = if member.role == Some(Role::Replica) {
+            let risk = if status.may_fail == Some(0) { " Another failure would break quorum." } else { "" };
+            Condition::new(
+                Topic::Replicas,
+                Severity::Warning,
+                format!("The replica {name} is {state}.{risk}"),
+                fix,
+            )
+        } else {
+            // After scaling down, a node stays a member for some minutes.
+            let severity = if member.state == MemberState::Up { Severity::Warning } else { Severity::Notice };
+            Condition::new(Topic::Node, severity, format!("The non-voting node {name} is {state}."), fix)
+        };
+        found.push(condition.on(name));
+    }
+    if found.is_empty() && status.may_fail == Some(0) {
+        let summary = "The cluster would not survive the failure of a replica.";
+        let fix = "Run at least three nodes. `althing cluster status` shows their roles.";
+        found.push(Condition::new(Topic::Replicas, Severity::Notice, summary, fix));
+    }
+    found
+}

@@ -1,0 +1,26 @@
+//! The one list of health conditions behind `althing health`, the API, the console, the metric and the notifications.
+//!
+//! Listing conditions needs neither the store nor a lease.
+//!
+//! | file       | content                                             |
+//! |------------|-----------------------------------------------------|
+//! | `local`    | the conditions of one node                          |
+//! | `report`   | combines those of all nodes                         |
+//! | `exchange` | the task between nodes, and the notifier's election |
+//! | `debounce` | decides when a change is worth a notification       |
+//! | `ledger`   | announced conditions and their pending recipients   |
+//! | `notifier` | the background task                                 |
+//! | `delivery` | chat messages, the URL and the heartbeat            |
+
+mod debounce;
+mod delivery;
+mod exchange;
+mod ledger;
+mod local;
+mod notifier;
+mod report;
+
+pub use exchange::respond;
+pub(crate) use exchange::{SharedState, read};
+pub use notifier::run;
+pub use report::{HealthReport, HealthStatus};

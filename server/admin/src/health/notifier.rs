@@ -1,0 +1,124 @@
+//! The background task that watches the conditions and records their changes.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use althing_base::config::Backend;
+use althing_engine::core::context::NodeContext;
+
+use super::debounce::{Debounce, POLL_INTERVAL};
+use super::exchange::{self, state};
+use super::ledger::{Ledger, Step};
+use super::report::Survey;
+use super::{delivery, local};
+use crate::operations::Operations;
+
+/// A node becomes a candidate if no better one has polled it for this long.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
+/// A candidate begins to deliver with this poll. By then its rivals have yielded, and it knows their last deliveries.
+const ELECTION_POLLS: u32 = 3;
+/// The node's copy of the ledger, in the data directory.
+const LEDGER_FILE: &str = "notifications.json";
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps the metric current, and sends the notifications while this node is the notifier. Runs until it is dropped.
+pub async fn run(node: Arc<NodeContext>) {
+    // Separate loops, so that a stalled store, endpoint or disk delays nothing else.
+    tokio::join!(
+        Box::pin(watch(&node)),
+        Box::pin(persist(&node)),
+        Box::pin(delivery::send_chats(&node)),
+        Box::pin(delivery::send_requests(&node)),
+    );
+}
+
+async fn watch(node: &NodeContext) {
+    let (mut debounce, mut polls) = (Debounce::default(), 0_u32);
+    let is_outranked = || state(node).outranked_at.is_some_and(|at| at.elapsed() < TAKEOVER_DELAY);
+    let Ok(operations) = Operations::of(node) else { return };
+    loop {
+        if is_outranked() {
+            let is_serving = local::evaluate(&operations).is_serving;
+            state(node).has_served |= is_serving;
+            (debounce, polls) = (Debounce::default(), 0);
+        } else {
+            match exchange::poll(&operations).await {
+                Ok(_) if is_outranked() => {}
+                Ok(survey) => {
+                    polls = polls.saturating_add(1);
+                    announce(node, &mut debounce, &survey);
+                    let mut own = state(node);
+                    own.is_notifier = polls >= ELECTION_POLLS || operations.members.cluster.is_none();
+                    own.is_serving = survey.is_serving;
+                }
+                Err(error) => warn!(%error, "the health of other nodes cannot be requested"),
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn announce(node: &NodeContext, debounce: &mut Debounce, survey: &Survey) {
+    let is_starting = !state(node).has_served;
+    let changes = debounce.observe(survey, &state(node).ledger, is_starting);
+    for (condition, step) in changes {
+        let reason = condition.summary.as_str();
+        match step {
+            Step::Resolved => info!(reason, "health condition resolved"),
+            Step::Raised | Step::Lowered => warn!(reason, "health condition needs attention"),
+        }
+        state(node).ledger.record(condition, step, delivery::recipients(node), node.now());
+    }
+}
+
+/// Keeps the ledger across restarts, which many fixes need. Losing it only repeats notifications or omits a recovery.
+async fn persist(node: &NodeContext) {
+    if node.config().storage.backend == Backend::Memory {
+        return;
+    }
+    let file = node.config().node.data_dir.join(LEDGER_FILE);
+    let path = file.clone();
+    let loaded = spawn_blocking(move || load(&path)).await.unwrap_or_else(|error| Err(error.into()));
+    let mut saved = loaded.unwrap_or_else(|error| {
+        warn!(path = %file.display(), %error, "sent notifications cannot be read, and may be repeated");
+        Ledger::default()
+    });
+    state(node).ledger.merge(saved.clone(), node.now());
+    let mut has_warned = false;
+    loop {
+        sleep(SAVE_INTERVAL).await;
+        let ledger = state(node).ledger.clone();
+        if ledger == saved {
+            continue;
+        }
+        let (path, copy) = (file.clone(), ledger.clone());
+        match spawn_blocking(move || save(&path, &copy)).await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => (saved, has_warned) = (ledger, false),
+            Err(_) if has_warned => {}
+            Err(error) => {
+                warn!(path = %file.display(), %error, "sent notifications cannot be saved; a restart may repeat them");
+                has_warned = true;
+            }
+        }
+    }
+}
+
+fn load(path: &Path) -> io::Result<Ledger> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Ledger::default()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+fn save(path: &Path, ledger: &Ledger) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, serde_json::to_vec(ledger)?)?;
+    fs::rename(temporary, path)
+}

@@ -1,0 +1,168 @@
+//! Health conditions: the problems that need an operator. Each service reports its own here, and `althing_admin::health` combines
+//! those of all nodes. They are kept in memory, because the store may be the problem.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::core::context::NodeContext;
+
+/// Notifications come from the recipient's domain with this resource.
+pub const SENDER_RESOURCE: &str = "health";
+/// A longer text is truncated. It may quote another program's error.
+const MAX_TEXT_CHARS: usize = 600;
+
+macro_rules! topics {
+    ($($topic:ident = $name:literal,)*) => {
+        /// The part of the server that a condition concerns. docs/operators/health.md describes each.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Topic {
+            $(#[doc = concat!("`", $name, "`.")] $topic,)*
+        }
+
+        impl Topic {
+            /// All topics.
+            pub const ALL: &[Topic] = &[$(Topic::$topic,)*];
+
+            /// The stable name in the API and the metric.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Topic::$topic => $name,)* }
+            }
+        }
+    };
+}
+
+topics! {
+    Quorum = "quorum",
+    Replicas = "replicas",
+    Node = "node",
+    Disk = "disk",
+    Database = "database",
+    Restore = "restore",
+    Certificate = "certificate",
+    NodeCertificate = "node_certificate",
+    Backup = "backup",
+    Reload = "reload",
+    Configuration = "configuration",
+    Clock = "clock",
+    Webhook = "webhook",
+    Directory = "directory",
+    Job = "job",
+    Notification = "notification",
+}
+
+/// The urgency of a condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "HealthSeverity")]
+pub enum Severity {
+    /// It may be intended, and causes no notification.
+    Notice,
+    /// Users are being served, but an operator should act.
+    Warning,
+    /// Users are affected now.
+    Critical,
+}
+
+impl Severity {
+    /// The name, as in the API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Severity::Notice => "notice",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// A problem and its fix. `name`, `node` and `subject` together identify it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "HealthCondition")]
+pub struct Condition {
+    /// The affected part, such as `disk` or `certificate`. Later releases may add names.
+    pub name: String,
+    /// Its urgency.
+    pub severity: Severity,
+    /// The affected node. Null if the problem is not specific to one.
+    pub node: Option<String>,
+    /// Distinguishes conditions with the same name, for example by webhook or domain.
+    pub subject: Option<String>,
+    /// The problem, as text for the operator.
+    pub summary: String,
+    /// The recommended action. Commands are in backticks.
+    pub fix: String,
+}
+
+impl Condition {
+    /// A condition of the whole server. It is listed once, however many nodes report it.
+    #[must_use]
+    pub fn new(topic: Topic, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
+        let (summary, fix) = (sanitize(summary.as_ref()), sanitize(fix.as_ref()));
+        Condition { name: topic.name().to_owned(), severity, node: None, subject: None, summary, fix }
+    }
+
+    /// Attributes the condition to the node with this name.
+    #[must_use]
+    pub fn on(self, node: impl Into<String>) -> Self {
+        Condition { node: Some(node.into()), ..self }
+    }
+
+    /// Sets the subject, which must not change while the problem lasts.
+    #[must_use]
+    pub fn about(self, subject: impl Into<String>) -> Self {
+        Condition { subject: Some(subject.into()), ..self }
+    }
+
+    /// Whether the condition concerns `topic`.
+    #[must_use]
+    pub fn is(&self, topic: Topic) -> bool {
+        self.name == topic.name()
+    }
+
+    /// Identifies the problem across nodes, and across changes of severity and wording.
+    #[must_use]
+    pub fn key(&self) -> String {
+        let (node, subject) = (self.node.as_deref(), self.subject.as_deref());
+        format!("{}/{}/{}", self.name, node.unwrap_or_default(), subject.unwrap_or_default())
+    }
+}
+
+/// PURE: one bounded line that is safe in XML and on a terminal.
+fn sanitize(text: &str) -> String {
+    let is_unsafe = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
+    let mut chars = text.chars().map(|c| if is_unsafe(c) { ' ' } else { c });
+    let mut line: String = chars.by_ref().take(MAX_TEXT_CHARS).collect();
+    line.extend(chars.next().map(|_| '…'));
+    line
+}
+
+/// The conditions that the services of this node have reported.
+#[derive(Default)]
+pub(crate) struct Reported(Mutex<BTreeMap<Topic, Vec<Condition>>>);
+
+/// Replaces this node's conditions of `topic`. An empty list clears them.
+pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
+    node.state::<Reported>().0.lock().insert(topic, conditions);
+}
+
+/// The conditions that are [`set`] on this node.
+#[must_use]
+pub fn reported(node: &NodeContext) -> Vec<Condition> {
+    node.state::<Reported>().0.lock().values().flatten().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_error_is_bounded_and_safe() {
+        // Active Directory ends its error messages with a NUL, which XML cannot carry.
+        assert_eq!(sanitize("data 52e\0\n\x1b[2J\u{ffff}"), "data 52e   [2J ");
+        assert_eq!(sanitize(&"é".repeat(5_000)), "é".repeat(MAX_TEXT_CHARS) + "…");
+    }
+}

@@ -72,7 +72,11 @@ test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests 
 test-life-cycle: $(ALTHING) $(VENV)/.installed ## check all rows of the tables in docs/operators/access.md on three nodes; STORE=postgres
 	ALTHING_TEST_STORE=$(STORE) ALTHING_TEST_LIFE_CYCLE=all $(VENV)/bin/python -m pytest -q tests/integration/python/test_life_cycle.py
 
-ALL_TESTS := test test-cluster test-federation test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
+.PHONY: test-health
+test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health notifications with their real delays (root; several minutes)
+	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
+
+ALL_TESTS := test test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)

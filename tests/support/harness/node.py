@@ -125,13 +125,19 @@ class Node(Endpoint):
         matching = lambda: [line for line in self.log.splitlines() if all(part in line for part in parts)]
         return until(matching, f"a log line with {parts}")
 
-    def _ask(self, request: str, **fields: str) -> Table:
+    def _ask(self, request: str, **fields: object) -> Table:
         """Sends a request to the admin socket, which is much cheaper than starting a command."""
         with socket.socket(socket.AF_UNIX) as admin, admin.makefile() as responses:
             admin.settimeout(TIMEOUT_S)
             admin.connect(str(self.directory / self.settings["node"]["data_dir"] / "admin.sock"))
             admin.sendall(json.dumps({"request": request, **fields}).encode() + b"\n")
             return json.loads(responses.readline())
+
+    def operate(self, name: str) -> Table:
+        """The output of an operation without input."""
+        response = self._ask("operation.1", name=name, input={})
+        assert "output" in response, response
+        return response["output"]
 
     def members(self) -> list[Table]:
         """The cluster members as this node sees them."""

@@ -78,7 +78,7 @@ class Receiver:
             protocol_version = "HTTP/1.1"
 
             def do_POST(self) -> None:
-                length = int(self.headers["Content-Length"])
+                length = int(self.headers.get("Content-Length", "0"))
                 request = Request(self.path, self.headers, self.rfile.read(length), self.client_address)
                 status = None
                 # A connection outlives the block, and a node can be killed in the middle of a request.
@@ -95,6 +95,8 @@ class Receiver:
                 self.send_header("Content-Length", str(len(receiver.body)))
                 self.end_headers()
                 self.wfile.write(receiver.body)
+
+            do_GET = do_POST
 
             def log_message(self, format: str, *args: Any) -> None:
                 pass

@@ -1,0 +1,185 @@
+"""Conditions and notifications with their real delays. The full disk needs root."""
+
+import json
+import os
+import shutil
+import subprocess
+import time
+
+import pytest
+
+from harness import postgres
+from harness.api import API, Api, create_key
+from harness.certificates import Authority
+from harness.endpoint import DOMAIN, Account
+from harness.health import report, until_condition, until_level
+from harness.node import Cluster, Node, free_address
+from harness.sources import available
+from harness.wait import TIMEOUT_S, until
+from harness.webhooks import Receiver
+
+ADMIN = Account(f"admin@{DOMAIN}", "a long password")
+LONG_TIMEOUT_S = 60 + TIMEOUT_S
+
+
+@pytest.fixture
+def pager():
+    with Receiver() as receiver:
+        yield receiver
+
+
+def settings(pager):
+    return f"xmpp.admins = ['{ADMIN.jid}']\nhealth.notify_url = '{pager.url}'\n"
+
+
+def until_paged(pager, name, *expected):
+    """Waits until the pager has accepted exactly these changes of a condition."""
+
+    def changes():
+        bodies = [json.loads(request.body) for request in list(pager.requests) if request.is_accepted]
+        own = [change for body in bodies for change in body["changes"] if change["condition"]["name"] == name]
+        return tuple("resolved" if change["resolved"] else change["condition"]["severity"] for change in own)
+
+    until(lambda: len(changes()) >= len(expected), f"{name}: {expected}", LONG_TIMEOUT_S)
+    assert changes() == expected
+
+
+def until_recorded(node):
+    """Waits until the node has saved that all notifications were delivered."""
+    file = node.directory / node.settings["node"]["data_dir"] / "notifications.json"
+    until(lambda: file.exists() and not any(entry["pending"] for entry in json.loads(file.read_text()).values()))
+
+
+@pytest.fixture
+def disk(tmp_path):
+    if os.geteuid():
+        pytest.skip("mounting a small disk needs root")
+    (path := tmp_path / "disk").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", path], check=True)
+    yield path
+    subprocess.run(["umount", path], check=True)
+
+
+def leave_free(disk, mib):
+    with open(disk / "filler", "ab") as filler:
+        os.posix_fallocate(filler.fileno(), filler.tell(), shutil.disk_usage(disk).free - (mib << 20))
+
+
+def test_a_full_disk_is_announced_within_a_minute_and_resolved_after_a_restart(tmp_path, disk, pager):
+    with Node(tmp_path, settings(pager) + f"storage.reserve_mib = 32\nnode.data_dir = '{disk}/data'") as node:
+        admin = available(node, *node.add_user(ADMIN))
+        leave_free(disk, 48)
+        until_condition(node, "disk", "warning")
+        leave_free(disk, 2)
+        began = time.monotonic()
+        assert "new messages are being rejected" in admin.body()
+        assert time.monotonic() - began < 60 and node.is_ready()
+        until_paged(pager, "disk", "critical")
+        until_recorded(node)
+
+        node.end()
+        (disk / "filler").unlink()
+        node.start()
+        until_paged(pager, "disk", "critical", "resolved")
+        until_recorded(node)
+        assert available(node, *ADMIN).body().startswith("RESOLVED"), "it was stored for the absent administrator"
+        assert report(node)["status"] == "ok"
+
+
+def test_a_cluster_notifies_once_while_its_nodes_restart(tmp_path, pager):
+    with Cluster(tmp_path, settings(pager) + API) as cluster:
+        first = cluster.nodes[0]
+        first.add_user(ADMIN)
+        first.run("events", "enable", "message.stored")
+        for node in cluster.nodes:
+            node.ca.issue(["other.example"])
+        until_paged(pager, "certificate", "critical")
+        for node in cluster.nodes:
+            until_recorded(node)
+        for node in cluster.nodes:
+            node.end()
+            # The successor must learn from its peers.
+            (node.directory / "data/notifications.json").unlink()
+            cluster.start()
+            until_recorded(node)
+        for node in cluster.nodes:
+            node.ca.issue([DOMAIN])
+        until_paged(pager, "certificate", "critical", "resolved")
+        admin = available(first, *ADMIN)
+        assert [admin.body().split()[0] for _ in range(2)] == ["CRITICAL", "RESOLVED"]
+
+        tenant = Api(first, create_key(first, "--scope", "all", "--domain", DOMAIN))
+        until(lambda: "message.stored" in {event["type"] for event in Api(first).get("/v1/events")["items"]})
+        assert tenant.get("/v1/events")["items"] == [], "notifications can name other domains"
+
+
+def test_nodes_without_quorum_notify_once_and_retry(tmp_path, pager):
+    with Cluster(tmp_path, settings(pager), size=4) as cluster:
+        pager.answer = lambda _: 204 if len(pager.requests) > 2 else 503
+        for node in cluster.nodes:
+            until_condition(node, "node", None)
+            until_level(node, "quorum", None)
+        for node in cluster.nodes[:2]:
+            node.end()
+        until_paged(pager, "quorum", "critical")
+        assert len({json.loads(request.body)["id"] for request in pager.requests}) == 1
+        cluster.start()
+        until_paged(pager, "quorum", "critical", "resolved")
+
+
+@pytest.mark.skipif(not postgres.is_installed(), reason="PostgreSQL is not installed")
+def test_an_unavailable_and_a_full_database(tmp_path, pager):
+    with postgres.Postgres(free_address(), "fsync = on") as database:
+        database.sql("CREATE DATABASE chat")
+        store = f"storage = {{ backend = 'postgres', url = '{database.url('chat')}' }}"
+        with Node(tmp_path, settings(pager) + store) as node:
+            admin = available(node, *node.add_user(ADMIN))
+            until_condition(node, "database", None)
+            database.stop()
+            assert "waiting for the database" in admin.body()
+            database.start()
+            until_paged(pager, "database", "critical", "resolved")
+
+            database.sql(
+                "CREATE FUNCTION no_space() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE disk_full; END $$;"
+                "CREATE TRIGGER no_space BEFORE INSERT ON althing_cold FOR EACH ROW EXECUTE FUNCTION no_space()",
+                "chat",
+            )
+            admin.chat(ADMIN.jid, "a note")
+            assert until_condition(node, "database", "critical")["subject"] == "full"
+            database.sql("DROP TRIGGER no_space ON althing_cold", "chat")
+            until(lambda: node.operate("get_health")["status"] == "ok", "it clears", LONG_TIMEOUT_S)
+
+
+def test_a_lagging_webhook(tmp_path):
+    with Receiver() as application, Node(tmp_path) as node:
+        application.answer = lambda _: 503
+        node.run("events", "enable", "account.created")
+        application.subscribe(node, "account.created", "shop")
+        node.add_user()
+        until(lambda: node.operate("get_health")["status"] == "warning", "the lag grows", LONG_TIMEOUT_S)
+        assert until_condition(node, "webhook", "warning")["subject"] == "shop"
+        application.answer = lambda _: 204
+        until(lambda: node.operate("get_health")["status"] == "ok", "it catches up", LONG_TIMEOUT_S)
+
+
+def test_a_failing_job(tmp_path):
+    with Node(tmp_path) as node:
+        node.add_user()
+        # The store's files stay open, but the job that checks the free space needs the path.
+        moved = (tmp_path / "data").rename(tmp_path / "moved")
+        until_level(node, "job", "warning")
+        assert "disk_space" in node.run("health", "--socket", moved / "admin.sock")
+        moved.rename(tmp_path / "data")
+        until_condition(node, "job", None)
+
+
+def test_an_expiring_cluster_certificate(tmp_path):
+    cluster = Cluster(tmp_path)
+    authority = Authority(tmp_path / "peers")
+    for name, days in [("node-0", 90), ("node-1", 90), ("node-2", 5)]:
+        authority.issue([name], name, client_auth=True, days=(-85, days))
+    with cluster:
+        assert until_condition(cluster.nodes[0], "node_certificate", "warning")["node"] == "node-2"
+        authority.issue(["node-2"], "node-2", client_auth=True)
+        until_condition(cluster.nodes[0], "node_certificate", None)

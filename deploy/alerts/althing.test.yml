@@ -1397,3 +1397,20 @@ tests:
               summary: "The periodic job upload_expiry keeps failing on a"
               description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
+
+  - name: "AlthingNeedsAttention: not for a notice, or for a condition with its own alert"
+    interval: 1m
+    input_series:
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="clock"}', values: '2x10' }
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="backup"}', values: '1x10' }
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="disk"}', values: '3x10' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AlthingNeedsAttention, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: AlthingNeedsAttention
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, condition: clock }
+            exp_annotations:
+              summary: "The health condition clock needs attention"
+              description: "Run althing health to see the problem and its fix."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention

@@ -684,6 +684,17 @@ groups:
           summary: "The periodic job {{ $labels.task }} keeps failing on {{ $labels.instance }}"
           description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
+      - alert: AlthingNeedsAttention
+        # The other conditions have alerts of their own.
+        expr: >-
+          max by (job, namespace, condition)
+          (althing_health_condition{job!="", condition=~"backup|clock|notification|restore"}) >= 2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The health condition {{ $labels.condition }} needs attention"
+          description: "Run althing health to see the problem and its fix."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention
       - alert: AlthingMemoryNearLimit
         expr: >-
           process_resident_memory_bytes{job!=""} / on (job, namespace, instance) group_left ()

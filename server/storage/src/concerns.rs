@@ -37,6 +37,7 @@ pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
 pub(crate) mod push;
+pub(crate) mod read_positions;
 pub(crate) mod receipts;
 pub(crate) mod reports;
 pub(crate) mod reset_links;
@@ -263,7 +264,9 @@ concerns! {
         { 400 GetPushLedger, 401 ListPushMarks, 402 GetPushStatus since 6, 403 ListPushBuckets since 6 }
     api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse, 423 RetireApiKey since 6 }
         { 420 GetApiKey, 421 ListApiKeys }
-    conversations since 5 {} { 425 ListConversations, 426 CountUnread }
+    conversations since 5 {}
+        { 425 ListConversations, 426 CountUnread, 821 ListRecentChats since 6, 822 ListRoomConversations since 6 }
+    read_positions since 6 { 820 AdvanceReadPosition, 821 ReleaseReadMessages } { 820 GetReadPosition }
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     events since 5 {
         450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,

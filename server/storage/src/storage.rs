@@ -30,6 +30,8 @@ pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcom
 pub(crate) const SHARES_VERSION: u16 = 4;
 /// The first version that has [`StoreReceipt`].
 pub(crate) const RECEIPTS_VERSION: u16 = 6;
+/// The first version that has [`AdvanceReadPosition`](crate::AdvanceReadPosition).
+const READ_POSITIONS_VERSION: u16 = 6;
 
 /// How a message is stored.
 #[derive(Debug, Clone)]
@@ -327,6 +329,12 @@ impl Storage {
     #[must_use]
     pub fn has_push_buckets(&self) -> bool {
         self.engine.has_version(Query::from(crate::ListPushBuckets::share(0, 1)).since())
+    }
+
+    /// Whether all nodes know read positions, unlisted room members and the queries that go with them.
+    #[must_use]
+    pub fn has_read_positions(&self) -> bool {
+        self.engine.has_version(READ_POSITIONS_VERSION)
     }
 
     /// Whether all nodes know isolated domains and event cutoffs.

@@ -452,7 +452,7 @@ fn named(
 
 /// The first number from `low` to `high` at which `late` is true; `high + 1` if there is none. A binary search is
 /// possible, because the times in an archive never decrease.
-fn first(
+pub(super) fn first(
     tree: &Tree,
     user: &BareJid,
     low: u64,

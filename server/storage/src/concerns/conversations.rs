@@ -1,15 +1,19 @@
 //! The conversations of a user. They have no rows of their own: they are found in the archives when somebody asks, so storing a
 //! message costs nothing for them.
 
+use std::collections::HashSet;
+
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{ArchiveQuery, ArchiveRow, ArchivedMessage, FIRST_IMPORTED, ReadArchive};
+use super::archive::{ArchiveQuery, ArchiveRow, ArchivedMessage, FIRST_IMPORTED, ReadArchive, first};
 use super::messages::{ARCHIVES, ARCHIVES_WITH, contact_index_key};
-use super::rooms::{ListRoomsOfUser, ReadRoomArchive, RoomHead, RoomMessage, head_key, message_key};
-use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tree};
+use super::rooms::{
+    ListRoomsOfUser, ReadRoomArchive, RoomHead, RoomMessage, head_key, message_key, unlisted_key,
+};
+use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tree, decode};
 use crate::keyspace::{self, Keyspace, number_in};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -19,6 +23,9 @@ const MAX_PAGE_CONTACTS: usize = 64;
 
 /// Number of index rows that PostgreSQL sends at once, so that short conversations share a round trip.
 const FETCHED_INDEX_ROWS: usize = 256;
+
+/// Number of archived messages that one [`ListRecentChats`] examines.
+const RECENT_MESSAGES: usize = 512;
 
 /// Which archive has the messages of a conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +139,115 @@ impl Paginate for ListConversations {
     }
 }
 
+/// As [`ListConversations`] for rooms, but an empty room has the time of its creation, and an
+/// [unlisted](crate::RoomChange::Unlisted) one has no time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRoomConversations {
+    /// The user.
+    pub user: BareJid,
+    /// The last room of the previous page.
+    pub after: Option<BareJid>,
+}
+
+impl Lookup for ListRoomConversations {
+    type Answer = Page<ConversationHead>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let (user, after) = (self.user.clone(), self.after.clone());
+        let mut page =
+            ListConversations { user, kind: ConversationKind::Room, after, limit: u64::MAX }.rooms(rows)?;
+        for room in &mut page.rows {
+            if rows.get(&unlisted_key(&room.with, &self.user))?.is_some() {
+                room.latest = None;
+            } else if room.latest.is_none() {
+                room.latest = rows.read::<RoomHead>(&head_key(&room.with))?.map(|head| head.created());
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// The contacts in the next stretch of a user's archive, going back in time. It reads no message texts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRecentChats {
+    user: BareJid,
+    /// Later messages are skipped.
+    until: Option<Timestamp>,
+    /// The numbers before which the scan continues, among ordinary and among imported messages.
+    ends: [u64; 2],
+}
+
+/// The response to [`ListRecentChats`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecentChats {
+    /// Each contact with the time of its newest message in this stretch.
+    pub chats: Vec<ConversationHead>,
+    /// No remaining message is newer. `None` if none remains.
+    pub horizon: Option<Timestamp>,
+    /// The query for the next stretch.
+    pub next: ListRecentChats,
+}
+
+impl ListRecentChats {
+    /// The first query of a scan that skips messages after `until`.
+    #[must_use]
+    pub fn new(user: BareJid, until: Option<Timestamp>) -> Self {
+        ListRecentChats { user, until, ends: [FIRST_IMPORTED, u64::MAX] }
+    }
+
+    /// The last `count` messages with numbers in `start..end`, oldest first.
+    fn tail(&self, tree: &Tree, start: u64, end: u64, count: usize) -> Result<Vec<(u64, ArchiveRow)>, Fault> {
+        let mut found = Vec::new();
+        if start < end {
+            let range = tree.range(ARCHIVES.numbered(&self.user, start)..ARCHIVES.numbered(&self.user, end));
+            for row in range.expecting(count).rev().take(count) {
+                let (key, value) = row?;
+                found.push((number_in(&key)?, decode(&key, &value)?));
+            }
+        }
+        found.reverse();
+        Ok(found)
+    }
+
+    /// The next messages of one part of the archive, oldest first.
+    fn part(&self, tree: &Tree, start: u64, mut end: u64) -> Result<Vec<(u64, ArchiveRow)>, Fault> {
+        if let Some(until) = self.until {
+            let Some((last, _)) = self.tail(tree, start, end, 1)?.pop() else { return Ok(Vec::new()) };
+            end = first(tree, &self.user, start, last, |stamp| stamp > until)?;
+        }
+        // The additional message shows whether more remain.
+        self.tail(tree, start, end, RECENT_MESSAGES + 1)
+    }
+}
+
+impl Lookup for ListRecentChats {
+    type Answer = RecentChats;
+
+    fn read(&self, rows: &Rows) -> Result<RecentChats, Fault> {
+        let mut parts = [
+            rows.between_batches(|tree| self.part(tree, 0, self.ends[0]))?,
+            rows.between_batches(|tree| self.part(tree, FIRST_IMPORTED, self.ends[1]))?,
+        ];
+        let newest = |part: &[(u64, ArchiveRow)]| part.last().map(|(_, row)| row.stamp);
+        let (mut chats, mut seen) = (Vec::new(), HashSet::new());
+        for _ in 0..RECENT_MESSAGES {
+            let newer = usize::from(newest(&parts[1]) > newest(&parts[0]));
+            let Some((_, row)) = parts[newer].pop() else { break };
+            let with = row.with.into_bare();
+            if seen.insert(with.clone()) {
+                chats.push(ConversationHead { with, kind: ConversationKind::Chat, latest: Some(row.stamp) });
+            }
+        }
+        let horizon = newest(&parts[0]).max(newest(&parts[1]));
+        let ends = parts.map(|part| part.last().map_or(0, |(number, _)| number + 1));
+        Ok(RecentChats {
+            chats,
+            horizon,
+            next: ListRecentChats { user: self.user.clone(), until: None, ends },
+        })
+    }
+}
+
 /// One step of counting the unread messages of a conversation, from the newest to the oldest. The store does not read XML, so it
 /// returns the messages, and the caller decides which of them count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,7 +316,8 @@ mod tests {
     use super::*;
     use crate::conformance::messages::{JULIET, id};
     use crate::conformance::{jid, on_every_backend, with_users};
-    use crate::{ArchiveDefault, MessageOwner, Storage, StoreMessage};
+    use crate::tagged::assert_golden;
+    use crate::{ArchiveDefault, MessageOwner, Query, Storage, StoreMessage};
 
     on_every_backend!(each_contact_is_listed_once_with_its_newest_time);
 
@@ -222,5 +339,20 @@ mod tests {
         let found: Vec<_> = heads.into_iter().map(|head| (head.with, head.latest.unwrap())).collect();
         let expected = (11..=80).map(|number| (contact(number), Timestamp::from_millis(number.into())));
         assert_eq!(found, expected.collect::<Vec<_>>());
+
+        for (until, numbers) in [(None, 11..=80), (Some(Timestamp::from_millis(5)), 1..=5)] {
+            let recent = storage.ask(ListRecentChats::new(jid(JULIET), until)).await.unwrap();
+            let found: Vec<_> = recent.chats.into_iter().map(|head| head.with).collect();
+            assert_eq!((found, recent.horizon), (numbers.rev().map(contact).collect::<Vec<_>>(), None));
+        }
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let queries: [(&str, Query); 2] = [
+            ("0335036a4064000102", ListRecentChats { user: jid("j@d"), until: None, ends: [1, 2] }.into()),
+            ("0336036a406400", ListRoomConversations { user: jid("j@d"), after: None }.into()),
+        ];
+        assert_golden!(Query, queries);
     }
 }

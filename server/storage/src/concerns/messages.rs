@@ -48,9 +48,20 @@ pub(crate) const ARCHIVE_PREFERENCES: Keyspace = Keyspace::of_users(b'g', Holds:
 /// `i` user number: an [`InboxRow`].
 pub(crate) const INBOXES: Keyspace =
     Keyspace::of_users_with_more(b'i', Holds::Data).restored(restored_waiting).with_sessions();
+/// 0xa0 user, contact or room: the id of the last read message (`read_positions.rs`).
+const READ_POSITIONS: Keyspace = Keyspace::of_users(0xa0, Holds::Data);
 
-pub(crate) const ROWS: &[Keyspace] =
-    &[MESSAGES, RELEASED, MAILBOXES, ARCHIVES, ARCHIVES_WITH, ARCHIVES_BY_NAME, ARCHIVE_PREFERENCES, INBOXES];
+pub(crate) const ROWS: &[Keyspace] = &[
+    MESSAGES,
+    RELEASED,
+    MAILBOXES,
+    ARCHIVES,
+    ARCHIVES_WITH,
+    ARCHIVES_BY_NAME,
+    ARCHIVE_PREFERENCES,
+    INBOXES,
+    READ_POSITIONS,
+];
 
 /// Removes the sessions for which a message is pending, because none of them exists after a restore.
 fn restored_waiting(key: &[u8], value: &[u8], _: u64) -> Result<Option<Vec<u8>>, Fault> {
@@ -80,6 +91,13 @@ pub(crate) fn contact_index_key(user: &BareJid, with: &Jid, seq: u64) -> Vec<u8>
 pub(crate) fn name_index_key(user: &BareJid, name: MessageName, seq: u64) -> Vec<u8> {
     let mut key = ARCHIVES_BY_NAME.numbered(user, name.0);
     key.extend(seq.to_be_bytes());
+    key
+}
+
+/// The key of a conversation's read position.
+pub(crate) fn read_position_key(user: &BareJid, with: &BareJid) -> Vec<u8> {
+    let mut key = READ_POSITIONS.of(user);
+    push_user(&mut key, with);
     key
 }
 
@@ -619,6 +637,10 @@ impl<'t, 'a, 'v> Scope<'t, 'a, 'v> {
     pub(crate) fn take_archived(&mut self, user: &BareJid, seq: u64, row: &ArchiveRow) -> Result<(), Fault> {
         self.remove(ARCHIVES.numbered(user, seq));
         self.remove(contact_index_key(user, &row.with, seq));
+        let position = read_position_key(user, &row.with.to_bare());
+        if self.read::<StanzaId>(&position)? == Some(row.id) {
+            self.remove(position);
+        }
         if let Some(name) = row.name {
             self.remove(name_index_key(user, name, seq));
         }

@@ -22,13 +22,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::events::{self, Fact};
+use super::messages::read_position_key;
 use super::sends::SendRecord;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Holds, Keyspace, left_out, push_user};
 
-pub(crate) use archive::room_text_of;
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
+pub(crate) use archive::{number_in as room_message_number, room_text_of};
 pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
 pub(super) use lifecycle::TombstoneRow;
@@ -65,6 +66,8 @@ const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9', Holds::Data);
 const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6', Holds::Data).restored(left_out).with_sessions();
 /// `0` room user: a [`RoomFollower`]. `0` room alone: the numbers of the messages that the followers are still to be notified of.
 const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0', Holds::Data);
+/// 0xa1 room user: a member who does not have the room among their conversations.
+const UNLISTED: Keyspace = Keyspace::of_addresses(0xa1, Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,
@@ -81,6 +84,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     TOMBSTONE_ORDER,
     OVERFLOWS,
     FOLLOWERS,
+    UNLISTED,
 ];
 
 /// Maximum number of rooms in a page.
@@ -108,6 +112,14 @@ pub(super) fn message_key(room: &BareJid, number: u64) -> Vec<u8> {
     numbered_key(&MESSAGES, room, number)
 }
 
+pub(super) fn membership_key(user: &BareJid, room: &BareJid) -> Vec<u8> {
+    pair_key(&MEMBERSHIPS, user, room)
+}
+
+pub(super) fn unlisted_key(room: &BareJid, user: &BareJid) -> Vec<u8> {
+    pair_key(&UNLISTED, room, user)
+}
+
 /// The row of a room that each commit changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomHead {
@@ -129,6 +141,14 @@ pub struct RoomHead {
     pub is_active: bool,
     /// The last committed request of each node.
     pub requests: Vec<RoomRequestId>,
+}
+
+impl RoomHead {
+    /// Roughly when the room was created: its revisions begin at that time in microseconds.
+    #[must_use]
+    pub fn created(&self) -> Timestamp {
+        Timestamp::from_millis(self.revision / 1_000)
+    }
 }
 
 /// Identifies a request to a room, so that the room recognizes a repeated one.
@@ -189,6 +209,8 @@ pub enum RoomChange {
     Fact(Fact),
     /// The name of the API key that causes the changes after this one. Since version 5.
     Cause(Option<String>),
+    /// Whether the room is hidden from this member's conversations. The row ends with the membership. Since version 6.
+    Unlisted(BareJid, bool),
 }
 
 /// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
@@ -267,12 +289,14 @@ impl RoomChange {
             RoomChange::Listing(name) => (DIRECTORY.of(room), name.map(Bytes::from)),
             RoomChange::Vcard(value) => (VCARDS.of(room), value),
             RoomChange::Affiliation { user, value, outlasts_account } => {
-                let membership = pair_key(&MEMBERSHIPS, &user, room);
+                let membership = membership_key(&user, room);
                 match value.is_some() && !outlasts_account {
                     true => rows.put(membership, room)?,
                     false => {
                         rows.remove(membership);
                         rows.take(pair_key(&FOLLOWERS, room, &user))?;
+                        rows.take(unlisted_key(room, &user))?;
+                        rows.take(read_position_key(&user, room))?;
                     }
                 }
                 (pair_key(&AFFILIATIONS, room, &user), value)
@@ -289,6 +313,8 @@ impl RoomChange {
                 return Ok(rows.put(pair_key(&FOLLOWERS, room, &user), &RoomFollower { user, nick })?);
             }
             RoomChange::Follower(user, None) => (pair_key(&FOLLOWERS, room, &user), None),
+            RoomChange::Unlisted(user, true) => return Ok(rows.put(unlisted_key(room, &user), &user)?),
+            RoomChange::Unlisted(user, false) => (unlisted_key(room, &user), None),
             RoomChange::Unnotified(number) => return Ok(followers::add_unnotified(rows, room, number)?),
             RoomChange::Send(record) => return Ok(record.put(rows, Vec::new())?),
             RoomChange::DeleteMessages(numbers) => {
@@ -316,6 +342,7 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
     {
         rows.remove(pair_key(&AFFILIATIONS, &room, user));
         rows.take(pair_key(&FOLLOWERS, &room, user))?;
+        rows.take(unlisted_key(&room, user))?;
         // The next commit of the room's node fails, so it reads the rows again.
         rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;
         events::record(rows, || Fact::RoomAffiliation {
@@ -355,6 +382,8 @@ pub enum RoomPart {
     Occupants,
     /// The rows of events after this number.
     EventsAfter(u64),
+    /// The address of each [unlisted](RoomChange::Unlisted) member. Since version 6.
+    Unlisted,
 }
 
 /// A row of a room.
@@ -389,6 +418,7 @@ impl Lookup for ReadRoomRows {
         let (kind, skipped) = match self.part {
             RoomPart::Settings => (SETTINGS, None),
             RoomPart::Vcard => (VCARDS, None),
+            RoomPart::Unlisted => (UNLISTED, None),
             RoomPart::Affiliations => (AFFILIATIONS, None),
             RoomPart::Occupants => (OCCUPANTS, None),
             RoomPart::EventsAfter(number) => (EVENTS, Some(Bytes::copy_from_slice(&number.to_be_bytes()))),

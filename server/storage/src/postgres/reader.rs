@@ -71,6 +71,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetPubsubPositions(_)
         | Query::GetPushLedger(_)
         | Query::GetPushStatus(_)
+        | Query::GetReadPosition(_)
         | Query::GetRosterItem(_)
         | Query::GetSend(_)
         | Query::GetStanding(_)

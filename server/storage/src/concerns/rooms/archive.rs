@@ -62,7 +62,8 @@ impl RoomMessage {
     }
 }
 
-fn number_in(id: StanzaId) -> u64 {
+/// The number of the message with this id.
+pub(crate) fn number_in(id: StanzaId) -> u64 {
     (u128::from_be_bytes(*id.as_bytes()) >> 64) as u64
 }
 

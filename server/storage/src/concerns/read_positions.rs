@@ -1,0 +1,217 @@
+//! How far each user has read each conversation. A position only moves forward.
+//!
+//! A chat's position is deleted when its message expires, and a room's when the membership ends. So the rows need no limit.
+
+use althing_cluster::disk::SpaceLevel;
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::BareJid;
+use althing_proto::stanza_id::StanzaId;
+use serde::{Deserialize, Serialize};
+
+use super::archive::{FIRST_IMPORTED, find_archived};
+use super::conversations::ConversationKind;
+use super::inbox::{check_ids, waiting_after};
+use super::messages::{ARCHIVES, Scope, read_position_key};
+use super::retention::MESSAGES_PER_BATCH;
+use super::rooms::{membership_key, room_message_number};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::keyspace::Keyspace;
+use crate::outcomes::Purged;
+
+/// `messages.rs` declares the rows.
+pub(crate) const ROWS: &[Keyspace] = &[];
+
+/// Moves a read position forward. Returns `false` if it is already there or beyond, if the chat has no such message, or if the
+/// user is not a member of the room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceReadPosition {
+    /// The reader.
+    pub user: BareJid,
+    /// The contact or the room.
+    pub with: BareJid,
+    /// Which archive has the message.
+    pub kind: ConversationKind,
+    /// The last read message. For a room, the caller checks that it exists, so that readers do not lock the room.
+    pub id: StanzaId,
+}
+
+impl AdvanceReadPosition {
+    /// A number that sorts the messages of the conversation. `None` if `id` is not one of them.
+    fn rank(&self, rows: &Tx<'_, '_>, id: StanzaId) -> Result<Option<u64>, Fault> {
+        Ok(match self.kind {
+            ConversationKind::Chat => find_archived(rows, &self.user, id)?
+                .filter(|(_, row)| row.with.to_bare() == self.with)
+                .map(|(number, _)| number ^ FIRST_IMPORTED),
+            ConversationKind::Room => {
+                rows.get(&membership_key(&self.user, &self.with))?.map(|_| room_message_number(id))
+            }
+        })
+    }
+}
+
+impl Apply for AdvanceReadPosition {
+    type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let key = read_position_key(&self.user, &self.with);
+        let current = match rows.read::<StanzaId>(&key)? {
+            Some(id) => self.rank(rows, id)?,
+            None => None,
+        };
+        let is_forward = self.rank(rows, self.id)? > current;
+        rows.need_account(&self.user)?;
+        if is_forward {
+            rows.put(key, &self.id)?;
+        }
+        Ok(is_forward)
+    }
+}
+
+/// One step of removing the read messages of a chat from the inbox. A message stays if it is not archived, if a session is
+/// receiving it, or if it waits for specific devices.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseReadMessages {
+    /// The reader.
+    pub user: BareJid,
+    /// The last read message.
+    pub id: StanzaId,
+    /// The user's sessions.
+    pub live: Vec<BindIndex>,
+    /// The number of the last message that an earlier step has examined.
+    pub after: u64,
+}
+
+impl Apply for ReleaseReadMessages {
+    type Outcome = Purged;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.live.len())
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
+        let ReleaseReadMessages { user, id, live, after } = &self;
+        let mut pending = waiting_after(rows, user, *after, MESSAGES_PER_BATCH)?;
+        let read = find_archived(&*rows, user, *id)?.filter(|(number, _)| *number < FIRST_IMPORTED);
+        let Some((last, message)) = read else { return Ok(Purged { count: 0, next: None }) };
+        pending.retain(|(number, _)| *number <= last);
+        let next = pending.get(MESSAGES_PER_BATCH - 1).map(|(number, _)| *number);
+        let with = message.with.to_bare();
+        Scope::of(rows, |rows| {
+            let mut count = 0;
+            for (number, row) in pending {
+                if row.from.to_bare() == with
+                    && row.devices.is_empty()
+                    && !row.is_pending(None, live)
+                    && rows.get(&ARCHIVES.numbered(user, number))?.is_some()
+                {
+                    rows.take_waiting(user, number, &row)?;
+                    count += 1;
+                }
+            }
+            Ok(Purged { count, next })
+        })
+    }
+}
+
+/// The last message of a conversation that a user has marked as read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetReadPosition {
+    /// The reader.
+    pub user: BareJid,
+    /// The contact or the room.
+    pub with: BareJid,
+}
+
+impl Lookup for GetReadPosition {
+    type Answer = Option<StanzaId>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.read(&read_position_key(&self.user, &self.with))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::time::Timestamp;
+
+    use super::*;
+    use crate::conformance::messages::{JULIET, ROMEO, id, keep, message};
+    use crate::conformance::{jid, on_every_backend, with_users};
+    use crate::tagged::assert_golden;
+    use crate::{
+        Command, DeliverySession, DeviceId, ListInbox, Query, RecordDevice, Storage, SweepMessages,
+        SweepRules,
+    };
+
+    on_every_backend!(a_position_moves_forward_and_expires_with_its_message, only_spare_copies_are_released);
+
+    async fn a_position_moves_forward_and_expires_with_its_message(storage: Storage) {
+        with_users(&storage).await;
+        keep(&storage, 1..=3).await;
+        for (with, number, moves) in
+            [(ROMEO, 2, true), (ROMEO, 2, false), (ROMEO, 1, false), (ROMEO, 9, false), ("other@d", 3, false)]
+        {
+            let kind = ConversationKind::Chat;
+            let change = AdvanceReadPosition { user: jid(JULIET), with: jid(with), kind, id: id(number) };
+            assert_eq!(storage.run(change).await, Ok(moves), "{with} {number}");
+        }
+        for (millis, position) in [(2, Some(id(2))), (3, None)] {
+            let now = Timestamp::from_millis(millis);
+            let rules = SweepRules { now, archive_before: Some(now), archive_bytes: None };
+            storage.run(SweepMessages { user: jid(JULIET), rules, limit: 9 }).await.unwrap();
+            assert_eq!(
+                storage.ask(GetReadPosition { user: jid(JULIET), with: jid(ROMEO) }).await,
+                Ok(position)
+            );
+        }
+    }
+
+    async fn only_spare_copies_are_released(storage: Storage) {
+        with_users(&storage).await;
+        let seen = Timestamp::from_millis(0);
+        storage
+            .run(RecordDevice { user: jid(JULIET), device: DeviceId(1), seen, forget: seen })
+            .await
+            .unwrap();
+        for number in 1..=7 {
+            let mut message = message(number, 0);
+            let owner = message.owners.last_mut().unwrap();
+            let inbox = owner.inbox.as_mut().unwrap();
+            match number {
+                1 => owner.archive = None,
+                2 => owner.peer = jid("other@d").into(),
+                3 => inbox.each_device = true,
+                4 | 5 => inbox.sessions.push(DeliverySession { bind: BindIndex(number), device: None }),
+                _ => {}
+            }
+            storage.store_message(message).await.unwrap();
+        }
+        let release =
+            ReleaseReadMessages { user: jid(JULIET), id: id(6), live: vec![BindIndex(4)], after: 0 };
+        assert_eq!(storage.run(release).await, Ok(Purged { count: 2, next: None }));
+        let left =
+            storage.ask(ListInbox { user: jid(JULIET), device: None, after: None, limit: 9 }).await.unwrap();
+        assert_eq!(left.iter().map(|entry| entry.id).collect::<Vec<_>>(), [1, 2, 3, 4, 7].map(id));
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let (id, kind) = (StanzaId::from_bytes([7; 16]), ConversationKind::Room);
+        let commands: [(&str, Command); 2] = [
+            (
+                "0334036a4064037240630107070707070707070707070707070707",
+                AdvanceReadPosition { user: jid("j@d"), with: jid("r@c"), kind, id }.into(),
+            ),
+            (
+                "0335036a406407070707070707070707070707070707010203",
+                ReleaseReadMessages { user: jid("j@d"), id, live: vec![BindIndex(2)], after: 3 }.into(),
+            ),
+        ];
+        assert_golden!(Command, commands);
+        let query = GetReadPosition { user: jid("j@d"), with: jid("r@c") };
+        assert_golden!(Query, [("0334036a406403724063", Query::from(query))]);
+    }
+}

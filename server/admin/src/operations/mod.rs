@@ -16,6 +16,7 @@ pub mod directories;
 pub mod domains;
 mod error;
 pub mod events;
+pub mod files;
 pub mod groups;
 pub mod invitations;
 pub mod keys;
@@ -67,6 +68,7 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "sessions", entries: sessions::TABLE },
     Subject { name: "messages", entries: messages::TABLE },
     Subject { name: "archives", entries: archives::TABLE },
+    Subject { name: "files", entries: files::TABLE },
     Subject { name: "rooms", entries: rooms::TABLE },
     Subject { name: "reports", entries: reports::TABLE },
     Subject { name: "groups", entries: groups::TABLE },

@@ -20,6 +20,7 @@
 //! | `backup.rs`     | reads files for a backup, and writes those of a restore         |
 //! | `imported.rs`   | PURE: the ids of files from another server                      |
 //! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
+//! | `applications.rs` | slots and deletions for the HTTP API                          |
 //! | `check.rs`      | slots for `althing check`                                       |
 //! | `cleanup.rs`    | deletes old files, and gives back the quota of unused slots     |
 //!
@@ -30,6 +31,7 @@
 //! each other.
 
 mod admission;
+mod applications;
 mod backup;
 mod bucket;
 mod check;
@@ -67,6 +69,7 @@ use althing_engine::routing::components::host;
 
 use super::{Module, Spec};
 use admission::Admission;
+pub use applications::{FileError, delete_file, grant_slot};
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::{CHECK_USER_PREFIX, test_slot};

@@ -128,6 +128,12 @@ pub struct Granted {
 }
 
 impl Granted {
+    /// The id of the file, as in its URL.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.get.rsplit('/').nth(1).unwrap_or_default()
+    }
+
     /// §4.
     fn to_element(&self) -> Element {
         let header = self.authorization.as_ref().map(|authorization| {

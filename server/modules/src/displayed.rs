@@ -1,23 +1,38 @@
 //! XEP-0490: Message Displayed Synchronization. Clients publish how far the user has read each chat. Instead of a request, a client
 //! can add this to a message for the chat, such as a displayed marker (XEP-0333), and the server publishes it ("server assist").
+//!
+//! The server also publishes positions that it learns from markers and from the API. `inbox/read.rs` stores them.
 
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tracing::warn;
+
+use althing_base::rules::delivery_rules::{is_archived_in_room, is_receipt};
 use althing_base::rules::own_xml;
+use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, Resumed};
-use althing_engine::core::pipeline::{At, Packet, Pass, Verdict, View};
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, Verdict, View};
+use althing_engine::routing::drive;
+use althing_engine::routing::messages::stored_messages::storage_policy;
+use althing_engine::routing::rooms::is_room;
+use althing_engine::session::state::SessionState;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, Stanza};
-use althing_proto::xml::Element;
-use althing_storage::{ItemChoice, ReadItems, Storage, StorageError};
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+use althing_storage::{ArchivedMessage, StorageError};
 
+use super::archive::results::archived_id;
+use super::inbox::read::{DISPLAYED, Reader, store_published};
+use super::inbox::unread::marked_id;
 use super::pubsub::{Request, publish};
 use super::{Feature, Module, Spec, Stage};
 
 /// The module.
 pub(super) const MODULE: Displayed = Displayed;
 
-/// §4.1: the node, which has an item for each chat, and the namespace of the payload.
-pub(crate) const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
 /// §4.5.2.
 const ASSIST: &str = "urn:xmpp:mds:server-assist:0";
 
@@ -46,33 +61,139 @@ impl Module for Displayed {
     /// not have it (§5.2).
     fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
         let is_sent = packet.pass == Pass::Outbound && matches!(packet.stanza.kind(), Kind::Message(_));
-        let (true, Some(session)) = (is_sent, view.session) else { return Verdict::Pass };
-        let Some((displayed, stripped)) = strip(&packet.stanza) else { return Verdict::Pass };
+        if !is_sent {
+            return Verdict::Pass;
+        }
+        let (Some(session), Some((displayed, stripped))) = (view.session, strip(&packet.stanza)) else {
+            return follow_marker(&packet.stanza, view);
+        };
         let stripped = Packet::new(stripped, Pass::Outbound);
-        let mut effects = vec![Effect::Resume(Box::new(Resumed { packet: stripped, asked: 0 }))];
+        // This module is the first. It is skipped, or it would publish the message's marker as well.
+        let mut effects = vec![Effect::Resume(Box::new(Resumed { packet: stripped, asked: 1 }))];
         if let Some(chat) = packet.stanza.to() {
             let request = Request::new(packet, session.account(), view);
-            let chat = chat.as_str().to_owned();
+            let (node, user, chat) =
+                (Arc::clone(view.node), session.account().clone(), chat.as_str().to_owned());
             // Later messages of the client wait, so that the state of a chat only moves forward.
             effects.push(Effect::Later(Later(Box::pin(async move {
+                if let Err(error) = store_published(&node, &user, &chat, &displayed).await {
+                    warn!(jid = %user, %error, "a read position was not stored");
+                }
                 publish::publish_privately(&request, DISPLAYED, chat, &displayed).await
             }))));
         }
         Verdict::Block(effects)
     }
+
+    fn interests(&self) -> &'static [Interest] {
+        const { &[Interest::message(At::SERVER)] }
+    }
+
+    /// Accepts a marker for one of the domain's notices. Other messages to a domain get an error.
+    fn process(&self, packet: &Packet, _: &View<'_>) -> Outcome {
+        let message = packet.stanza.element();
+        if marked_id(message).is_some() && is_receipt(message) {
+            Outcome::Done(Vec::new())
+        } else {
+            Outcome::Pass
+        }
+    }
 }
 
-/// §4.1: the stanza id of the last message that `user` has read in a chat, if a client has published it.
-pub(crate) async fn position(
-    storage: &Storage,
-    user: &BareJid,
-    chat: &BareJid,
-) -> Result<Option<String>, StorageError> {
-    let choice = ItemChoice::Ids(vec![chat.to_string()]);
-    let items = storage.ask(ReadItems { owner: user.clone(), node: DISPLAYED.to_owned(), choice }).await?;
-    let item = items.first().filter(|item| !item.payload.is_empty());
-    let displayed = item.and_then(|item| own_xml::read_element(&item.payload).ok());
-    Ok(displayed.and_then(|it| Some(it.get_child("stanza-id", ns::STANZA_ID)?.attr("id")?.to_owned())))
+/// Moves the sender's read position to the message that its marker names (XEP-0333).
+fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
+    let (Some(id), Some(from), Some(to)) = (marked_id(message.element()), message.from(), message.to())
+    else {
+        return Verdict::Pass;
+    };
+    let (node, user, with) = (Arc::clone(view.node), from.to_bare(), to.to_bare());
+    let is_conversation = match message.kind() {
+        Kind::Message(MessageType::Groupchat) => is_room(&node, to),
+        Kind::Message(MessageType::Chat | MessageType::Normal) => !is_room(&node, to),
+        _ => false,
+    };
+    let is_of_user = user.node().is_some() && node.serves(user.domain().as_str());
+    let is_redundant = view.session.is_some_and(|session| is_marker_enough(&node, session, message, &with));
+    if !is_conversation || !is_of_user || is_redundant || !node.storage.has_read_positions() {
+        return Verdict::Pass;
+    }
+    let (id, is_of_application) = (id.to_owned(), view.session.is_none());
+    Verdict::Later(Box::pin(async move {
+        match mark_read(&node, &user, &with, Mark::Id(&id)).await {
+            Ok(_) => {}
+            // The application gets an error, and retries.
+            Err(_) if is_of_application => return Verdict::Block(Vec::new()),
+            Err(error) => warn!(jid = %user, %error, "a read position was not stored"),
+        }
+        Verdict::Pass
+    }))
+}
+
+/// Whether a client's marker does everything that a stored position would: it stays in the archive as long as its message, the
+/// user's other devices see it, and no message is left pending. Phones mark every message, so this case must cost no commit.
+fn is_marker_enough(node: &NodeContext, session: &SessionState, marker: &Stanza, with: &BareJid) -> bool {
+    if is_room(node, with) {
+        // Rooms send no carbon copies to sessions that have not joined.
+        return is_archived_in_room(marker.element())
+            && node.routes.locate_account(session.account()).len() <= 1;
+    }
+    let gets_pending = session.presence().and_then(Stanza::priority) >= Some(0) && !session.fetches();
+    gets_pending && with.node().is_some() && storage_policy(node, marker).archive
+}
+
+/// The message up to which a conversation is read.
+#[derive(Debug, Clone, Copy)]
+pub enum Mark<'a> {
+    /// The last message.
+    Last,
+    /// The message with this archive id, or a recent chat message to which its sender gave this id.
+    Id(&'a str),
+}
+
+/// The result of [`mark_read`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Marked {
+    /// The position has moved forward.
+    Moved,
+    /// The position stays.
+    Unchanged,
+    /// The conversation has no such message.
+    NoMessage,
+}
+
+/// Stores a read position, and publishes it if it has moved. Needs [`has_read_positions`](althing_storage::Storage::has_read_positions).
+///
+/// # Errors
+/// The store is unavailable.
+pub fn mark_read<'a>(
+    node: &'a Arc<NodeContext>,
+    user: &'a BareJid,
+    with: &'a BareJid,
+    mark: Mark<'a>,
+) -> BoxFuture<'a, Result<Marked, StorageError>> {
+    Box::pin(async move {
+        let reader = Reader::new(node, user, with);
+        let message = match mark {
+            Mark::Last => reader.find_last().await?,
+            Mark::Id(id) => reader.find_marked(id).await?,
+        };
+        let Some(message) = message else { return Ok(Marked::NoMessage) };
+        if !reader.advance(message.id).await? {
+            return Ok(Marked::Unchanged);
+        }
+        let payload = displayed_element(if is_room(node, with) { with } else { user }, &message);
+        let request = Request::of_owner(node, user);
+        let effects = publish::publish_privately(&request, DISPLAYED, with.to_string(), &payload).await;
+        Box::pin(drive(node, effects)).await;
+        Ok(Marked::Moved)
+    })
+}
+
+/// §4.1: the payload that names a message in the archive of `by`.
+fn displayed_element(by: &BareJid, message: &ArchivedMessage) -> Element {
+    let id = archived_id(message.id, own_xml::read_stanza(&message.xml).as_ref().map(Stanza::element));
+    let id = Element::builder("stanza-id", ns::STANZA_ID).set(name!("by"), by.as_str()).set(name!("id"), id);
+    Element::builder("displayed", DISPLAYED).append(id.build()).build()
 }
 
 /// PURE: the displayed state in a message, and the message without it.

@@ -168,7 +168,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         "affiliate" => {
             let affiliation = choice(visit, "affiliation")?;
-            visit.run(PutRoomMember { room, user, affiliation, reason, invite: true }).await?;
+            visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite: true }).await?;
             "Affiliation updated."
         }
         "remove" => {

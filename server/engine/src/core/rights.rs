@@ -147,6 +147,7 @@ fn grants_access(child: &Element) -> bool {
 fn is_chat_query(payload: &Element) -> bool {
     match payload.ns().as_str() {
         ns::PING | ns::TIME | ns::DISCO_INFO | ns::ROSTER | ns::VCARD | ns::MAM | ns::UPLOAD | INBOX => true,
+        ns::BLOCKING | ns::MUC_ADMIN => true,
         ns::DISCO_ITEMS => payload.attr("node").is_none(),
         ns::PUBSUB => payload.children().all(|child| {
             child.is("items", ns::PUBSUB) && child.attr("node").is_some_and(|node| CHAT_NODES.contains(&node))
@@ -157,7 +158,7 @@ fn is_chat_query(payload: &Element) -> bool {
 
 fn is_chat_change(stanza: &Stanza, payload: &Element) -> bool {
     match payload.ns().as_str() {
-        ns::SESSION | ns::CARBONS => true,
+        ns::SESSION | ns::CARBONS | ns::BLOCKING => true,
         ns::MAM => payload.name() == "query",
         ns::PUBSUB => {
             let is_own = stanza.to().is_none_or(|to| stanza.from().is_some_and(|from| *to == from.to_bare()));

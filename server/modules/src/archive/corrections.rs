@@ -40,7 +40,7 @@ impl Version<ArchivedMessage> {
 }
 
 impl<M> Version<M> {
-    fn new(id: StanzaId, stanza: Option<&Stanza>, message: M) -> Self {
+    pub(crate) fn new(id: StanzaId, stanza: Option<&Stanza>, message: M) -> Self {
         let id_in =
             |name, namespace| Some(stanza?.element().get_child(name, namespace)?.attr("id")?.to_owned());
         let attribute = stanza.and_then(Stanza::id).map(str::to_owned);

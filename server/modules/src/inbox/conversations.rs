@@ -6,22 +6,27 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::try_join_all;
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::privacy::Kinds;
+use althing_proto::time::Timestamp;
 use althing_storage::{
-    ConversationHead, ConversationKind, ConversationMessage, CountUnread, ListConversations, MAX_PAGE,
-    StorageError,
+    CheckPeer, ConversationHead, ConversationKind, ConversationMessage, CountUnread, GetRoomHead,
+    GetRosterItem, MAX_PAGE, StorageError,
 };
 
+use super::candidates::{Candidate, Candidates};
 use super::position::Position;
+use super::read::Reader;
 use super::unread::Tally;
 use crate::archive::results::WRAPPER_MAX_BYTES;
-use crate::{displayed, rooms};
+use crate::{rooms, truncate_to_bytes, vcard};
 
-/// Maximum number of contacts in the list, and of rooms.
-const MAX_CONVERSATIONS: usize = 5_000;
+/// Longer names are cut off.
+const MAX_NAME_BYTES: usize = 256;
 /// Number of conversations that are read at the same time. In PostgreSQL they share their round trips.
 const CONCURRENT_READS: usize = 8;
 /// Number of messages in the first step through a conversation. Most need no more.
@@ -48,8 +53,8 @@ pub struct Selection {
     pub max_bytes: usize,
     /// Whether those without unread messages are left out.
     pub is_unread_only: bool,
-    /// Whether [`Conversations::totals`] is needed. For that, all conversations are read.
-    pub has_totals: bool,
+    /// How many of the newest conversations [`Conversations::totals`] has to cover. Each of them is read.
+    pub counted: u64,
 }
 
 /// A conversation.
@@ -59,8 +64,14 @@ pub struct Conversation {
     pub with: BareJid,
     /// Which of the two it is.
     pub kind: ConversationKind,
-    /// The last message.
-    pub last: ConversationMessage,
+    /// The name of the room, or that of the contact in the user's roster or else in the contact's vCard.
+    pub name: Option<String>,
+    /// The last message. `None` in an empty room.
+    pub last: Option<ConversationMessage>,
+    /// Whether the last message has the content of a correction.
+    pub is_edited: bool,
+    /// The time of the last message, or of the creation of an empty room.
+    pub time: Timestamp,
     /// The number of unread messages.
     pub unread: u64,
     /// False if counting has ended at a limit, so that more messages may be unread.
@@ -71,7 +82,7 @@ impl Conversation {
     /// Its place in the list.
     #[must_use]
     pub fn position(&self) -> Position {
-        Position { time: self.last.archived.stamp, with: self.with.to_string() }
+        Position { time: self.time, with: self.with.to_string() }
     }
 }
 
@@ -84,7 +95,7 @@ pub struct Totals {
     pub unread_conversations: u64,
     /// The number of unread messages.
     pub unread_messages: u64,
-    /// Whether each conversation has an exact number.
+    /// Whether all conversations were counted, each exactly.
     pub is_exact: bool,
 }
 
@@ -97,7 +108,7 @@ pub struct Conversations {
     first_left_out: Option<Position>,
     /// False if conversations may be missing, because the search has ended at a limit.
     pub is_complete: bool,
-    /// Only meaningful with [`Selection::has_totals`].
+    /// Only meaningful with [`Selection::counted`].
     pub totals: Totals,
 }
 
@@ -138,7 +149,8 @@ impl Conversations {
 }
 
 fn size_in_page(conversation: &Conversation) -> usize {
-    conversation.last.archived.xml.len() + conversation.with.as_str().len() + WRAPPER_MAX_BYTES
+    let message = conversation.last.as_ref().map_or(0, |last| last.archived.xml.len());
+    message + conversation.with.as_str().len() + WRAPPER_MAX_BYTES
 }
 
 impl Selection {
@@ -148,7 +160,7 @@ impl Selection {
     }
 }
 
-/// Reads a page of the conversations of `user`. Rooms are included if `has_rooms_of` accepts the domain to which their service belongs.
+/// Reads a page of the conversations of `user`. It has only the rooms and vCard names of domains that pass `has_domain`.
 ///
 /// # Errors
 /// The store does not answer.
@@ -156,61 +168,30 @@ pub async fn list(
     node: &NodeContext,
     user: &BareJid,
     selection: &Selection,
-    has_rooms_of: impl Fn(&str) -> bool,
+    has_domain: impl Fn(&str) -> bool + Sync,
 ) -> Result<Conversations, StorageError> {
-    let limit = MAX_CONVERSATIONS as u64 + 1;
-    let heads = |kind| node.storage.list(ListConversations { user: user.clone(), kind, after: None, limit });
-    let (chats, rooms) = try_join(heads(ConversationKind::Chat), heads(ConversationKind::Room)).await?;
-    let mut found = Conversations {
-        is_complete: chats.len().max(rooms.len()) <= MAX_CONVERSATIONS,
-        totals: Totals { is_exact: true, ..Totals::default() },
-        ..Conversations::default()
-    };
-    let config = node.config();
-    let mut candidates = Vec::new();
-    for head in chats.into_iter().chain(rooms) {
-        let host = config.rooms_host(head.with.domain().as_str());
-        let is_listed = match head.kind {
-            // The archive of the user has the private messages of all occupants under the address of their room.
-            ConversationKind::Chat => host.is_none(),
-            ConversationKind::Room => host.is_some_and(&has_rooms_of) && !node.separates(user, &head.with),
-        };
-        if let Some(time) = head.latest.filter(|_| is_listed) {
-            candidates.push(Candidate { bound: Position { time, with: head.with.to_string() }, head });
-        }
+    let search = Search { node, user, selection, has_domain: &has_domain, cost: AtomicUsize::new(0) };
+    let mut found = Box::pin(search.run()).await?;
+    if selection.after.is_some() && selection.counted > 0 {
+        // The search for a later page has skipped the newest conversations.
+        let selection = Selection { after: None, limit: 0, is_unread_only: false, ..selection.clone() };
+        let count =
+            Search { node, user, selection: &selection, has_domain: &has_domain, cost: AtomicUsize::new(0) };
+        found.totals = Box::pin(count.run()).await?.totals;
     }
-    candidates.sort_by(|a, b| b.bound.cmp(&a.bound));
-
-    let search = Search { node, user, selection, cost: AtomicUsize::new(0) };
-    for batch in candidates.chunks(CONCURRENT_READS) {
-        if !selection.has_totals && found.ends_before(&batch[0].bound) {
-            break;
-        }
-        if search.cost.load(Relaxed) >= MAX_COST {
-            found.is_complete = false;
-            break;
-        }
-        for reading in try_join_all(batch.iter().map(|candidate| search.read(&candidate.head))).await? {
-            match reading {
-                Reading::Found(conversation) => found.add(conversation, selection),
-                Reading::Nothing => {}
-                Reading::Abandoned => found.is_complete = false,
-            }
-        }
+    for batch in found.page.chunks_mut(CONCURRENT_READS) {
+        try_join_all(batch.iter_mut().map(|conversation| search.name_contact(conversation))).await?;
     }
     Ok(found)
 }
 
-/// A contact or room that may have a conversation.
-struct Candidate {
-    head: ConversationHead,
-    /// The position of the conversation is not greater.
-    bound: Position,
+fn display_name(text: &str) -> Option<String> {
+    Some(truncate_to_bytes(text.trim(), MAX_NAME_BYTES).to_owned()).filter(|name| !name.is_empty())
 }
 
 /// The result for one [`Candidate`].
 enum Reading {
-    Found(Conversation),
+    Found(Box<Conversation>),
     /// It has no message that counts, or is not needed for the request.
     Nothing,
     /// A limit was reached before its last message.
@@ -222,17 +203,105 @@ struct Search<'a> {
     node: &'a NodeContext,
     user: &'a BareJid,
     selection: &'a Selection,
+    has_domain: &'a (dyn Fn(&str) -> bool + Sync),
     /// The cost of the messages that were read so far.
     cost: AtomicUsize,
 }
 
 impl Search<'_> {
-    async fn read(&self, head: &ConversationHead) -> Result<Reading, StorageError> {
-        let (storage, with, kind) = (&self.node.storage, &head.with, head.kind);
-        if kind == ConversationKind::Room && !rooms::is_readable_by_members(self.node, with).await? {
+    async fn run(&self) -> Result<Conversations, StorageError> {
+        let selection = self.selection;
+        let until = selection.after.as_ref().map(|after| after.time);
+        let counted = if until.is_some() { 0 } else { selection.counted };
+        let mut candidates = Candidates::of(&self.node.storage, self.user, until).await?;
+        let mut found = Conversations {
+            is_complete: true,
+            totals: Totals { is_exact: true, ..Totals::default() },
+            ..Conversations::default()
+        };
+        loop {
+            let batch = candidates.next_batch(CONCURRENT_READS).await?;
+            let Some(newest) = batch.first() else { break };
+            if found.totals.conversations >= counted && found.ends_before(&newest.bound) {
+                found.totals.is_exact = false;
+                break;
+            }
+            if self.cost.load(Relaxed) >= MAX_COST {
+                found.is_complete = false;
+                break;
+            }
+            for reading in try_join_all(batch.iter().map(|candidate| self.read(candidate))).await? {
+                match reading {
+                    Reading::Found(conversation) => found.add(*conversation, selection),
+                    Reading::Nothing => {}
+                    Reading::Abandoned => found.is_complete = false,
+                }
+            }
+        }
+        found.is_complete &= candidates.is_complete;
+        found.totals.is_exact &= found.is_complete;
+        Ok(found)
+    }
+
+    fn is_in_scope(&self, head: &ConversationHead) -> bool {
+        let config = self.node.config();
+        let host = config.rooms_host(head.with.domain().as_str());
+        match head.kind {
+            // The user's archive has the private messages of all occupants under the address of their room.
+            ConversationKind::Chat => host.is_none(),
+            ConversationKind::Room => {
+                host.is_some_and(self.has_domain) && !self.node.separates(self.user, &head.with)
+            }
+        }
+    }
+
+    /// Names a chat after the roster item, or else after the contact's vCard if the user could request that.
+    async fn name_contact(&self, conversation: &mut Conversation) -> Result<(), StorageError> {
+        if conversation.kind == ConversationKind::Room {
+            return Ok(());
+        }
+        let (node, with) = (self.node, &conversation.with);
+        let item = GetRosterItem { owner: self.user.clone(), contact: with.clone() };
+        let (item, policy) = node
+            .storage
+            .ask((item, CheckPeer { owner: with.clone(), peer: self.user.clone().into() }))
+            .await?;
+        conversation.name = item.and_then(|item| display_name(item.name.as_deref()?));
+        let domain = with.domain().as_str();
+        let is_visible = node.serves(domain)
+            && (self.has_domain)(domain)
+            && !node.separates(self.user, with)
+            && !policy.denied.meets(Kinds::IQ);
+        if conversation.name.is_none() && is_visible {
+            conversation.name = match vcard::load(&node.storage, with).await {
+                Ok(Some(card)) => ["FN", "NICKNAME"]
+                    .into_iter()
+                    .find_map(|field| display_name(&card.get_child(field, ns::VCARD)?.text())),
+                // The damage is reported, and must not break the lists of all contacts.
+                Ok(None) | Err(StorageError::UnreadableXml) => None,
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
+    }
+
+    async fn read(&self, candidate: &Candidate) -> Result<Reading, StorageError> {
+        let (storage, with, kind) = (&self.node.storage, &candidate.head.with, candidate.head.kind);
+        if !self.is_in_scope(&candidate.head) {
             return Ok(Reading::Nothing);
         }
-        let mut tally = Tally::new(self.user, kind, displayed::position(storage, self.user, with).await?);
+        let (mut name, mut created) = (None, None);
+        if kind == ConversationKind::Room {
+            let policy = CheckPeer { owner: self.user.clone(), peer: with.clone().into() };
+            let (policy, head) = storage.ask((policy, GetRoomHead { room: with.clone() })).await?;
+            match rooms::name_if_readable(self.node, with).await? {
+                Some(text) if !policy.denied.meets(Kinds::MESSAGE) => name = display_name(&text),
+                _ => return Ok(Reading::Nothing),
+            }
+            created = head.map(|head| head.created().min(candidate.bound.time));
+        }
+        let mut tally =
+            Tally::new(self.user, kind, Reader::new(self.node, self.user, with).positions().await?);
         let (mut before, mut messages, mut cost) = (None, FIRST_STEP_MESSAGES, 0);
         let is_exact = loop {
             let (user, limit) = (self.user.clone(), messages as u32);
@@ -252,7 +321,7 @@ impl Search<'_> {
             }
             let time = tally.last.as_ref().map(|last| last.archived.stamp);
             let is_passed = |time| !self.selection.follows(&Position { time, with: with.to_string() });
-            if !self.selection.has_totals && time.is_some_and(is_passed) {
+            if time.is_some_and(is_passed) {
                 return Ok(Reading::Nothing);
             }
             let max_cost = if time.is_some() { MAX_COST_OF_COUNTING } else { MAX_COST };
@@ -261,16 +330,23 @@ impl Search<'_> {
             }
             messages = (messages * STEP_GROWTH).min(MAX_PAGE);
         };
-        Ok(match tally.last {
-            Some(last) => Reading::Found(Conversation {
-                with: with.clone(),
-                kind,
-                last,
-                unread: tally.unread,
-                is_exact,
-            }),
-            None if is_exact => Reading::Nothing,
-            None => Reading::Abandoned,
-        })
+        let Tally { last, is_edited, unread, .. } = tally;
+        let time = match (&last, created) {
+            (Some(last), _) => last.archived.stamp,
+            (None, _) if !is_exact => return Ok(Reading::Abandoned),
+            (None, Some(created)) => created,
+            (None, None) => return Ok(Reading::Nothing),
+        };
+        let with = with.clone();
+        Ok(Reading::Found(Box::new(Conversation {
+            with,
+            kind,
+            name,
+            last,
+            is_edited,
+            time,
+            unread,
+            is_exact,
+        })))
     }
 }

@@ -1,8 +1,11 @@
 //! XEP-0430: Inbox. Lists the conversations of a user, each with its last message and the number of unread ones.
 
+pub(crate) mod activity;
+mod candidates;
 pub mod conversations;
 pub mod position;
-mod unread;
+pub(crate) mod read;
+pub(crate) mod unread;
 
 use std::sync::Arc;
 
@@ -15,6 +18,7 @@ use althing_proto::rsm::{self, PageRequest};
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
+use althing_storage::ConversationKind;
 
 use super::archive::{query::PAGE, results};
 use super::roster::storage_failed;
@@ -26,8 +30,10 @@ pub(super) const MODULE: Inbox = Inbox;
 
 /// §2.1.
 const INBOX: &str = "urn:xmpp:inbox:1";
-/// The namespace of `<at-least/>`, which marks numbers whose count has ended at a limit. The XEP has no way to say this.
-const LIMITS: &str = "urn:althing:inbox";
+/// The namespace of details that the XEP cannot express, such as a count that has stopped at a limit.
+const DETAILS: &str = "urn:althing:inbox";
+/// If a request sets a page size, its totals cover only this many conversations, so that a page's cost does not grow with the list.
+const COUNTED_WITH_PAGE: u64 = 100;
 
 pub(super) struct Inbox;
 
@@ -37,7 +43,7 @@ impl Module for Inbox {
     }
 
     fn interests(&self) -> &'static [Interest] {
-        const { &[Interest::iq_get(INBOX, At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT))] }
+        const { &[Interest::iq_get(INBOX, At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT)), Interest::message(At::INBOUND)] }
     }
 
     fn features(&self, view: &View<'_>) -> Vec<Feature> {
@@ -47,6 +53,9 @@ impl Module for Inbox {
 
     /// §3.1: sends the entries, and then the answer.
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        if packet.at() == At::INBOUND {
+            return activity::screen(&packet.stanza, view);
+        }
         let config = view.node.config();
         if !config.archive.enabled {
             return Outcome::Pass;
@@ -110,25 +119,30 @@ impl Query {
             limit: page.max.map_or(PAGE, |max| max.min(PAGE)) as usize,
             max_bytes,
             is_unread_only: flag("unread-only", false)?,
-            has_totals: true,
+            counted: if page.max.is_some_and(|max| max > 0) { COUNTED_WITH_PAGE } else { u64::MAX },
         };
         Ok(Query { selection, has_messages: flag("messages", true)? })
     }
 }
 
-fn at_least(is_exact: bool) -> Option<Element> {
-    (!is_exact).then(|| Element::bare("at-least", LIMITS))
+fn flag(name: &str, is_set: bool) -> Option<Element> {
+    is_set.then(|| Element::bare(name, DETAILS))
 }
 
 fn entry(conversation: &Conversation, has_message: bool, query_id: Option<&str>, to: &Jid) -> Stanza {
-    let last = &conversation.last;
-    let mut stanza = own_xml::read_stanza(&last.archived.xml).map(|stanza| stanza.to_element());
-    let id = results::archived_id(last.archived.id, stanza.as_ref());
     let entry = Element::builder("entry", INBOX)
         .set(name!("jid"), conversation.with.as_str())
         .set(name!("unread"), conversation.unread.to_string())
-        .set(name!("id"), &id)
-        .append_all(at_least(conversation.is_exact));
+        .append_all(flag("at-least", !conversation.is_exact))
+        .append_all(flag("room", conversation.kind == ConversationKind::Room))
+        .append_all(flag("edited", conversation.is_edited))
+        .append_all(
+            conversation.name.as_deref().map(|text| Element::builder("name", DETAILS).append(text).build()),
+        );
+    let Some(last) = &conversation.last else { return results::message_to(to, [entry.build()]) };
+    let mut stanza = own_xml::read_stanza(&last.archived.xml).map(|stanza| stanza.to_element());
+    let id = results::archived_id(last.archived.id, stanza.as_ref());
+    let entry = entry.set(name!("id"), &id).append_all(flag("own", last.author == Some(to.to_bare())));
     // Only the room knows who may see the real address of an author (XEP-0313 §6.1.2).
     if let Some(stanza) = &mut stanza {
         while stanza.remove_child("x", ns::MUC_USER).is_some() {}
@@ -148,6 +162,7 @@ fn fin(found: &Conversations, selection: &Selection) -> Element {
         .set(name!("unread"), totals.unread_conversations.to_string())
         .set(name!("all-unread"), totals.unread_messages.to_string())
         .append(rsm::page(first.as_deref().zip(last.as_deref()), is_exact.then_some(count)))
-        .append_all(at_least(is_exact))
+        .append_all(flag("at-least", !is_exact))
+        .append_all(flag("more", found.next().is_some()))
         .build()
 }

@@ -17,6 +17,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 
+use super::inbox::activity;
 use super::pubsub::interests;
 use super::{Module, Spec};
 
@@ -78,6 +79,9 @@ impl Module for Presence {
                     && let Err(error) = super::rooms::check_joined_limit(view.node, session, to)
                 {
                     return Outcome::refuse(packet, error);
+                }
+                if activity::is_plain_presence(view.node, &packet.stanza) {
+                    return Outcome::Pass;
                 }
                 Outcome::Done(directed::decide(session, packet, to))
             }

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::{Packet, Pass, View};
 use althing_engine::routing;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, Stanza, StanzaError};
+use althing_proto::stanza::StanzaError;
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 use althing_storage::{ItemChoice, StorageError};
@@ -52,10 +51,7 @@ impl PublishedProfile {
     /// The profile of `owner`.
     #[must_use]
     pub fn of(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
-        let (from, element) = (Some(owner.clone().into()), Element::bare("iq", ns::CLIENT));
-        let stanza = Stanza::from_parts(Kind::Iq(IqType::Set), from, None, element);
-        let view = View { node, session: None, now: node.now() };
-        PublishedProfile(Request::new(&Packet::new(stanza, Pass::Account(owner.clone())), owner, &view))
+        PublishedProfile(Request::of_owner(node, owner))
     }
 
     /// The published nickname; empty if there is none.

@@ -14,6 +14,7 @@ use althing_storage::{PublishItem, PubsubChange, PubsubItem, PubsubNode, Storage
 use super::access::{Requester, error};
 use super::items::{check_not_inherited, event_of, stored_items};
 use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, store};
+use crate::inbox::read::{DISPLAYED, store_published};
 
 /// §7.1: publishes an item. A node that does not exist is created, with the options as its configuration.
 pub(super) async fn publish(
@@ -24,6 +25,14 @@ pub(super) async fn publish(
     let name = name_of(publish)?;
     let item = read_item(request, publish)?;
     let options = preconditions(pubsub)?;
+    if name == DISPLAYED
+        && request.is_from_owner()
+        && let Some(item) = &item
+        && let Some(payload) =
+            publish.get_child("item", ns::PUBSUB).and_then(|it| it.get_child("displayed", DISPLAYED))
+    {
+        Box::pin(store_published(&request.node, &request.owner, &item.id, payload)).await?;
+    }
     let created = request.default_config(Some(name));
     let announced = publish_item(request, name, item.as_ref(), options.as_ref(), &created).await;
     let effects = announced.map_err(|refused| match refused {

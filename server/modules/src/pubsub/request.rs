@@ -6,14 +6,14 @@ use tracing::warn;
 
 use althing_base::config::Creators;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::{Effects, Packet, View, is_of_account};
+use althing_engine::core::pipeline::{Effects, Packet, Pass, View, is_of_account};
 use althing_proto::form::{Form, FormError, FormKind};
 use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
 use althing_proto::pubsub::{Affiliation, Event, MAX_ITEMS, NodeConfig, SubscriptionState};
-use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 use althing_storage::{
@@ -112,6 +112,14 @@ impl Request {
                 _ => None,
             },
         }
+    }
+
+    /// A request that the server makes on behalf of an account.
+    pub(crate) fn of_owner(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
+        let (from, element) = (Some(owner.clone().into()), Element::bare("iq", ns::CLIENT));
+        let stanza = Stanza::from_parts(Kind::Iq(IqType::Set), from, None, element);
+        let view = View { node, session: None, now: node.now() };
+        Request::new(&Packet::new(stanza, Pass::Account(owner.clone())), owner, &view)
     }
 
     pub(super) async fn answer(&self) -> Result<Answer, Refused> {
@@ -415,7 +423,7 @@ pub(super) fn account_config(name: Option<&str>) -> NodeConfig {
         // XEP-0402 §3: not all clients say that others must not read them.
         Some(bookmarks::NODE) => publish::private_node(),
         // XEP-0490 §4.2: Slidge creates it without a configuration.
-        Some(crate::displayed::DISPLAYED) => publish::private_node(),
+        Some(crate::inbox::read::DISPLAYED) => publish::private_node(),
         _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
     }
 }

@@ -22,6 +22,7 @@ use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::routing::components::to_component;
+use althing_engine::routing::presence::broadcast;
 use althing_engine::routing::rooms::ClientRates;
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::requests::{
@@ -40,6 +41,7 @@ use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Room, Sender, Step, retracted_id};
 use super::stored::{self, Interruption};
 use super::{followers, mentions, private_copies, purge, search};
+use crate::inbox::activity;
 
 /// The first version of the protocol between nodes whose rooms commit private messages.
 const PRIVATE_EVENTS_VERSION: u16 = 4;
@@ -60,6 +62,10 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 const COMPONENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After that timeout, the room does not wait for components for this long, so a stuck one cannot hold up the other occupants.
 const COMPONENT_COOLDOWN: Duration = Duration::from_secs(60);
+/// The minimum pause between two reports of activity to absent members.
+const ACTIVITY_PAUSE: Duration = Duration::from_millis(250);
+/// That pause is at least this long for each notified member, which limits the rate of a large room's notifications.
+const ACTIVITY_PAUSE_PER_MEMBER: Duration = Duration::from_millis(1);
 
 /// A batch of requests, and how far it is handled.
 pub(super) struct Envelope {
@@ -163,9 +169,23 @@ impl Actor<'_> {
         let mut is_taken_over = room.occupant_count() > 0;
         let interval = UPKEEP_INTERVAL.min(Duration::from_secs(self.node.config().rooms.remote_ping_s));
         let mut next_upkeep = Instant::now() + interval;
+        let mut next_report = Instant::now();
         loop {
-            self.check_host().await?;
+            // The next host may not start the room until its next request.
+            if let Err(moved) = self.check_host().await {
+                if self.node.lease.holds() {
+                    self.report_activity(room);
+                }
+                return Err(moved);
+            }
             room.begin_step(self.facts());
+            if !room.knows_unlisted() && self.node.storage.has_read_positions() {
+                let unlisted = match room.revision() {
+                    Some(_) => stored::unlisted(self.node, self.jid).await?,
+                    None => Vec::new(),
+                };
+                room.set_unlisted(unlisted);
+            }
             let has_lost_node = node_changes != self.node.routes.losses();
             if has_lost_node {
                 // Another node may have had the room in between.
@@ -182,6 +202,9 @@ impl Actor<'_> {
             }
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
+            if room.has_activity() && (is_upkeep || Instant::now() >= next_report) {
+                next_report = Instant::now() + self.report_activity(room);
+            }
             if is_upkeep && std::mem::take(&mut is_taken_over) {
                 // A session that the previous node has let in can have learned this only after the first events of this node.
                 publisher
@@ -195,8 +218,30 @@ impl Actor<'_> {
                 return Ok(());
             }
             let wake = if publisher.has_failed() { Instant::now() + RETRY_DELAY } else { next_upkeep };
+            let wake = if room.has_activity() { wake.min(next_report) } else { wake };
             self.envelopes.extend(timeout_at(wake, self.mailbox.recv()).await.ok().flatten());
         }
+    }
+
+    /// Notifies the members who have an available session outside the room. Returns the pause before the next report.
+    fn report_activity(&self, room: &mut Room) -> Duration {
+        let report = room.take_activity(|room, user| {
+            let mut is_outside = false;
+            self.node.routes.visit_account(user, &mut |jid, route| {
+                is_outside |= route.priority >= Some(0) && room.session_of(jid).is_none();
+            });
+            is_outside && self.node.serves(user.domain().as_str())
+        });
+        if !report.members.is_empty() {
+            broadcast::to_accounts(
+                self.node,
+                activity::notification(self.jid, report.last),
+                &report.members,
+                None,
+            );
+        }
+        let members = u32::try_from(report.members.len()).unwrap_or(u32::MAX);
+        ACTIVITY_PAUSE.max(ACTIVITY_PAUSE_PER_MEMBER.saturating_mul(members))
     }
 
     /// Reads the room and raises its revision, so that no earlier commit can succeed any more. Then publishes the last events again.

@@ -82,13 +82,16 @@ const CONCURRENT_REFRESHES: usize = 32;
 
 pub(super) struct Rooms;
 
-/// Whether a room has an archive that each of its members can read, even without being in the room.
-pub(crate) async fn is_readable_by_members(node: &NodeContext, room: &BareJid) -> Result<bool, StorageError> {
+/// The name of a room, which may be empty, if its members can read its archive without joining.
+pub(crate) async fn name_if_readable(
+    node: &NodeContext,
+    room: &BareJid,
+) -> Result<Option<String>, StorageError> {
     let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Settings)).await?;
-    let Some(row) = rows.first() else { return Ok(false) };
+    let Some(row) = rows.first() else { return Ok(None) };
     let settings: room::Settings = serde_json::from_slice(&row.value)
         .map_err(|error| StorageError::Corrupt { path: room.as_str().into(), what: error.to_string() })?;
-    Ok(settings.is_in_use() && settings.options.is_archived && settings.options.password.is_none())
+    Ok(settings.is_readable_by_members().then_some(settings.options.name))
 }
 
 /// The configuration in the stored settings of a room; `None` if they cannot be read.

@@ -37,6 +37,8 @@ pub const PASSWORD_OPTION: &str = "roomsecret";
 pub const MAX_UPDATED_AFFILIATIONS: usize = 100;
 /// The first version of the protocol between nodes that has [`Change::Update`], and refusals that name their condition.
 const UPDATE_VERSION: u16 = 5;
+/// The first version that has [`Change::UpdateWithNick`].
+const NICK_VERSION: u16 = 6;
 
 /// Why a room was not read or changed. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -152,6 +154,9 @@ pub enum Change {
     },
     /// A part of the erasure of a user. Since version 5.
     Erase(Erasure),
+    /// An update of one member of an existing room, which also reserves a nickname. An empty one ends the reservation. Since
+    /// version 6.
+    UpdateWithNick(Update, String),
 }
 
 /// Changes that a room makes completely or not at all.
@@ -176,7 +181,7 @@ impl Change {
     pub const fn result(&self) -> &'static str {
         match self {
             Change::Create { .. } | Change::Update(Update { creates: true, .. }) => "created",
-            Change::Update(_) => "updated",
+            Change::Update(_) | Change::UpdateWithNick(..) => "updated",
             Change::Configure(_) => "configured",
             Change::Affiliate { .. } => "affiliation set",
             Change::SetHats { .. } => "hats set",
@@ -204,6 +209,10 @@ impl Change {
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
             Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
             Change::Erase(_) => Ok(()),
+            Change::UpdateWithNick(update, nick) => {
+                check_text("the nickname", nick)?;
+                Change::Update(update.clone()).check()
+            }
             Change::Update(Update { options, affiliations, reason, .. }) => {
                 if affiliations.len() > MAX_UPDATED_AFFILIATIONS {
                     let text = format!("one request can change at most {MAX_UPDATED_AFFILIATIONS} members");
@@ -220,7 +229,7 @@ impl Change {
     fn needed_accounts(&self, node: &NodeContext) -> Vec<&BareJid> {
         match self {
             Change::Create { owner, .. } => vec![owner],
-            Change::Update(update) => {
+            Change::Update(update) | Change::UpdateWithNick(update, _) => {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).filter(|user| node.serves(user.domain().as_str())).collect()
             }
@@ -233,7 +242,7 @@ impl Change {
         match self {
             Change::Create { owner, .. } => vec![owner],
             Change::Affiliate { user, affiliation, .. } if *affiliation >= Affiliation::Member => vec![user],
-            Change::Update(update) => {
+            Change::Update(update) | Change::UpdateWithNick(update, _) => {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).collect()
             }
@@ -586,6 +595,9 @@ pub async fn change(
     if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
         return Err(RoomError::OlderNode);
     }
+    if matches!(change, Change::UpdateWithNick(..)) && node.links.spoken() < NICK_VERSION {
+        return Err(RoomError::OlderNode);
+    }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
         return Err(match read_refusal(&text) {
@@ -601,13 +613,14 @@ pub async fn change(
         Change::Configure(_)
         | Change::Destroy { .. }
         | Change::Update(_)
+        | Change::UpdateWithNick(..)
         | Change::Moderate { .. }
         | Change::Erase(_) => (None, None),
     };
     let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
         tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");
     };
-    let Change::Update(update) = change else {
+    let (Change::Update(update) | Change::UpdateWithNick(update, _)) = change else {
         log(change.result(), user, affiliation);
         return Ok(());
     };

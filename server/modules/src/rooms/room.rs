@@ -23,12 +23,14 @@
 //! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
 //! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
 //! | `followers.rs` | the members that a members-only room notifies of each text (XEP-0357) |
+//! | `conversations.rs` | the members who list the room as a conversation, and its activity (XEP-0437) |
 //! | `import.rs` | the rows of a room from another server |
 //! | `journal.rs` | the stored events of the last minutes |
 //! | `event_log.rs` | the facts for the event log of applications |
 
 mod applications;
 mod authors;
+mod conversations;
 mod erasure;
 mod event_log;
 mod followers;
@@ -226,6 +228,8 @@ struct Draft {
     /// The nickname of each new or changed follower; `None` for one who has left.
     followers: BTreeMap<BareJid, Option<String>>,
     texts: Vec<Text>,
+    /// Whether each of these members is now unlisted.
+    unlisted: BTreeMap<BareJid, bool>,
     outbox_load: OutboxLoad,
     log: event_log::LogDraft,
 }
@@ -245,6 +249,9 @@ pub(super) struct Room {
     /// The tombstone of the destroyed room with this address.
     tombstone: Option<RoomTombstone>,
     members: BTreeMap<BareJid, Member>,
+    /// The members who do not have the room among their conversations. `None` while a node runs an older release.
+    unlisted: Option<BTreeSet<BareJid>>,
+    activity: conversations::Activity,
     /// The owner of each reserved nickname.
     reserved: HashMap<String, BareJid>,
     /// The occupants by nickname.
@@ -289,6 +296,8 @@ impl Room {
             listing: None,
             tombstone: rows.tombstone,
             members: BTreeMap::new(),
+            unlisted: None,
+            activity: conversations::Activity::default(),
             reserved: HashMap::new(),
             occupants: BTreeMap::new(),
             nicks: HashMap::new(),
@@ -590,7 +599,10 @@ impl Room {
                 changes.push(RoomChange::Listing(self.listing.clone()));
             }
         }
-        // Before the affiliations, whose end deletes the follower.
+        // Before the affiliations, whose end deletes these rows.
+        let unlisted = std::mem::take(&mut draft.unlisted);
+        changes
+            .extend(unlisted.into_iter().map(|(user, is_unlisted)| RoomChange::Unlisted(user, is_unlisted)));
         let followers = std::mem::take(&mut draft.followers);
         changes.extend(followers.into_iter().map(|(user, nick)| RoomChange::Follower(user, nick)));
         for user in std::mem::take(&mut draft.changed_members) {

@@ -155,6 +155,11 @@ pub(super) async fn settings(node: &NodeContext, room: &BareJid) -> Result<Optio
     Ok(rows.first().map(|row| serde_json::from_slice(&row.value)).transpose()?)
 }
 
+/// The members who do not have the room among their conversations.
+pub(super) async fn unlisted(node: &NodeContext, room: &BareJid) -> Result<Vec<BareJid>, Interruption> {
+    decoded(node, room, RoomPart::Unlisted).await
+}
+
 async fn decoded<T: DeserializeOwned>(
     node: &NodeContext,
     room: &BareJid,

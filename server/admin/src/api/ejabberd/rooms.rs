@@ -89,7 +89,7 @@ pub(super) async fn set_room_affiliation(context: &Context, arguments: Arguments
         return change(context, RemoveRoomMember { room, user, reason: None }).await;
     }
     let affiliation = word("affiliation", &affiliation)?;
-    change(context, PutRoomMember { room, user, affiliation, reason: None, invite: false }).await
+    change(context, PutRoomMember { room, user, affiliation, nick: None, reason: None, invite: false }).await
 }
 
 pub(super) async fn get_room_affiliations(context: &Context, arguments: Arguments) -> Answer {

@@ -7,14 +7,15 @@ use althing_modules::inbox::conversations::{self, Selection};
 use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
 
 use super::ArchivedMessage;
-use crate::operations::values::Limit;
+use crate::operations::values::{Limit, Time};
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a user's conversations
 ///
 /// Returns the chats in the user's archive, and the local rooms that the user is a member of, most recently active first. A message
 /// is read if the user's clients have marked it or a later one as displayed (XEP-0490, XEP-0333), or if the user has written in the
-/// conversation since. Receipts, markers, reactions, corrections and retracted messages do not count.
+/// conversation since. Receipts, markers, reactions, corrections and retracted messages do not count. A room to which another user has added
+/// the user is listed once the user has entered it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListConversations {
@@ -37,8 +38,14 @@ pub struct Conversation {
     pub with: String,
     /// Whether it is a room.
     pub is_room: bool,
+    /// The room's name, or the contact's name in the user's roster or else in the contact's profile. Null if there is none.
+    pub name: Option<String>,
+    /// Whether it is a room without messages. Then `last_message` is a placeholder with an empty `id` and the room's creation time.
+    pub is_empty: bool,
     /// The last message, from either side.
     pub last_message: ArchivedMessage,
+    /// Whether the last message was corrected. It then has the new content, with its original id and time.
+    pub edited: bool,
     /// The number of unread messages.
     pub unread: u64,
     /// False if counting has stopped at a limit, usually after 10,000 messages. Then more may be unread.
@@ -52,7 +59,7 @@ pub struct ConversationPage {
     pub items: Vec<Conversation>,
     /// The value of `after` for the next page. Null on the last page.
     pub next: Option<String>,
-    /// True if conversations may be missing because the search has stopped at a limit, such as 5,000 contacts.
+    /// True if old conversations may be missing because the search has stopped at a limit.
     pub truncated: bool,
 }
 
@@ -69,7 +76,7 @@ impl Operation for ListConversations {
             limit: self.limit.0,
             max_bytes: MAX_PAGE_BYTES,
             is_unread_only: self.unread_only,
-            has_totals: false,
+            counted: 0,
         };
         call.need_existing(&user).await?;
         let found =
@@ -78,10 +85,31 @@ impl Operation for ListConversations {
         let items = found.page.into_iter().map(|conversation| Conversation {
             with: conversation.with.to_string(),
             is_room: conversation.kind == ConversationKind::Room,
-            last_message: conversation.last.into(),
+            name: conversation.name,
+            is_empty: conversation.last.is_none(),
+            last_message: conversation
+                .last
+                .map_or_else(|| placeholder(Time(conversation.time)), ArchivedMessage::from),
+            edited: conversation.is_edited,
             unread: conversation.unread,
             unread_is_exact: conversation.is_exact,
         });
         Ok(ConversationPage { items: items.collect(), next, truncated })
+    }
+}
+
+/// Stands for the last message of an empty room, because existing clients rely on that field never being null.
+fn placeholder(time: Time) -> ArchivedMessage {
+    ArchivedMessage {
+        id: String::new(),
+        time,
+        from: None,
+        to: None,
+        author: None,
+        kind: "groupchat".to_owned(),
+        body: None,
+        json: None,
+        retracted: false,
+        xml: String::new(),
     }
 }

@@ -1,6 +1,7 @@
 //! The archives of users and rooms, and the conversations in them.
 
 mod conversations;
+mod mark_read;
 mod messages;
 
 use schemars::JsonSchema;
@@ -19,10 +20,15 @@ use super::Entry;
 use super::values::{Time, payload_of};
 
 pub use conversations::{Conversation, ConversationPage, ListConversations};
+pub use mark_read::MarkConversationRead;
 pub use messages::{ListRoomMessages, ListUserMessages};
 
-pub(super) const TABLE: &[Entry] =
-    &[Entry::of::<ListUserMessages>(), Entry::of::<ListRoomMessages>(), Entry::of::<ListConversations>()];
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<ListUserMessages>(),
+    Entry::of::<ListRoomMessages>(),
+    Entry::of::<ListConversations>(),
+    Entry::of::<MarkConversationRead>(),
+];
 
 /// The order of messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

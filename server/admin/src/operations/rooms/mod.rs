@@ -139,6 +139,7 @@ fn kind_of(error: &RoomError) -> ErrorKind {
             StanzaCondition::ResourceConstraint => ErrorKind::Full,
             StanzaCondition::InternalServerError => ErrorKind::Unavailable,
             StanzaCondition::BadRequest
+            | StanzaCondition::JidMalformed
             | StanzaCondition::NotAcceptable
             | StanzaCondition::PolicyViolation => ErrorKind::Invalid,
             _ => ErrorKind::Conflict,
@@ -160,7 +161,7 @@ pub(crate) async fn change(
 ) -> Result<(), RoomError> {
     let (name, target) = match change {
         Change::Create { owner, .. } => (PutRoom::SPEC.name, Some(owner.as_str())),
-        Change::Configure(_) | Change::Update(_) => (PutRoom::SPEC.name, None),
+        Change::Configure(_) | Change::Update(_) | Change::UpdateWithNick(..) => (PutRoom::SPEC.name, None),
         Change::Affiliate { user, affiliation: Affiliation::None, .. } => {
             (RemoveRoomMember::SPEC.name, Some(user.as_str()))
         }

@@ -21,6 +21,8 @@ pub struct PutRoomMember {
     /// The affiliation.
     #[serde(default)]
     pub affiliation: RoomAffiliation,
+    /// The nickname to reserve for the member. An empty string ends the reservation; by default it is unchanged.
+    pub nick: Option<String>,
     /// The reason, which the occupants and the invited user see. Up to 1,024 bytes.
     pub reason: Option<String>,
     /// Whether the room sends an invitation to a new member, so that the clients learn of the room. Invitations to offline users are
@@ -46,11 +48,15 @@ impl Operation for PutRoomMember {
         .example(r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
-        let PutRoomMember { room, user, affiliation, reason, invite } = self;
+        let PutRoomMember { room, user, affiliation, nick, reason, invite } = self;
         let (room, user) = (call.room(&room)?, parse_member(call, &user, affiliation.into())?);
         call.name_target(&user);
         let affiliations = [(user.clone(), affiliation.into())].into();
-        let change = Change::Update(Update { affiliations, reason, invites: invite, ..Update::default() });
+        let update = Update { affiliations, reason, invites: invite, ..Update::default() };
+        let change = match nick {
+            Some(nick) => Change::UpdateWithNick(update, nick),
+            None => Change::Update(update),
+        };
         operator::change(call.node, &room, &change, &call.caller.role).await?;
         Ok(StoredRoomMember { user: user.into_inner(), affiliation })
     }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use althing_base::metrics::Direction;
-use althing_base::rules::delivery_rules::Rule;
+use althing_base::rules::delivery_rules::{Rule, is_receipt};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
@@ -192,6 +192,11 @@ async fn submit_after(
     if is_for_room && !to.is_bare() {
         return Err(SendError::NoReceiver);
     }
+    if is_marker_for_notice(node, stanza, to) {
+        // Its only effect is the sender's read position, so a retry is harmless.
+        pass_modules(node, stanza).await?;
+        return Ok(Sent { id: submission.id, stamp: node.now(), is_repeated: false });
+    }
     if !is_for_room {
         // The modules may change the store, so a message that cannot be sent must not reach them.
         find_destination(node, stanza, to)?;
@@ -208,6 +213,14 @@ async fn submit_after(
         true => post(node, &submission, &to.to_bare()).await,
         false => send(node, &submission, &from, &to, is_retraction).await,
     }
+}
+
+/// Whether the message is just a marker or receipt for a notice from one of this server's domains.
+fn is_marker_for_notice(node: &NodeContext, stanza: &Stanza, to: &Jid) -> bool {
+    to.node().is_none()
+        && node.serves(to.domain().as_str())
+        && is_receipt(stanza.element())
+        && node.storage.has_read_positions()
 }
 
 /// Returns the message as the operator's filters let it pass. The application is also told if it is dropped.

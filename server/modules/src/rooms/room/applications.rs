@@ -142,7 +142,9 @@ impl Room {
                 Some(member) => member.reason.clone(),
                 None => Some(UNAPPROVED.to_owned()),
             };
-            return self.add_registration(&sender.jid, &nick, reason, None);
+            self.add_registration(&sender.jid, &nick, reason, None)?;
+            self.list_for(&sender.user);
+            return Ok(());
         }
         let address = self.address_for(&nick)?;
         let is_free = !self.reserved.contains_key(address.resource().as_str());

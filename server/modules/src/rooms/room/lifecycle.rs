@@ -49,6 +49,11 @@ impl Settings {
         matches!(self.phase, Phase::Locked(_) | Phase::Open)
     }
 
+    /// Whether the room has an archive that each member can read without joining.
+    pub(crate) fn is_readable_by_members(&self) -> bool {
+        self.is_in_use() && self.options.is_archived && self.options.password.is_none()
+    }
+
     /// Whether a persistent room ends with its last member, because no user could enter it any more.
     pub(crate) fn needs_members(&self) -> bool {
         self.options.is_members_only && !self.is_managed
@@ -314,6 +319,7 @@ impl Room {
         self.destroy(Destruction::default());
         if let Some(user) = self.members.keys().next().cloned() {
             self.take_member(&user);
+            self.list_for(&user);
             return;
         }
         let creator = std::mem::take(&mut self.settings).creator;
@@ -339,16 +345,23 @@ impl Room {
             }
             Change::Update(update) if update.creates => {
                 require(!exists, StanzaCondition::Conflict, "the room already exists")?;
-                self.update(update)?;
+                self.update(update, None)?;
             }
             Change::Erase(erasure) => self.erase(erasure)?,
             _ if !self.settings.is_in_use() => return Err(not_found()),
-            Change::Update(update) => self.update(update)?,
+            Change::Update(update) => self.update(update, None)?,
+            Change::UpdateWithNick(update, mut nick) => {
+                if !nick.is_empty() {
+                    nick = self.address_for(&nick)?.resource().as_str().to_owned();
+                }
+                self.update(update, Some(nick))?;
+            }
             Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
             Change::Affiliate { user, affiliation, reason } => {
                 let change =
                     AffiliationChange { user, affiliation, nick: None, reason: check_reason(reason)? };
-                self.change_affiliations(&[change], None)?;
+                self.change_affiliations(std::slice::from_ref(&change), None)?;
+                self.list_for(&change.user);
             }
             Change::SetHats { user, hats } => self.set_hats(&user, hats)?,
             Change::Kick { nick, reason } => {
@@ -379,7 +392,7 @@ impl Room {
     }
 
     /// Makes all changes of an update, or none.
-    fn update(&mut self, update: Update) -> Handled {
+    fn update(&mut self, update: Update, nick: Option<String>) -> Handled {
         let Update { creates, options, affiliations, reason, invites } = update;
         let current = if creates { Options::private_group() } else { self.settings.options.clone() };
         let is_configured = creates || !options.is_empty();
@@ -395,7 +408,7 @@ impl Room {
             {
                 invitees.push(Jid::from(user.clone()));
             }
-            changes.push(AffiliationChange { user, affiliation, nick: None, reason: reason.clone() });
+            changes.push(AffiliationChange { user, affiliation, nick: nick.clone(), reason: reason.clone() });
         }
         if !self.settings.is_managed {
             self.check_owner_stays(&changes)?;
@@ -406,6 +419,7 @@ impl Room {
         }
         // Before the options, so that new members stay in a room that becomes members-only.
         self.apply_affiliations(&changes, None);
+        changes.iter().for_each(|change| self.list_for(&change.user));
         if is_configured {
             self.configure(options);
         }

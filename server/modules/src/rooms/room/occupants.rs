@@ -172,6 +172,7 @@ impl Room {
         self.remember_occupant(&nick);
         self.nicks.extend(occupant.clients().map(|client| (client.clone(), nick.clone())));
         self.add_remote_clients(&occupant);
+        self.list_for(&occupant.user);
         self.shown.extend(occupant.is_shown.then(|| nick.clone()));
         self.draft.changed_occupants.insert(nick.clone());
         self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();

@@ -62,9 +62,16 @@ impl Room {
             "the room has a password, and the sender is not a member",
         )?;
         let reserved = self.members.get(user).and_then(|member| member.nick.as_deref());
-        let address =
-            self.address_for(reserved.or(user.node().map(|name| name.as_str())).unwrap_or_default())?;
-        self.check_nick_owner(address.resource().as_str(), user)?;
+        let name = reserved.or(user.node().map(|name| name.as_str())).unwrap_or_default();
+        // Another member must not silence the sender by taking the name. The loop ends, because each attempt that fails has met
+        // a different occupant or reservation.
+        let (mut address, mut number) = (self.address_for(name)?, 1_u32);
+        while self.check_nick_owner(address.resource().as_str(), user).is_err() {
+            number += 1;
+            address = self
+                .address_for(&format!("{name} ({number})"))
+                .or_else(|_| self.address_for(&format!("({number})")))?;
+        }
         Ok((address.into(), role))
     }
 }

@@ -294,6 +294,9 @@ impl Room {
         }
         let actor = self.nicks.get(&sender.jid).cloned();
         self.change_affiliations(&affiliations, actor.as_deref())?;
+        if sender.is_operator {
+            affiliations.iter().for_each(|change| self.list_for(&change.user));
+        }
         for RoleChange { nick, role, reason } in roles {
             let cause = Cause { actor: actor.as_deref(), reason: reason.as_deref(), ..Cause::default() };
             self.set_role(&nick, role, &if role == Role::None { cause.with(Status::Kicked) } else { cause });
@@ -442,6 +445,11 @@ impl Room {
         }
         if *affiliation != Affiliation::None {
             self.put_member(member.clone());
+        }
+        if *affiliation < Affiliation::Member {
+            self.list_for(user);
+        } else if old.affiliation < Affiliation::Member && self.roles_of(user).is_empty() {
+            self.unlist_for(user);
         }
         // The approval of a registration changes only the role.
         let role = self.default_role(user);

@@ -1,0 +1,168 @@
+//! Finds the message that a user has marked as read, and stores it as the conversation's read position.
+
+use althing_base::rules::own_xml;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::rooms::is_room;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::Element;
+use althing_storage::{
+    AdvanceReadPosition, ArchiveQuery, ArchivedMessage, ConversationKind, CountUnread, GetInboxSummary,
+    GetReadPosition, ItemChoice, ReadItems, ReleaseReadMessages, StorageError,
+};
+
+use super::unread::{ReadPositions, client_ids, is_content};
+use crate::archive::search::{ArchiveOf, Words};
+
+/// XEP-0490 §4.1: the PEP node, which has an item for each chat, and the namespace of the payload.
+pub(crate) const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
+
+/// The page sizes of a search among the newest messages. The first page nearly always has the result.
+const SEARCH_PAGES: [u32; 2] = [8, 192];
+
+/// One conversation of a user.
+pub(crate) struct Reader<'a> {
+    node: &'a NodeContext,
+    user: &'a BareJid,
+    with: &'a BareJid,
+    kind: ConversationKind,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(node: &'a NodeContext, user: &'a BareJid, with: &'a BareJid) -> Self {
+        let kind = if is_room(node, with) { ConversationKind::Room } else { ConversationKind::Chat };
+        Reader { node, user, with, kind }
+    }
+
+    pub(super) async fn positions(&self) -> Result<ReadPositions, StorageError> {
+        let storage = &self.node.storage;
+        let choice = ItemChoice::Ids(vec![self.with.to_string()]);
+        let items = ReadItems { owner: self.user.clone(), node: DISPLAYED.to_owned(), choice };
+        let stored = GetReadPosition { user: self.user.clone(), with: self.with.clone() };
+        let (items, stored) = match storage.has_read_positions() {
+            true => storage.ask((items, stored)).await?,
+            false => (storage.ask(items).await?, None),
+        };
+        let item = items.first().filter(|item| !item.payload.is_empty());
+        Ok(ReadPositions { stored, published: item.and_then(|item| displayed_in(&item.payload)) })
+    }
+
+    /// The message with this archive id.
+    pub(crate) async fn find(&self, id: &str) -> Result<Option<ArchivedMessage>, StorageError> {
+        let (archive, with) = match self.kind {
+            ConversationKind::Chat => (ArchiveOf::User(self.user), Some(Jid::from(self.with.clone()))),
+            ConversationKind::Room => (ArchiveOf::Room(self.with), None),
+        };
+        let query =
+            ArchiveQuery { with, ids: vec![StanzaId::named(id)], limit: 1, ..ArchiveQuery::default() };
+        Ok(match archive.read(&self.node.storage, &query, &Words::default()).await? {
+            Ok(mut page) => page.messages.pop().map(|message| message.archived),
+            Err(_unknown) => None,
+        })
+    }
+
+    /// The message that a marker names (XEP-0333). In a chat, that can be by the id that its sender chose.
+    pub(crate) async fn find_marked(&self, id: &str) -> Result<Option<ArchivedMessage>, StorageError> {
+        let found = self.find(id).await?;
+        if found.is_some() || self.kind == ConversationKind::Room {
+            return Ok(found);
+        }
+        let is_named = |stanza: &Stanza| {
+            stanza.from().is_some_and(|from| from.to_bare() == *self.with)
+                && client_ids(stanza).contains(&Some(id))
+        };
+        self.find_recent(&is_named).await
+    }
+
+    /// The last message. Clients may ignore a position that names a receipt or reaction, so those are the second choice.
+    pub(crate) async fn find_last(&self) -> Result<Option<ArchivedMessage>, StorageError> {
+        let is_shown = |stanza: &Stanza| is_content(self.kind, stanza.element());
+        match self.find_recent(&is_shown).await? {
+            None => self.find_recent(&|_: &Stanza| true).await,
+            found => Ok(found),
+        }
+    }
+
+    async fn find_recent(
+        &self,
+        is_wanted: &(dyn Fn(&Stanza) -> bool + Sync),
+    ) -> Result<Option<ArchivedMessage>, StorageError> {
+        let mut before = None;
+        for limit in SEARCH_PAGES {
+            let (user, with) = (self.user.clone(), self.with.clone());
+            let page =
+                self.node.storage.ask(CountUnread { user, with, kind: self.kind, before, limit }).await?;
+            for message in page.rows {
+                before = Some(message.archived.id);
+                if own_xml::read_stanza(&message.archived.xml).is_some_and(|stanza| is_wanted(&stanza)) {
+                    return Ok(Some(message.archived));
+                }
+            }
+            if !page.more {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Marks a message of this conversation and all earlier ones as read. Returns whether the position has moved.
+    pub(crate) async fn advance(&self, id: StanzaId) -> Result<bool, StorageError> {
+        // An upgrade or import leaves the position only in the PEP item, which is about to be replaced.
+        if let ReadPositions { stored: None, published: Some(published) } = self.positions().await?
+            && let Some(message) = self.find(&published).await?
+        {
+            self.store(message.id).await?;
+        }
+        if self.kind == ConversationKind::Chat {
+            // First, so that a retry after a failure still moves the position and publishes it.
+            self.release_pending(id).await?;
+        }
+        self.store(id).await
+    }
+
+    async fn store(&self, id: StanzaId) -> Result<bool, StorageError> {
+        let (user, with) = (self.user.clone(), self.with.clone());
+        self.node.storage.run(AdvanceReadPosition { user, with, kind: self.kind, id }).await
+    }
+
+    async fn release_pending(&self, id: StanzaId) -> Result<(), StorageError> {
+        let storage = &self.node.storage;
+        let inbox = storage.ask(GetInboxSummary { user: self.user.clone() }).await?;
+        let mut next = (inbox.messages > 0).then_some(0);
+        while let Some(after) = next {
+            let live = self.node.routes.locate_account(self.user).iter().map(|route| route.index).collect();
+            next = storage.run(ReleaseReadMessages { user: self.user.clone(), id, live, after }).await?.next;
+        }
+        Ok(())
+    }
+}
+
+/// The stanza id in the payload of a XEP-0490 item.
+fn displayed_id(payload: &Element) -> Option<&str> {
+    payload.get_child("stanza-id", ns::STANZA_ID)?.attr("id")
+}
+
+/// As [`displayed_id`], for a serialized payload. A damaged one is reported, and must not break the whole list.
+fn displayed_in(payload: &[u8]) -> Option<String> {
+    let Ok(payload) = own_xml::read_element(payload) else { return None };
+    displayed_id(&payload).map(str::to_owned)
+}
+
+/// Stores the position that a client is publishing, if it names an archived message. XEP-0490 §5.2 allows any values.
+pub(crate) async fn store_published(
+    node: &NodeContext,
+    user: &BareJid,
+    chat: &str,
+    payload: &Element,
+) -> Result<(), StorageError> {
+    let (Ok(with), Some(id)) = (BareJid::new(chat), displayed_id(payload)) else { return Ok(()) };
+    let reader = Reader::new(node, user, &with);
+    if node.storage.has_read_positions()
+        && let Some(message) = reader.find(id).await?
+    {
+        reader.advance(message.id).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! PURE: which members have the room among their conversations, and the activity to report to them.
+//!
+//! Anyone can create a room and add members. So a member whom another user has added is *unlisted* until the first visit.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
+use althing_proto::stanza_id::StanzaId;
+
+use super::Room;
+
+/// After a takeover, a last message of up to this age is reported again, because the previous node may have failed first.
+const REPEATED_ACTIVITY_AGE: Duration = Duration::from_secs(30);
+
+/// The activity since the last report.
+#[derive(Default)]
+pub(super) struct Activity {
+    /// The last archived message that is more than a receipt or marker.
+    pub(super) last: Option<StanzaId>,
+    /// The members for whom the room is a new conversation.
+    listed: BTreeSet<BareJid>,
+}
+
+/// Activity, and the members to notify of it.
+pub(crate) struct Report {
+    pub(crate) last: Option<StanzaId>,
+    pub(crate) members: Vec<BareJid>,
+}
+
+impl Room {
+    /// Whether [`set_unlisted`](Self::set_unlisted) has been called.
+    pub(crate) fn knows_unlisted(&self) -> bool {
+        self.unlisted.is_some()
+    }
+
+    /// Sets the unlisted members as the store has them, once all nodes know these rows.
+    pub(crate) fn set_unlisted(&mut self, users: Vec<BareJid>) {
+        self.unlisted = Some(users.into_iter().collect());
+        let last = self.history.back().map(|message| &message.archived);
+        self.activity.last =
+            last.filter(|it| self.facts.now.since(it.stamp) < REPEATED_ACTIVITY_AGE).map(|it| it.id);
+    }
+
+    /// Hides the room from the conversations of a new member.
+    pub(super) fn unlist_for(&mut self, user: &BareJid) {
+        if let Some(unlisted) = &mut self.unlisted
+            && self.facts.config.serves(user.domain().as_str())
+        {
+            unlisted.insert(user.clone());
+            self.draft.unlisted.insert(user.clone(), true);
+        }
+    }
+
+    /// Stops hiding the room from a user.
+    pub(super) fn list_for(&mut self, user: &BareJid) {
+        if self.unlisted.as_mut().is_some_and(|unlisted| unlisted.remove(user)) {
+            self.draft.unlisted.insert(user.clone(), false);
+            self.activity.listed.insert(user.clone());
+        }
+    }
+
+    /// Whether there is activity to report.
+    pub(crate) fn has_activity(&self) -> bool {
+        self.activity.last.is_some() || !self.activity.listed.is_empty()
+    }
+
+    /// Takes the activity, for those members who list the room and pass `is_wanted`.
+    pub(crate) fn take_activity(&mut self, is_wanted: impl Fn(&Room, &BareJid) -> bool) -> Report {
+        let Activity { last, listed } = std::mem::take(&mut self.activity);
+        let room = &*self;
+        let is_readable = room.is_archived() && room.settings.is_readable_by_members();
+        let is_recipient = |user: &&BareJid| {
+            is_wanted(room, user)
+                && room.unlisted.as_ref().is_some_and(|unlisted| !unlisted.contains(*user))
+                && room.affiliation(user) >= Affiliation::Member
+        };
+        let members = match last {
+            _ if !is_readable => Vec::new(),
+            Some(_) => room.members.keys().filter(is_recipient).cloned().collect(),
+            None => listed.iter().filter(is_recipient).cloned().collect(),
+        };
+        Report { last, members }
+    }
+}

@@ -228,6 +228,11 @@ bench-postgres: $(VENV)/.installed ## compare the CPU time of a stored message w
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
 
+.PHONY: bench-conversations
+bench-conversations: $(VENV)/.installed ## time the first page of 50 and of 5,000 conversations
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/conversations.py
+
 bench-api: $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/api.py $(OPTIONS)

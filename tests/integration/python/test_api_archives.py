@@ -13,6 +13,9 @@ from harness.wait import until
 from harness.xmpp import outcome
 
 CONFIG = API + 'xmpp.domains = ["localhost", "other.localhost"]\nrooms.messages_per_minute = 0\n'
+# Low enough for tests to exceed.
+CONFIG += "limits.pubsub_items = 10\n"
+MDS = "urn:xmpp:mds:displayed:0"
 INBOX = "urn:xmpp:inbox:1"
 MUC = "http://jabber.org/protocol/muc"
 STORE = "<store xmlns='urn:xmpp:hints'/>"
@@ -70,12 +73,20 @@ class User:
         request = f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}</pubsub>"
         assert outcome(self.client.ask("set", request)) == "result"
 
+    def published_position(self, chat):
+        items = f"<items node='{MDS}'><item id='{chat}'/></items>"
+        answer = self.client.ask("get", f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{items}</pubsub>")
+        return answer.find(".//{*}stanza-id").attrib
+
+    def mark_read(self, chat, **body):
+        return self.api.post(f"{self.path}/conversations/{chat}/read", body)["changed"]
+
     def create_room(self, *members):
         room = f"{secrets.token_hex(6)}@conference.localhost"
         self.enter(room, "owner")
         self.configure(room, persistentroom=1)
         for member in members:
-            self.affiliate(room, member, "member")
+            self.api.put(f"/v1/rooms/{room}/members/{member.jid}", {})
         return room
 
     def enter(self, room, nick):
@@ -181,14 +192,15 @@ def test_only_messages_with_content_count(ann, ben):
         ann.jid,
         retraction(last),
         omemo.format(""),
+        "<apply-to xmlns='urn:xmpp:fasten:0' id='x'/><body>fallback</body>",
         "<received xmlns='urn:xmpp:receipts' id='x'/>",
         "<composing xmlns='http://jabber.org/protocol/chatstates'/>" + STORE,
         "<reactions xmlns='urn:xmpp:reactions:0' id='x'><reaction>👍</reaction></reactions>" + STORE,
         f"<body>Text</body><replace xmlns='urn:xmpp:message-correct:0' id='{text}'/>",
     )
-    assert ann.conversations() == [(ben.jid, "text", 2)]
+    assert ann.conversations() == [(ben.jid, "Text", 2)]
     ann.send(ben.jid, marker(correction))
-    assert ann.conversations() == [(ben.jid, "text", 0)]
+    assert ann.conversations() == [(ben.jid, "Text", 0)]
 
 
 def test_conversations_are_paged_by_their_last_messages_and_not_by_markers(api, ann):
@@ -315,3 +327,139 @@ def test_a_count_that_ends_at_its_limit_says_so(api, ann, ben):
     assert fin.find("{*}at-least") is not None and ann.client.skipped[0].find("*/{*}at-least") is not None
     ann.publish_position(room, item["last_message"]["id"])
     assert [unread for *_, unread in ann.conversations()] == [0]
+
+
+def post(api, sender, to, body=None, **more):
+    return api.post("/v1/messages", {"from": sender, "to": to, "body": body} | more)["id"]
+
+
+def write_from_new_contacts(api, user, count):
+    """Returns the id of each contact's message."""
+    contacts = [f"{secrets.token_hex(6)}@localhost" for _ in range(count)]
+    for contact in contacts:
+        api.put(f"/v1/users/{contact}", {})
+    return {contact: post(api, contact, user.jid, "hello") for contact in contacts}
+
+
+def test_read_positions_outlast_their_pep_items(api, ann):
+    for contact, id in write_from_new_contacts(api, ann, 12).items():
+        ann.publish_position(contact, id)
+    assert [unread for *_, unread in ann.conversations()] == [0] * 12
+
+
+def test_a_read_position_only_moves_forward_and_is_published(api, ann, ben):
+    room = ben.create_room(ann)
+    for chat, to in ((ben.jid, ann.jid), (room, room)):
+        ids = [post(api, ben.jid, to, text) for text in "123"]
+        assert [ann.mark_read(chat, id=ids[index]) for index in (1, 1, 0)] == [True, False, False]
+        assert ann.published_position(chat) == {"by": to, "id": ids[1]}
+        for outdated in (ids[0], "unknown"):
+            ann.publish_position(chat, outdated)
+            assert ann.conversations(unread_only=True) == [(chat, "3", 1)]
+        assert api.request("POST", f"{ann.path}/conversations/other@localhost/read", {"id": ids[2]}).status == 404
+        assert ann.mark_read(chat)
+        assert ann.conversations(unread_only=True) == []
+    assert bodies(ben.messages()) == list("123")
+
+
+def test_retracting_a_reply_makes_nothing_unread(ann, ben):
+    ben.send(ann.jid, "question")
+    ann.send(ben.jid, retraction(*ann.send(ben.jid, "reply")))
+    assert ann.conversations() == [(ben.jid, "question", 0)]
+
+
+def test_a_marker_releases_pending_messages_and_a_reply_does_not(api, ann, ben):
+    ids = [post(api, ben.jid, ann.jid, text) for text in "1234"]
+    post(api, ann.jid, ben.jid, xml=marker(ids[1]))
+    post(api, ann.jid, ben.jid, "reply")
+    ann.client.send("<presence/>")
+    assert [ann.client.body() for _ in range(2)] == ["3", "4"]
+
+
+def test_a_marker_reads_a_notice_from_the_domain(api, ann):
+    first, second = (post(api, "localhost", ann.jid, text) for text in "12")
+    post(api, ann.jid, "localhost", xml=marker(first))
+    assert ann.conversations() == [("localhost", "2", 1)]
+    ann.client.send(f"<message to='localhost' type='chat'>{marker(second)}</message>")
+    ann.client.sync()
+    assert ann.conversations() == [("localhost", "2", 0)]
+
+
+def test_only_the_author_edits_the_last_message(api, ann, ben):
+    room = ben.create_room(ann)
+    for chat, to in ((ben.jid, ann.jid), (room, room)):
+        id = post(api, ben.jid, to, "original")
+        replace = f"<replace xmlns='urn:xmpp:message-correct:0' id='{id}'/>"
+        for sender, recipient, text in ((ben, to, "first"), (ben, to, "second"), (ann, chat, "forged")):
+            post(api, sender.jid, recipient, text, xml=replace)
+        item = next(item for item in api.items(f"{ann.path}/conversations") if item["with"] == chat)
+        assert (item["last_message"]["id"], item["last_message"]["body"], item["edited"]) == (id, "second", True)
+
+
+def test_a_chat_is_named_by_the_roster_or_a_visible_profile(api, ann, ben):
+    def names():
+        return [item["name"] for item in api.items(f"{ann.path}/conversations")]
+
+    ben.send(ann.jid, "hello")
+    api.put(f"{ben.path}/profile", {"full_name": "Ben <B>"})
+    assert names() == ["Ben <B>"]
+    api.put(f"{ben.path}/blocks/{ann.jid}")
+    assert names() == [None]
+    ann.client.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{ben.jid}' name='Boss'/></query>")
+    assert names() == ["Boss"]
+
+
+def test_a_room_is_listed_from_its_creation_to_its_end(api, ann):
+    room = f"{secrets.token_hex(6)}@conference.localhost"
+    # The second room has the same address, and must not inherit the read position.
+    for _ in range(2):
+        body = {"options": {"name": "Team"}, "members": [{"user": ann.jid}]}
+        until(lambda body=body: api.request("PUT", f"/v1/rooms/{room}", body).status == 200)
+        (item,) = api.items(f"{ann.path}/conversations")
+        assert (item["name"], item["is_empty"], item["unread"]) == ("Team", True, 0)
+        ann.client.ask("get", f"<inbox xmlns='{INBOX}'/>")
+        (entry,) = ann.client.skipped[-1]
+        assert (entry.get("id"), entry.findtext("{*}name")) == (None, "Team")
+        post(api, room, room, "hello")
+        assert ann.conversations() == [(room, "hello", 1)]
+        assert ann.mark_read(room)
+        api.delete(f"/v1/rooms/{room}")
+        assert ann.conversations() == []
+
+
+def test_another_user_cannot_force_a_room_into_the_list(api, ann, ben):
+    room = ben.create_room()
+    ben.send(room, "spam", kind="groupchat")
+    for affiliation in ("member", "admin", "none", "owner"):
+        ben.affiliate(room, ann, affiliation)
+        assert ann.conversations() == []
+    ann.enter(room, "ann")
+    assert ann.conversations() == [(room, "spam", 1)]
+    api.put(f"{ann.path}/blocks/{room}")
+    assert ann.conversations() == []
+
+
+def test_a_taken_nickname_silences_no_member(api, ann, ben):
+    room, name = User(api).create_room(ann, ben), ben.jid.partition("@")[0]
+
+    def reserve(user, nick):
+        return api.request("PUT", f"/v1/rooms/{room}/members/{user.jid}", {"nick": nick}).error
+
+    assert [reserve(ann, name), reserve(ben, name), reserve(ben, " ")] == [None, "conflict", "invalid"]
+    post(api, ben.jid, room, "1")
+    assert reserve(ann, "") is None
+    post(api, ben.jid, room, "2")
+    assert reserve(ben, "Seller") is None
+    post(api, ben.jid, room, "3")
+    senders = [message["from"] for message in api.items(f"/v1/rooms/{room}/messages")]
+    assert senders == [f"{room}/{nick}" for nick in (f"{name} (2)", name, "Seller")]
+
+
+@pytest.mark.parametrize("api", ["embedded"], indirect=True)
+def test_a_page_counts_only_the_newest_conversations(api, ann):
+    write_from_new_contacts(api, ann, 110)
+    for size, is_exact in (("<max>5</max>", False), ("<max>0</max>", True), ("", True)):
+        page = f"<set xmlns='http://jabber.org/protocol/rsm'>{size}</set>"
+        fin = ann.client.ask("get", f"<inbox xmlns='{INBOX}'>{page}</inbox>")[0]
+        assert (fin.get("total") == "110", fin.find("{*}at-least") is None) == (is_exact, is_exact)
+        assert is_exact or fin.find("{*}more") is not None

@@ -27,7 +27,7 @@ invitations.enabled = true
 upload.url = "https://{{address}}:5281"
 """
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
-BLOCK_LIST = "<blocklist xmlns='urn:xmpp:blocking'/>"
+PRIVACY_LISTS = "<query xmlns='jabber:iq:privacy'/>"
 
 
 @pytest.fixture(scope="module")
@@ -205,7 +205,7 @@ def test_a_token_cannot_manage_credentials(nodes, api):
         "http://jabber.org/protocol/admin#reenable-user",
     ):
         assert [outcome(it.ask("set", command(node), DOMAIN)) for it in (client, owner)] == ["forbidden", "result"]
-    assert outcome(client.ask("get", BLOCK_LIST)) == "result"
+    assert outcome(client.ask("get", PRIVACY_LISTS)) == "result"
     assert login(nodes[2], account) == "success"
 
 
@@ -220,6 +220,8 @@ def test_a_chat_token_only_chats(nodes, api):
         ("set", "<query xmlns='urn:xmpp:mam:2'/>", "result"),
         ("set", "<enable xmlns='urn:xmpp:carbons:2'/>", "result"),
         ("set", publish("urn:xmpp:mds:displayed:0"), "result"),
+        ("set", "<block xmlns='urn:xmpp:blocking'><item jid='a@b.test'/></block>", "result"),
+        ("get", "<blocklist xmlns='urn:xmpp:blocking'/>", "result"),
         ("set", publish("urn:xmpp:omemo:2:devices"), "forbidden"),
         ("get", f"<pubsub xmlns='{PUBSUB}'><items node='urn:xmpp:bookmarks:1'/></pubsub>", "forbidden"),
         ("set", "<query xmlns='jabber:iq:roster'><item jid='a@b.test'/></query>", "forbidden"),
@@ -298,6 +300,51 @@ def test_a_chat_token_joins_rooms_but_creates_none(nodes, api):
     assert outcome(client.ask("set", f"<query xmlns='{MUC}#owner'><destroy/></query>", room)) == "forbidden"
 
 
+def test_a_chat_token_hears_of_activity_in_its_rooms_without_joining(nodes, api):
+    account, service = create(api), f"conference.{DOMAIN}"
+    chat, room, foreign = token(api, account, access="chat"), f"active@{service}", f"foreign@{service}"
+    clients, unsubscribed = [online(node, chat) for node in nodes], online(nodes[0], chat)
+    for client in (*clients, unsubscribed):
+        wish = "" if client is unsubscribed else "<rai xmlns='urn:xmpp:rai:0'/>"
+        client.send("<presence/>", f"<presence to='{service}'>{wish}</presence>")
+        client.ask("get", xmpp.PING)
+    clients[1] = resume(nodes[2], chat, stream_id(clients[1]))
+
+    stranger = online(nodes[1], create(api))
+    stranger.send(f"<presence to='{foreign}/spammer'><x xmlns='{MUC}'/></presence>")
+    stranger.wait_for("{*}subject")
+    grant = f"<query xmlns='{MUC}#admin'><item jid='{account.jid}' affiliation='member'/></query>"
+    assert outcome(stranger.ask("set", grant, foreign)) == "result"
+    stranger.send(f"<message to='{foreign}' type='groupchat'><body>spam</body></message>")
+    stranger.wait_for("{*}body")
+
+    def next_activity(client):
+        activity = client.wait_for("{*}rai").find("*/{*}activity")
+        assert activity.text == room
+        return activity.get("id")
+
+    api.put(f"/v1/rooms/{room}", {"members": [{"user": account.jid}]})
+    assert [next_activity(client) for client in clients] == [None] * 3
+    ids = [api.post("/v1/messages", {"from": room, "to": room, "body": text})["id"] for text in "123"]
+    for client in clients:
+        while (id := next_activity(client)) != ids[-1]:
+            assert id in ids
+    assert outcome(clients[0].ask("set", "<query xmlns='urn:xmpp:mam:2'/>", room)) == "result"
+    unsubscribed.sync()
+
+
+def test_a_key_uploads_and_deletes_a_file(nodes, api):
+    files, others = (f"/v1/users/{create(api).jid}/files" for _ in range(2))
+    for size, error in ((0, "invalid"), (1 << 50, "too-large")):
+        assert api.request("POST", files, {"name": "a", "size": size}).error == error
+    slot = api.post(files, {"name": "a/b.txt", "size": 4, "content_type": "text/plain"})
+    put, get = (urllib.parse.urlsplit(slot[name]).path for name in ("upload_url", "url"))
+    assert Request(nodes[1], "data", {"Authorization": slot["authorization"]}, "PUT", put).response().status == 201
+    for owner, changed, status in ((others, False, 200), (files, True, 404), (files, False, 404)):
+        assert api.delete(f"{owner}/{slot['id']}") == {"changed": changed}
+        assert [Request(node, "", {}, "GET", get).response().status for node in nodes] == [status] * 3
+
+
 def test_a_key_cannot_speak_as_the_server(api):
     user = create(api).jid
     for xml, error in [
@@ -337,7 +384,7 @@ def test_a_resumption_takes_the_lesser_rights(nodes, api):
         (account, account, "result"),
     ]:
         client = resume(nodes[0], second, stream_id(online(nodes[1], first)))
-        assert outcome(client.ask("get", BLOCK_LIST)) == expected
+        assert outcome(client.ask("get", PRIVACY_LISTS)) == expected
     handed_over = online(nodes[2], chat)
     nodes[2].end(signal.SIGTERM)
-    assert outcome(resume(nodes[0], account, stream_id(handed_over)).ask("get", BLOCK_LIST)) == "forbidden"
+    assert outcome(resume(nodes[0], account, stream_id(handed_over)).ask("get", PRIVACY_LISTS)) == "forbidden"

@@ -1,0 +1,201 @@
+/**
+ * Logs in, and stays connected until `close()`. Rejects if the credentials are wrong or no URL can be reached.
+ *
+ * Users and groups are identified by their addresses, such as `ben@example.org`. Names, texts and files come from
+ * other users: never treat them as HTML.
+ */
+export function connect(options: ConnectOptions): Promise<Chat>;
+
+export interface ConnectOptions {
+  /** The WebSocket URL, such as `wss://example.org/xmpp-websocket`. Several URLs are tried in turn. */
+  url: string | readonly string[];
+  /** The user's address. */
+  user: string;
+  /** Fetches a login token from your back end. It is called for each connection, and retried if it throws. */
+  token?: () => string | Promise<string>;
+  password?: string;
+  /**
+   * Keeps the user logged in: a password login saves a revocable device token here, and later calls need no password.
+   * Pass `localStorage` or `sessionStorage`.
+   */
+  storage?: Pick<Storage, "getItem" | "setItem" | "removeItem">;
+}
+
+/** The error of all operations. */
+export class ChatError extends Error {
+  constructor(code: string, message?: string, options?: ErrorOptions);
+  /** `disconnected`, `timeout`, `closed`, or an XMPP error condition such as `not-authorized` or `forbidden`. */
+  readonly code: string;
+}
+
+/** While `reconnecting`, messages are queued and other operations wait for up to a minute. `closed` is final. */
+export type State = "online" | "reconnecting" | "closed";
+
+export interface Events {
+  /** A message was committed after `connect()`: once each, in order per conversation, including the user's own. */
+  message: Message;
+  /** A loaded message was edited, retracted, reacted to or read, or has bounced. */
+  update: Message;
+  /** A property of the conversation has changed. A burst of changes causes one event. */
+  conversation: Conversation;
+  /** `contacts`, `requests` or `blocked` has changed. */
+  contacts: readonly Contact[];
+  state: State;
+  /** Background work has failed. Without a listener, the error is logged to the console. */
+  error: ChatError;
+}
+
+export interface Page<Item> {
+  items: Item[];
+  /** The cursor for the next page, or null on the last one. */
+  next: string | null;
+}
+
+export interface Chat {
+  readonly user: string;
+  readonly state: State;
+  /** Why the server has closed the chat, for example because the account is disabled. */
+  readonly error: ChatError | null;
+  /** The server's optional services. */
+  readonly features: { readonly groups: boolean; readonly files: boolean };
+  readonly contacts: readonly Contact[];
+  /** The addresses that are asking to become contacts. */
+  readonly requests: readonly string[];
+  readonly blocked: readonly string[];
+
+  /** Adds a listener, and returns a function that removes it. */
+  on<Name extends keyof Events>(name: Name, listener: (value: Events[Name]) => void): () => void;
+  /** Lists conversations, newest first, without entering any group. `limit` defaults to 50. */
+  conversations(options?: { after?: string | null; limit?: number }): Promise<Page<Conversation>>;
+  /** The conversation with a user or group; always the same object. Throws `jid-malformed` for an invalid address. */
+  conversation(id: string): Conversation;
+  /** Creates a private group, and invites its members. Needs full access. */
+  createGroup(options: { title: string; members?: readonly string[] }): Promise<Conversation>;
+  /** Joins an existing group on this server, for example after an `invitation`. */
+  joinGroup(id: string): Promise<Conversation>;
+  /** Sends a contact request, or accepts one. Needs full access. */
+  addContact(id: string): Promise<void>;
+  /** Removes a contact, or declines a request. Needs full access. */
+  removeContact(id: string): Promise<void>;
+  block(id: string): Promise<void>;
+  unblock(id: string): Promise<void>;
+  setPresence(presence: Exclude<Presence, "offline">, status?: string): void;
+  /** Disconnects. Unfinished operations reject with `closed`. */
+  close(): void;
+  /** Disconnects, removes the device token from `storage`, and revokes it if the server can be reached. */
+  logout(): Promise<void>;
+}
+
+export type Presence = "online" | "away" | "busy" | "offline";
+
+export interface Contact {
+  readonly id: string;
+  readonly name: string;
+  readonly presence: Presence;
+  readonly status: string;
+  /** The contact has not yet accepted the user's request. */
+  readonly isPending: boolean;
+}
+
+/** A live object: the `conversation` event reports its changes. */
+export interface Conversation {
+  readonly id: string;
+  readonly isGroup: boolean;
+  readonly title: string;
+  readonly unread: number;
+  readonly lastMessage: Message | null;
+  /** The loaded messages, oldest first, followed by unsent ones. A change replaces the array. */
+  readonly messages: readonly Message[];
+  /** The names of the people who are typing. A group reports them after `enter()`. */
+  readonly typing: readonly string[];
+  /** The user has left this group or was removed from it, or the group was destroyed. */
+  readonly hasLeft: boolean;
+
+  /**
+   * The newest messages, or those before a page's `next` or a loaded message's `id`, oldest first. They are also added
+   * to `messages`. `limit` defaults to 50.
+   */
+  history(options?: { before?: string | null; limit?: number }): Promise<Page<Message>>;
+  /** Resolves once the message is committed. If it is rejected, it stays in `messages` as `failed`. */
+  send(body: string, options?: { replyTo?: MessageRef; data?: unknown }): Promise<Message>;
+  /** Uploads a file, and sends it. */
+  sendFile(file: File, options?: { signal?: AbortSignal }): Promise<Message>;
+  edit(message: MessageRef, body: string): Promise<void>;
+  /** Retracts one of the user's messages, or discards a failed one. */
+  retract(message: MessageRef): Promise<void>;
+  /** Replaces the user's reactions to a message. */
+  react(message: MessageRef, emojis: readonly string[]): Promise<void>;
+  /** Marks all messages as read, on all of the user's devices. Repeating it costs nothing. */
+  markRead(): Promise<void>;
+  /** Call this on each keystroke. Typing ends automatically after a pause or a message. */
+  setTyping(isTyping?: boolean): void;
+
+  /** Becomes present in a group; call it when the group is on screen. Sending does it too. No effect in a chat. */
+  enter(): Promise<void>;
+  members(): Promise<Member[]>;
+  /** Adds a member to a group, and sends an invitation. Needs full access, and an owner or admin. */
+  addMember(id: string): Promise<void>;
+  /** Needs full access, and an owner or admin. */
+  removeMember(id: string): Promise<void>;
+  /** Gives up the membership in a group. Needs full access. */
+  leave(): Promise<void>;
+}
+
+export interface Member {
+  readonly id: string;
+  readonly name: string;
+  readonly role: "owner" | "admin" | "member";
+}
+
+/** A loaded message, or its `id`. */
+export type MessageRef = Message | string;
+
+/** An immutable snapshot: a change replaces the object. */
+export interface Message {
+  /** The archive id, as in the HTTP API. An unsent or unarchived message has its `key` here. */
+  readonly id: string;
+  /** Stays the same while a message is being sent. Use it to key rendered lists. */
+  readonly key: string;
+  /** The `id` of the conversation. */
+  readonly conversation: string;
+  /** The author's address, or `group/nickname` if the group has not revealed it. */
+  readonly from: string;
+  /** The author's nickname in a group, or else the address before `@`. */
+  readonly name: string;
+  readonly isOwn: boolean;
+  readonly time: Date;
+  /** Plain text. For a file, its URL or caption. */
+  readonly body: string;
+  /** The JSON payload, if any. */
+  readonly data: unknown;
+  readonly file: Attachment | null;
+  /** The message that this one replies to. If that is not loaded, `id` is null and `body` is the sender's quotation. */
+  readonly replyTo: { readonly id: string | null; readonly name: string; readonly body: string } | null;
+  /** The address of a group to which this message invites. */
+  readonly invitation: string | null;
+  readonly reactions: readonly Reaction[];
+  /** `read` means that someone else has read the user's message. Other people's messages are always `sent`. */
+  readonly status: "sending" | "sent" | "read" | "failed";
+  /** Why the message has failed. */
+  readonly error: string | null;
+  readonly isEdited: boolean;
+  /** A retracted message has no content. */
+  readonly isRetracted: boolean;
+  /** Content that needs another client. */
+  readonly unsupported: "encrypted" | "call" | null;
+}
+
+export interface Attachment {
+  /** An HTTP or HTTPS URL on any host. Loading it reveals the user's IP address to that host. */
+  readonly url: string;
+  readonly name: string;
+  /** The name has the extension of a raster image. */
+  readonly isImage: boolean;
+}
+
+export interface Reaction {
+  readonly emoji: string;
+  /** The names of the people who have reacted. */
+  readonly names: readonly string[];
+  readonly isOwn: boolean;
+}

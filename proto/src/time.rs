@@ -11,6 +11,9 @@ use ::time::macros::format_description;
 const DATE_TIME: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
 
+/// The largest difference that is expected between the clocks of two nodes.
+const MAX_SKEW: Duration = Duration::from_secs(60);
+
 /// A point in time: milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Timestamp(u64);
@@ -38,6 +41,13 @@ impl Timestamp {
     #[must_use]
     pub const fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Whether this is more than a minute after `now`. A record of a past event can have such a time only if a clock was wrong.
+    /// Changes of the store depend on the result, so the margin never changes.
+    #[must_use]
+    pub fn is_future(self, now: Timestamp) -> bool {
+        self.since(now) > MAX_SKEW
     }
 
     /// The text form of XEP-0082 §3.2, in UTC with milliseconds: `2026-11-22T16:52:00.000Z`.

@@ -22,6 +22,7 @@ pub(crate) mod directories;
 pub(crate) mod documents;
 pub(crate) mod domains;
 pub(crate) mod events;
+pub(crate) mod future_tails;
 pub(crate) mod groups;
 pub(crate) mod imports;
 pub(crate) mod inbox;
@@ -222,6 +223,7 @@ concerns! {
     receipts since 6 { 680 StoreReceipt } { 680 GetInboxUsage }
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages } { 57 FindDue, 58 ListMailboxes since 6, 59 FindDueAmong since 6 }
+    future_tails since 6 { 860 LowerArchiveTail } { 860 FindFutureArchives, 861 FindFutureTail }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams, 82 IsStreamClosed since 6 }
     tokens since 2 {
         140 IssueToken, 141 UseToken, 142 DropTokens, 360 GrantToken since 4, 361 RecordTokenLogin since 4,
@@ -270,8 +272,11 @@ concerns! {
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     events since 5 {
         450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,
-        456 RecordFailedAction since 6,
-    } { 450 GetEventSwitch, 451 GetEventLog, 452 FindNewEvents, 453 ReadEvents, 454 ReadEventTexts, 455 FindWaitingMessages }
+        456 RecordFailedAction since 6, 861 LowerEventTimes since 6,
+    } {
+        450 GetEventSwitch, 451 GetEventLog, 452 FindNewEvents, 453 ReadEvents, 454 ReadEventTexts, 455 FindWaitingMessages,
+        862 FindFutureEvents since 6, 863 FindDueWatches since 6,
+    }
     webhooks since 5 { 470 AddWebhook, 471 RemoveWebhook, 472 ChangeWebhook, 473 ClaimWebhook, 474 RecordWebhookProgress }
         { 470 ListWebhooks, 471 GetWebhookSecrets }
     reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }

@@ -7,6 +7,7 @@
 mod cause;
 mod cursor;
 mod facts;
+mod future;
 mod log;
 mod waiting;
 
@@ -23,12 +24,13 @@ pub use cause::{CausedChange, current_cause, with_cause, with_cause_now};
 pub(crate) use cause::{decode_change, encode_change};
 pub use cursor::{EventCursor, InvalidCursor};
 pub use facts::{AuditedAction, EventKind, EventKinds, Fact};
+pub use future::{FindFutureEvents, FutureEvents, LowerEventTimes};
 pub use log::{
     EventLane, EventLog, EventPage, EventText, ExpireEvents, FindNewEvents, GetEventLog, LoggedEvent,
     NewEvents, NumberEvents, ReadEventTexts, ReadEvents,
 };
 pub(crate) use log::{HEAD_KEY as EVENT_LOG_KEY, with_epoch as event_log_with_epoch};
-pub use waiting::{FindWaitingMessages, RecordUndelivered, WaitingMessage, WaitingMessages};
+pub use waiting::{FindDueWatches, FindWaitingMessages, RecordUndelivered, WaitingMessage, WaitingMessages};
 pub(crate) use waiting::{watch_inbox, watch_room};
 
 /// `{`: the [`EventKinds`] that are on.

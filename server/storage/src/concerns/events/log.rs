@@ -97,7 +97,7 @@ impl EventLog {
         Ok(rows.read(HEAD_KEY)?.unwrap_or_default())
     }
 
-    fn lane_mut(&mut self, lane: u8) -> &mut EventLane {
+    pub(super) fn lane_mut(&mut self, lane: u8) -> &mut EventLane {
         if lane == AUDIT_LANE { &mut self.audit } else { &mut self.main }
     }
 

@@ -8,7 +8,7 @@ use crate::conformance::{account, jid, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
     AcknowledgeMessages, ArchiveDefault, Command, CreateAccount, InboxAck, InboxDelivery, InboxQuota,
-    MessageOwner, SetDisabled, Storage, StoreMessage,
+    MessageOwner, Query, SetDisabled, Storage, StoreMessage,
 };
 
 on_every_backend!(
@@ -16,6 +16,7 @@ on_every_backend!(
     pages_cover_both_lanes_and_expiry_makes_a_gap,
     only_a_message_that_still_waits_is_undelivered,
     a_recovery_begins_a_new_epoch,
+    a_future_chunk_blocks_neither_delivery_checks_nor_expiry,
 );
 
 const JULIET: &str = "juliet@example.com";
@@ -88,6 +89,39 @@ async fn a_stored_message_has_one_event_and_a_refused_one_none(storage: Storage)
     assert_eq!(all(&storage).await, [event(1, None), event(2, Some("shop"))]);
     let texts = [1, 3].map(|number| EventText { id: id(number), room: None }).to_vec();
     assert_eq!(storage.ask(ReadEventTexts { texts }).await, Ok(vec![Some("<message/>".into()), None]));
+}
+
+async fn a_future_chunk_blocks_neither_delivery_checks_nor_expiry(storage: Storage) {
+    with_users(&storage).await;
+    enable(&storage, EventKinds::ALL).await;
+    for (index, time) in [(1, 1 << 50), (2, 5)] {
+        storage.store_message(message(index)).await.unwrap();
+        number(&storage, time, 0).await;
+    }
+    let now = at(9);
+    for (before, due) in [(at(5), 1), (at(6), 2)] {
+        assert_eq!(storage.ask(FindDueWatches { before, now }).await.unwrap().messages.len(), due);
+    }
+    let events = all(&storage).await;
+    let chunks = storage.ask(FindFutureEvents { after: None, now }).await.unwrap().chunks;
+    storage.run(LowerEventTimes { chunks, now }).await.unwrap();
+    assert_eq!(all(&storage).await, events);
+    storage.run(ExpireEvents { before: at(10), audit_before: at(10), max_bytes: u64::MAX }).await.unwrap();
+    assert_eq!(
+        storage.ask(GetEventLog).await.unwrap().main,
+        EventLane { expired: 2, bytes: 0, oldest: None }
+    );
+}
+
+#[test]
+fn encodings_for_future_times_stay() {
+    let change = LowerEventTimes { chunks: vec!["k".into()], now: at(7) };
+    assert_golden!(Command, [("035d01016b07", Command::from(change))]);
+    let queries: [(&str, Query); 2] = [
+        ("035e0007", FindFutureEvents { after: None, now: at(7) }.into()),
+        ("035f0507", FindDueWatches { before: at(5), now: at(7) }.into()),
+    ];
+    assert_golden!(Query, queries);
 }
 
 async fn pages_cover_both_lanes_and_expiry_makes_a_gap(storage: Storage) {

@@ -86,6 +86,23 @@ impl Lookup for FindWaitingMessages {
     type Answer = WaitingMessages;
 
     fn read(&self, rows: &Rows) -> Result<WaitingMessages, Fault> {
+        FindDueWatches { before: self.before, now: Timestamp::from_millis(u64::MAX) }.read(rows)
+    }
+}
+
+/// As [`FindWaitingMessages`], but messages with a future time are due too. Otherwise they would block all later ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindDueWatches {
+    /// Messages that were stored before this time are due.
+    pub before: Timestamp,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl Lookup for FindDueWatches {
+    type Answer = WaitingMessages;
+
+    fn read(&self, rows: &Rows) -> Result<WaitingMessages, Fault> {
         let (chunks, watches) = rows.between_batches(|tree| {
             let first = EventLog::read(tree)?.watched.start;
             tree.stop_if_incomplete()?;
@@ -93,7 +110,8 @@ impl Lookup for FindWaitingMessages {
             for row in tree.rest_of_prefix(&lane_prefix(WATCH_LANE), Included(chunk_key(WATCH_LANE, first))) {
                 let (key, value) = row?;
                 let chunk: Chunk = decode(&key, &value)?;
-                if chunk.time >= self.before || watches.len() + CHUNK_ENTRIES > MAX_PAGE {
+                let is_due = chunk.time < self.before || chunk.time.is_future(self.now);
+                if !is_due || watches.len() + CHUNK_ENTRIES > MAX_PAGE {
                     break;
                 }
                 for (_, entry) in chunk.entries {

@@ -137,7 +137,7 @@ impl ReadRoomArchive {
     }
 
     /// The first of `numbers` whose message is not early, by binary search.
-    fn partition_point(
+    pub(crate) fn partition_point(
         &self,
         rows: &Rows,
         mut numbers: Range<u64>,

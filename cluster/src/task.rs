@@ -18,8 +18,8 @@ use crate::routes::BindIndex;
 use crate::wire::{self, WireError};
 
 pub use values::{
-    Activation, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound, SessionInfo,
-    StreamTaken, TaskAudience, UploadCopy, UploadsFound,
+    Activation, ClockReading, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound,
+    SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound,
 };
 
 /// How the receiving node executes a request.
@@ -315,6 +315,9 @@ cluster_tasks! {
         /// The text of the stream error.
         reason: String,
     } -> SessionFound, since 2, Aside;
+
+    /// Requests the clocks of a voter.
+    260 ReadClock {} -> ClockReading, since 6, Aside;
 
     /// Requests the metrics of the node.
     25 NodeFigures {} -> Vec<NodeFigure>, since 1, Aside;

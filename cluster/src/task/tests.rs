@@ -40,6 +40,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("00e6056a40642f720708043c612f3e", AttachStream { jid: jid(), owner, id: 8, request: xml() }.into()),
         ("00e70802043c612f3e", RelayBytes { id: 8, offset: 2, bytes: xml() }.into()),
         ("00e80802", ConfirmRelay { id: 8, offset: 2 }.into()),
+        ("0104", ReadClock {}.into()),
         ("00ea", CanTakeSleepers {}.into()),
         ("00e908", EndRelay { id: 8 }.into()),
         ("0093070173", AbandonBoshRequest { id: 7, sid: "s".into() }.into()),
@@ -231,6 +232,14 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("00e60102", TaskReply::AttachStream(Some(2))),
         ("00e701", TaskReply::RelayBytes(true)),
         ("00e8", TaskReply::ConfirmRelay(())),
+        (
+            "010407080109",
+            TaskReply::ReadClock(ClockReading {
+                system: Timestamp::from_millis(7),
+                now: Timestamp::from_millis(8),
+                expiry: Some(Timestamp::from_millis(9)),
+            }),
+        ),
         ("00ea01", TaskReply::CanTakeSleepers(true)),
         ("00e9", TaskReply::EndRelay(())),
         ("0093", TaskReply::AbandonBoshRequest(())),

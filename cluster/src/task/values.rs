@@ -152,3 +152,14 @@ pub enum StreamTaken {
         sent: u32,
     },
 }
+
+/// The clocks of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReading {
+    /// Its system clock.
+    pub system: Timestamp,
+    /// The time that it uses.
+    pub now: Timestamp,
+    /// The time by which it expires data; `None` while its time is unverified.
+    pub expiry: Option<Timestamp>,
+}

@@ -57,10 +57,11 @@ impl TaskGroup {
         self.running.push(actix_rt::spawn(self.node.restarting(name, start)));
     }
 
-    /// The same for a task that must wait until the node knows which domains are its own.
+    /// The same for a task that must wait until the node knows which domains are its own, and has checked its clock.
     fn with_domains<F: Future<Output = ()> + 'static>(&mut self, name: &'static str, start: fn(Node) -> F) {
         self.restarting(name, move |node| async move {
             domains::known(&node).await;
+            althing_services::clock::checked(&node).await;
             start(node).await;
         });
     }
@@ -70,7 +71,8 @@ impl TaskGroup {
         self.restarting("admin_accounts", |node| async move { warn_missing_admins(&node).await });
         self.restarting("health", althing_admin::health::run);
         self.restarting("disk_space", ticks::watch_free_space);
-        self.with_domains("retention", |node| retention::run(node, clock::now));
+        self.with_domains("retention", |node| retention::run(Arc::clone(&node), move || node.expiry_time()));
+        self.with_domains("future_times", althing_services::clock::repair::run);
         self.restarting("last_backup", backup::last::follow);
         self.restarting("directories", directory::run);
         self.restarting("history", history::run);

@@ -41,6 +41,7 @@ use althing_engine::session::stream_management::stream_records;
 use althing_engine::session::{bans, handoff, last_logins, node_loss};
 use althing_net::listener;
 use althing_services::certificates::renewal;
+use althing_services::clock::{self, Clock};
 use althing_services::{directory, domains};
 use althing_storage::StorageError;
 
@@ -107,6 +108,7 @@ impl Node {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn start_from(config: Config, source: Option<Source>) -> anyhow::Result<Self> {
+        let time = Clock::load(&config);
         let registry = MetricsRegistry::new();
         let metrics = NodeMetrics::register(&registry, &config.node.name)?;
         let health = Health::new(althing_base::runtime::clock::now);
@@ -143,6 +145,7 @@ impl Node {
             modules: REGISTRY,
         })?;
         althing_admin::add_state(&mut context)?;
+        time.install(&mut context);
         let context = Arc::new(context);
         context.offer(Clone::clone(&*context.stream_config()));
         domains::expect_read(&context);
@@ -187,6 +190,7 @@ impl Node {
                 renewal::follow_node_certificate(node, certificate.clone(), expiry.clone())
             });
         }
+        start_clock(&context, part.as_ref().map(|part| Arc::clone(&part.cluster)), &health, &mut tasks);
         let arbiters = start_workers(&context.config());
         let spread = Workers::new(arbiters.iter().map(Arbiter::handle));
         context.workers.get_or_init(|| spread.clone());
@@ -413,6 +417,25 @@ fn start_database(
         }
         database.follow_losses(&context).await;
     });
+}
+
+/// Starts the task that keeps the time. A member is not ready until it has compared clocks, or it could stamp messages wrongly.
+fn start_clock(
+    context: &Arc<NodeContext>,
+    cluster: Option<Arc<Cluster>>,
+    health: &Health,
+    tasks: &mut TaskGroup,
+) {
+    if cluster.is_some() {
+        let node = Arc::downgrade(context);
+        health.add_condition("clock", move || match node.upgrade() {
+            Some(node) if node.lease.holds() && !clock::is_checked(&node) => {
+                Err("the clock has not been compared with the cluster's yet".to_owned())
+            }
+            _ => Ok(()),
+        });
+    }
+    tasks.restarting("clock", move |node| clock::run(node, cluster.clone()));
 }
 
 /// Makes readiness depend on the first read of the added domains, and starts the task that reads them.

@@ -361,6 +361,7 @@ impl NodeExecutor {
                 node.state::<Relays>().end(source, &task);
                 TaskReply::EndRelay(())
             }
+            ClusterTask::ReadClock(_) => TaskReply::ReadClock(althing_services::clock::reading(node)),
             ClusterTask::CanTakeSleepers(_) => {
                 TaskReply::CanTakeSleepers(handoff::can_take_sleepers(node).await)
             }

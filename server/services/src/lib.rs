@@ -3,6 +3,7 @@
 pub mod acme;
 pub mod backup;
 pub mod certificates;
+pub mod clock;
 pub mod conditions;
 pub mod database;
 pub mod directory;
@@ -24,6 +25,7 @@ use althing_engine::core::context::NodeContext;
 /// Adds the runtime state of the services to a node.
 pub fn add_state(context: &mut NodeContext) {
     context.add_state(backup::making::CurrentBackup::default());
+    context.add_state(clock::Clock::default());
     context.add_state(conditions::Reported::default());
     context.add_state(domains::Domains::default());
     context.add_state(directory::NewRequests::default());

@@ -50,7 +50,7 @@ struct Round {
     accounts: u32,
 }
 
-/// Runs until it is dropped. `now` reads the clock.
+/// Runs until it is dropped. `now` reads the [expiry time](NodeContext::expiry_time).
 pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     let job = |name| Job::cleanup(name, MAX_ROUND_INTERVAL, Scope::OneNode);
     let messages = Job::cleanup("message_expiry", MIN_ROUND_INTERVAL, Scope::Share);

@@ -10,6 +10,7 @@ mod ban;
 mod cert;
 mod check;
 mod check_config;
+mod clock;
 mod cluster;
 mod console;
 mod database;
@@ -123,6 +124,9 @@ enum Command {
     /// Show cluster status or change membership, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Confirm the time after a clock jump or long downtime
+    #[command(subcommand)]
+    Clock(clock::ClockCommand),
     /// Manage the PostgreSQL database of a server
     #[command(subcommand)]
     Database(database::DatabaseCommand),
@@ -268,6 +272,7 @@ impl Cli {
             Command::Ban(command) => block_on(ban::ban(command))?,
             Command::Filter(command) => filter::filter(&command)?,
             Command::Console(args) => block_on(web_console::console(&args))?,
+            Command::Clock(command) => block_on(clock::clock(command))?,
             Command::ApiKey(command) => block_on(api_key::api_key(command))?,
             Command::Directory(command) => block_on(directory::directory(command))?,
             Command::Events(args) => block_on(events::events(args))?,

@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, watch};
 
 use althing_base::config::Config;
 use althing_base::metrics::NodeMetrics;
+use althing_base::runtime::clock::SteadyClock;
 use althing_base::runtime::connections::Connections;
 use althing_base::runtime::workers::Workers;
 use althing_base::tls::{ServedCertificate, TlsContext};
@@ -56,6 +57,8 @@ pub struct NodeContext {
     pub seen_keys: RandomState,
     /// When the node was started.
     pub started: Timestamp,
+    /// The clock behind [`expiry_time`](Self::expiry_time).
+    pub expiry_clock: SteadyClock,
     /// Requests (IQ) of the server itself that wait for an answer.
     pub requests: Requests,
     /// The threads that run connections. Sessions without a connection are started there too.
@@ -107,10 +110,16 @@ impl NodeContext {
         self.state::<ServedCertificate>().get()
     }
 
-    /// The current time of the wall clock.
+    /// The current time, for stamps and validity checks. It can jump when the system clock is corrected.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         althing_base::runtime::clock::now()
+    }
+
+    /// The time by which stored data is deleted. It lags behind [`now`](Self::now) while the clock is in doubt.
+    #[must_use]
+    pub fn expiry_time(&self) -> Timestamp {
+        self.expiry_clock.read()
     }
 
     /// Random bytes, or `None` if the system provides none.

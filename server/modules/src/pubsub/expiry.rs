@@ -24,7 +24,7 @@ pub(super) async fn before_reading(
     stored: StoredNode<'_>,
     state: PubsubNode,
 ) -> Result<PubsubNode, StorageError> {
-    let (options, now) = (state.config.options, stored.context.now());
+    let (options, now) = (state.config.options, stored.context.expiry_time());
     if options.item_expire_s.is_none() || state.items == 0 {
         return Ok(state);
     }
@@ -41,7 +41,7 @@ pub(super) async fn before_reading(
 /// Runs until it is dropped. The first node that is up does the work for the cluster.
 pub async fn run(node: Arc<NodeContext>) {
     let round = async || match is_upgraded(&node) {
-        true => Ok(delete_expired(&node, node.now()).await.map(|()| Next::Interval)?),
+        true => Ok(delete_expired(&node, node.expiry_time()).await.map(|()| Next::Interval)?),
         false => Ok(Next::NotReady),
     };
     Job::cleanup("pubsub_expiry", ROUND_INTERVAL, Scope::OneNode).run(&node, round).await;

@@ -9,7 +9,7 @@ use althing_storage::PushFailure;
 
 /// The pause before the next attempt is a quarter of the time since the first failure, within these limits.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(3_600);
+pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
 /// A registration ends after failures over this time, and in this many attempts. The time alone also passes while the server is
 /// stopped.

@@ -18,6 +18,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{ListPushBuckets, ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageError};
 
+use super::failures::MAX_RETRY_DELAY;
 use super::notify::{MessageSummary, Pushes, SERVICE_ANSWER_TIMEOUT, send};
 use super::registrations::{Registrations, settle};
 
@@ -38,7 +39,9 @@ pub(super) struct Clock {
 
 impl Clock {
     fn is_due(self, mark: PushMark) -> bool {
-        mark.retry_at.is_some_and(|at| at <= self.now)
+        // A time from a wrong clock must not postpone the notification.
+        mark.retry_at.is_some_and(|at| at <= self.now || at.is_future(self.now.after(MAX_RETRY_DELAY)))
+            || mark.owed_since.is_some_and(|at| at.is_future(self.now))
             || mark.owed_since.is_some_and(|at| at <= self.last_loss || self.now.since(at) >= GRACE_PERIOD)
     }
 }
@@ -57,6 +60,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
         if !super::is_possible(&node.config()) || !node.storage.has_push_ledgers() {
             return Ok(Next::NotReady);
         }
+        last_loss = last_loss.min(node.now());
         scan(&node, Clock { now: node.now(), last_loss }).await?;
         Ok(Next::Interval)
     };
@@ -152,4 +156,18 @@ async fn find_news(
         }
     }
     Ok(record.failure.map(|failure| unknown(failure.is_urgent)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_from_a_wrong_clock_postpones_no_notification() {
+        let clock = Clock { now: Timestamp::from_millis(1), last_loss: Timestamp::from_millis(0) };
+        let (soon, wrong) = (clock.now.after(MAX_RETRY_DELAY), clock.now.after(MAX_RETRY_DELAY * 2));
+        assert!(!clock.is_due(PushMark { owed_since: Some(clock.now), retry_at: Some(soon) }));
+        assert!(clock.is_due(PushMark { owed_since: None, retry_at: Some(wrong) }));
+        assert!(clock.is_due(PushMark { owed_since: Some(wrong), retry_at: None }));
+    }
 }

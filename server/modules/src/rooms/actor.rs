@@ -471,7 +471,7 @@ impl Actor<'_> {
             Request::DomainLost(_) | Request::Left(_) | Request::Caused(..) => {}
             Request::Refresh => {
                 self.check_revision(room).await?;
-                if let Some(expiry) = room.overdue_expiry() {
+                if let Some(expiry) = room.overdue_expiry(self.node.expiry_time()) {
                     room.expire_messages(
                         stored::last_message_before(self.node, self.jid, expiry).await?,
                         expiry,

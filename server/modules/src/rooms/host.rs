@@ -89,7 +89,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
 async fn refresh_own_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     node.state::<RoomListeners>().remove_ended(node);
     let has_work = |room: &BareJid, head: &RoomHead| {
-        let expiry = node.config().sweep_rules(room.domain().as_str(), node.now()).archive_before;
+        let expiry = node.config().sweep_rules(room.domain().as_str(), node.expiry_time()).archive_before;
         head.is_active || head.oldest_message.is_some_and(|at| Some(at.after(EXPIRY_SLACK)) < expiry)
     };
     let mut after = None;

@@ -48,7 +48,7 @@ pub(super) enum CleanupError {
 /// Runs until it is dropped.
 pub(super) async fn run(node: &Arc<NodeContext>) {
     let delete = async || {
-        let files = round(node, node.now(), GRACE_PERIOD).await?;
+        let files = round(node, node.expiry_time(), GRACE_PERIOD).await?;
         if files > 0 {
             info!(files, "old uploaded files were deleted");
         }
@@ -68,7 +68,8 @@ pub(super) async fn round(
     let mut requests = Requests::default();
     drop_due(node, bucket.as_deref(), &mut requests, now).await?;
     if let Some(bucket) = &bucket {
-        settle_slots(node, bucket, &mut requests, now).await?;
+        // This deletes no file, so it continues while expiry is held back.
+        settle_slots(node, bucket, &mut requests, now.max(node.now())).await?;
     }
     let deleted = delete_unrecorded(node, grace).await?;
     match requests.first_error {

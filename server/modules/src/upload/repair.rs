@@ -284,7 +284,7 @@ impl MissingFiles {
         if !keeps_copies(node) {
             return Err(RoundError::NoSeat);
         }
-        let page = node.storage.ask(ListUploads { after: self.after, now: node.now() }).await?;
+        let page = node.storage.ask(ListUploads { after: self.after, now: node.expiry_time() }).await?;
         (self.after, self.has_ended) = (page.next, page.next.is_none());
         let has = node.state::<Uploads>().files.has_each(&page.files).await;
         Ok(Some(page.files.into_iter().zip(has).filter(|(_, has)| !has).map(|(file, _)| file).collect()))

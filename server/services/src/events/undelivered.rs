@@ -21,8 +21,8 @@ use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    EventText, FindWaitingMessages, GetAccountStatus, RecordUndelivered, StorageError, WaitingMessage,
-    WaitingMessages,
+    EventText, FindDueWatches, FindWaitingMessages, GetAccountStatus, Query, RecordUndelivered, StorageError,
+    WaitingMessage, WaitingMessages,
 };
 
 use super::read_texts;
@@ -38,7 +38,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the oldest messages that were stored before a time. Returns whether there were any.
 pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool, StorageError> {
-    let WaitingMessages { chunks, messages } = node.storage.ask(FindWaitingMessages { before }).await?;
+    let due = FindDueWatches { before, now: node.now() };
+    let WaitingMessages { chunks, messages } =
+        match node.storage.engine.has_version(Query::from(due.clone()).since()) {
+            true => node.storage.ask(due).await?,
+            false => node.storage.ask(FindWaitingMessages { before }).await?,
+        };
     if chunks.is_empty() {
         return Ok(false);
     }

@@ -95,21 +95,24 @@ pub async fn flush(node: &NodeContext) -> Result<(), StorageError> {
 fn expiry(node: &NodeContext) -> ExpireEvents {
     let config = node.config();
     ExpireEvents {
-        before: seconds_ago(node, u64::from(config.events.retention_days) * DAY_S),
-        audit_before: seconds_ago(node, u64::from(config.events.audit_retention_days) * DAY_S),
+        before: seconds_before(node.expiry_time(), u64::from(config.events.retention_days) * DAY_S),
+        audit_before: seconds_before(
+            node.expiry_time(),
+            u64::from(config.events.audit_retention_days) * DAY_S,
+        ),
         max_bytes: config.events.max_bytes,
     }
 }
 
-fn seconds_ago(node: &NodeContext, seconds: u64) -> Timestamp {
-    Timestamp::from_millis(node.now().as_millis().saturating_sub(seconds * 1_000))
+fn seconds_before(time: Timestamp, seconds: u64) -> Timestamp {
+    Timestamp::from_millis(time.as_millis().saturating_sub(seconds * 1_000))
 }
 
 async fn check_deliveries(node: &NodeContext, has_watched: bool) -> anyhow::Result<Next> {
     if !has_watched {
         return Ok(Next::After(IDLE_INTERVAL));
     }
-    let before = seconds_ago(node, node.config().events.undelivered_after_s.into());
+    let before = seconds_before(node.now(), node.config().events.undelivered_after_s.into());
     let has_more = Box::pin(undelivered::check(node, before)).await?;
     Ok(if has_more { Next::After(Duration::ZERO) } else { Next::Interval })
 }

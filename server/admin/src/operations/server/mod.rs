@@ -3,6 +3,7 @@
 mod add_ban;
 mod bans;
 mod cluster;
+mod confirm_clock;
 mod drain;
 mod get_cluster;
 mod get_health;
@@ -21,6 +22,7 @@ use crate::control::status::ClusterStatus;
 
 pub use add_ban::{AddBan, AddedBan};
 pub use bans::ListedBan;
+pub use confirm_clock::{ConfirmClock, ConfirmedClock};
 pub use drain::drain_for;
 pub use drain::{DrainNode, drain_member};
 pub use get_cluster::GetCluster;
@@ -46,6 +48,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<SetReplicas>(),
     Entry::of::<RemoveNode>(),
     Entry::of::<DrainNode>(),
+    Entry::of::<ConfirmClock>(),
 ];
 
 /// The name of a node, or its id if the name is not known.

@@ -500,7 +500,7 @@ async fn page(
                 user: account.clone(),
                 device,
                 seen: now,
-                forget: node.config().offline.forget(now),
+                forget: node.config().offline.forget(node.expiry_time()),
             })
             .await?;
     }

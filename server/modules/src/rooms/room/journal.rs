@@ -36,7 +36,8 @@ struct Entry {
 
 impl Entry {
     fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
-        now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
+        self.stamp.is_future(now)
+            || now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
     }
 }
 

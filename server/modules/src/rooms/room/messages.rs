@@ -349,9 +349,8 @@ impl Room {
     }
 
     /// The time before which messages have expired, if the room may have such messages.
-    pub(crate) fn overdue_expiry(&self) -> Option<Timestamp> {
-        let expiry =
-            self.facts.config.sweep_rules(self.jid.domain().as_str(), self.facts.now).archive_before?;
+    pub(crate) fn overdue_expiry(&self, expiry_time: Timestamp) -> Option<Timestamp> {
+        let expiry = self.facts.config.sweep_rules(self.jid.domain().as_str(), expiry_time).archive_before?;
         (self.head.oldest_message?.after(EXPIRY_SLACK) < expiry).then_some(expiry)
     }
 

@@ -233,16 +233,16 @@ async fn messages_expire_and_so_do_events() {
     fixture.say("owner", "ancient").await;
     fixture.wait(5 * DAY).await;
     fixture.say("owner", "recent").await;
-    assert_eq!(fixture.room.overdue_expiry(), None);
+    assert_eq!(fixture.room.overdue_expiry(fixture.now), None);
     fixture.wait(7 * DAY).await;
-    let expiry = fixture.room.overdue_expiry().unwrap();
+    let expiry = fixture.room.overdue_expiry(fixture.now).unwrap();
     let last = stored::last_message_before(&fixture.node, &address(), expiry).await.unwrap();
     fixture.step(|room| room.expire_messages(last, expiry)).await;
     assert_eq!(fixture.rows(RoomPart::EventsAfter(0)).await, 0);
     fixture.reload().await;
     let history = fixture.enter("guest").await;
     assert!(history.contains("recent") && !history.contains("ancient"), "{history}");
-    assert_eq!(fixture.room.overdue_expiry(), None);
+    assert_eq!(fixture.room.overdue_expiry(fixture.now), None);
 }
 
 #[tokio::test]

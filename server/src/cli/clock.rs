@@ -1,0 +1,27 @@
+//! `althing clock`: confirms the time after a clock jump or long downtime.
+
+use clap::Subcommand;
+use serde_json::json;
+
+use althing_admin::operations::server::{ConfirmClock, ConfirmedClock};
+use althing_admin::operations::values::Time;
+
+use super::NodeOptions;
+use super::console::print_line;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClockCommand {
+    /// Declare a node's system clock correct; this deletes expired data and lowers future times in archives
+    Confirm {
+        /// Today's date as YYYY-MM-DD; take it from a calendar, not from that machine
+        date: String,
+        #[command(flatten)]
+        node_options: NodeOptions,
+    },
+}
+
+pub(super) async fn clock(ClockCommand::Confirm { date, node_options }: ClockCommand) -> anyhow::Result<()> {
+    let ConfirmedClock { node, time: Time(time) } =
+        node_options.connect_to_one().await?.run::<ConfirmClock>(json!({ "date": date })).await?;
+    Ok(print_line(format_args!("{node}: confirmed {}", time.to_xep0082()))?)
+}

@@ -76,7 +76,11 @@ test-life-cycle: $(ALTHING) $(VENV)/.installed ## check all rows of the tables i
 test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health notifications with their real delays (root; several minutes)
 	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
 
-ALL_TESTS := test test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
+.PHONY: test-clocks
+test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
+	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks
+
+ALL_TESTS := test test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)

@@ -9,7 +9,6 @@ import argparse
 import concurrent.futures
 import dataclasses
 import multiprocessing
-import pathlib
 import statistics
 import sys
 import threading
@@ -18,13 +17,13 @@ from collections.abc import Callable, Iterable
 
 import usage
 import visits
+from harness.clock import FAKETIME, FakeClock
 from harness.lab import Server
 from harness.wait import TIMEOUT_S
 from load import Crowd, Result
 from servers import BenchLab, enter_lab, metric, report
 from sessions import Session, in_parallel, register
 
-FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
 DAY_S = 120
@@ -104,33 +103,14 @@ def measure(server: Server, chat: Callable[[], Result]) -> Sample:
     )
 
 
-class FastClock:
-    """A file with the offset of the time of day, which libfaketime reads each second."""
-
-    def __init__(self, path: pathlib.Path) -> None:
-        self.path = path
-        self._write(0)
-
-    def variables(self) -> dict[str, str]:
-        """The environment of a process that has this clock."""
-        return {
-            "LD_PRELOAD": str(next(pathlib.Path("/").glob(FAKETIME))),
-            "FAKETIME_TIMESTAMP_FILE": str(self.path),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "NO_FAKE_STAT": "1",
-        }
+class FastClock(FakeClock):
+    """A clock on which a day takes `DAY_S`."""
 
     def run(self) -> None:
         start = time.monotonic()
         while self.path.exists():
-            self._write((time.monotonic() - start) / DAY_S * 24 * 60 * 60)
+            self.set((time.monotonic() - start) / DAY_S * 24 * 60 * 60)
             time.sleep(1)
-
-    def _write(self, offset_s: float) -> None:
-        new = self.path.with_suffix(".new")
-        new.write_text(f"+{offset_s:.0f}\n")
-        new.replace(self.path)
 
 
 def check_growth(samples: list[Sample], checks_memory: bool, checks_latency: bool) -> list[str]:

@@ -57,6 +57,7 @@ COMMANDS = [
     ("restore all.backup", "restore conflict"),
     ("log-level",),
     ("log-level info", "set_log_filter ok"),
+    ("clock confirm 2001-01-01", "confirm_clock conflict 2001-01-01"),
     ("cert renew", "renew_certificates conflict"),
     ("cluster init", "init_cluster conflict"),
     ("cluster recover --yes", "recover_cluster conflict"),

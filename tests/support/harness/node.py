@@ -84,6 +84,8 @@ class Node(Endpoint):
         super().__init__(address or free_address(), str(self.ca.path), domain)
         self.certificate, self.key = (str(self.ca.directory / name) for name in ("server.pem", "server.key"))
         self.config_file = self.directory / "althing.toml"
+        # Additional environment variables of the server process.
+        self.environment: dict[str, str] = {}
         self.process: subprocess.Popen[bytes] | None = None
         usual = f"""
             xmpp.domains = ["{domain}"]
@@ -186,7 +188,8 @@ class Node(Endpoint):
         assert self.process is None, "the node still runs"
         with open(self.directory / "log", "ab") as log:
             command = self.command("run", "--exit-with-parent")
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+            environment = os.environ | self.environment
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment)
 
     def until_ready(self) -> None:
         """Waits until the node serves."""

@@ -156,6 +156,7 @@ async fn back_up(storage: &Storage, file: &Path) {
         release: String::new(),
         node: String::new(),
         domains: Vec::new(),
+        admins: Vec::new(),
         format: FORMAT,
         index: None,
     };

@@ -74,6 +74,7 @@ impl TaskGroup {
         self.with_domains("retention", |node| retention::run(Arc::clone(&node), move || node.expiry_time()));
         self.with_domains("future_times", althing_services::clock::repair::run);
         self.restarting("last_backup", backup::last::follow);
+        self.with_domains("backup", backup::schedule::run);
         self.restarting("directories", directory::run);
         self.restarting("history", history::run);
         self.with_domains("isolation", isolation::run);

@@ -6,7 +6,7 @@ use prometheus::Registry as MetricsRegistry;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::{NodeAdmin, status};
-use althing_base::config::Config;
+use althing_base::config::{Config, Upload};
 use althing_base::metrics::NodeMetrics;
 use althing_cluster::lease::Lease;
 use althing_cluster::link::Links;
@@ -35,7 +35,7 @@ impl OfflineAdmin {
             components: Default::default(),
             federation: Default::default(),
             services: Default::default(),
-            upload: Default::default(),
+            upload: Upload { directory: config.upload.directory.clone(), ..Upload::default() },
             ..config.clone()
         };
         let (node_id, executor) = (NodeId::new(1), NodeExecutor::new(None));

@@ -92,6 +92,11 @@ impl AccountAccess {
         Ok(Self::through(source, config).await)
     }
 
+    /// Uses an open connection, for a command that checks no addresses.
+    pub(super) fn of_node(node: AdminClient) -> Self {
+        AccountAccess { source: AccountSource::Node(node), domains: Vec::new() }
+    }
+
     /// The connection or the store itself.
     pub(super) fn into_source(self) -> AccountSource {
         self.source

@@ -64,7 +64,11 @@ impl Accounts {
                 format!("the node is not running, and {} cannot be used", database.name())
             })?;
         }
-        let (stored, isolated) = althing_services::domains::read(&storage).await?;
+        let (stored, isolated) = match althing_services::domains::read(&storage).await {
+            // An interrupted restore can be retried. The store rejects all other requests.
+            Err(StorageError::Restoring) => Default::default(),
+            read => read?,
+        };
         let config = config.with_added(&stored).0.with_stored_isolation(isolated);
         Ok(Accounts {
             admin: OfflineAdmin::new(&config, storage.clone())?,

@@ -14,6 +14,7 @@ use althing_engine::auth::sources::AccountSources;
 use althing_engine::routing::filters::Rules;
 use althing_modules::REGISTRY;
 use althing_net::servers::trust::Authorities;
+use althing_services::backup::destination::Destination;
 use althing_storage::postgres::Postgres;
 
 use super::ConfigFile;
@@ -109,6 +110,10 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     component_config(&config)?;
     AccountSources::load(&config)?;
     Rules::load(&config)?;
+    // Without the file, credentials come from the server's environment, which this command may not share.
+    if let (Some(destination), Some(file)) = (&config.backup.destination, &config.backup.credentials_file) {
+        Destination::new(destination, Some(file.as_path())).context("backup.destination cannot be used")?;
+    }
     if let Some(options) = config.storage.postgres() {
         // This reads its files, and does not connect.
         drop(Postgres::start(options)?);

@@ -155,7 +155,7 @@ enum Command {
     Reload(reload::ReloadArgs),
     /// Back up all server data through a running node, without blocking clients
     Backup(backup::BackupArgs),
-    /// Restore a backup atomically into a running server that has no accounts
+    /// Restore a backup atomically into a new, unused server
     Restore(restore::RestoreArgs),
     /// Import users from another server's data or from XEP-0227 files; exit code 3 if some data is broken
     Import(moving::ImportArgs),

@@ -1,7 +1,7 @@
 //! `althing restore`: restores a backup, either completely or not at all.
 
-use std::fs::{File, OpenOptions};
-use std::io::{BufReader, Read, Seek, SeekFrom, Write};
+use std::fs::OpenOptions;
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -12,14 +12,17 @@ use serde::Serialize;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::keys::ListKeys;
 use althing_base::config::Config;
+use althing_services::backup::age::{self, Keys};
+use althing_services::backup::destination::{Input, newest_backup, open_backup};
 use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
 
-use super::backup::bucket::BucketLocation;
-use super::backup::target::open_backup;
+use super::account_access::AccountAccess;
 use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::node_user::as_node_user;
+use super::{NodeOptions, OTHER_ANSWER, block_on};
 
 /// Arguments of `althing restore`.
 #[derive(Debug, Args)]
@@ -32,6 +35,9 @@ pub(super) struct RestoreArgs {
     /// Exclude uploaded files
     #[arg(long, conflicts_with = "check")]
     no_files: bool,
+    /// File with the private key from age-keygen, for an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
     /// The backup; "-": standard input. s3://BUCKET/PREFIX/NAME: an object in a bucket; without NAME, the backups there are listed
@@ -46,51 +52,140 @@ struct Checked<'a> {
     head: &'a Head,
     #[serde(flatten)]
     totals: Totals,
+    /// The names of the restored API keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    api_keys: Option<Vec<String>>,
 }
 
 /// Reads the whole file to check it before anything is changed, and then reads it again to restore it.
 pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    if let Some(location) = BucketLocation::open(&args.file)? {
-        return restore_from(location.open_backup().with_context(|| refused(&args.file))?, args);
-    }
-    let file = if args.file.as_os_str() == "-" { from_input(args) } else { open_backup(&args.file) };
-    restore_from(file.with_context(|| refused(&args.file))?, args)
-}
-
-fn restore_from(mut file: impl Read + Seek, args: &RestoreArgs) -> anyhow::Result<()> {
-    let (head, totals) = check(&mut file).with_context(|| refused(&args.file))?;
-    let file_name = args.file.display();
-    let (domains, counts) = (head.domains.join(", "), counted(&totals));
-    let text = format!("{file_name}: of {domains}, made at {} by {}; {counts}", head.made, head.node);
+    let (options, keys) = (&args.node_options, read_identity(args.identity.as_deref())?);
+    let input = if args.file.as_os_str() == "-" { from_input(args) } else { open_backup(&args.file) };
+    let mut backup =
+        input.and_then(|input| Verified::read(input, keys)).with_context(|| refused(&args.file))?;
+    let text = backup.describe(&args.file);
     if args.check {
-        return args.format.print(&Checked { head: &head, totals }, || text);
+        return args
+            .format
+            .print(&Checked { head: &backup.head, totals: backup.totals, api_keys: None }, || text);
     }
     note(text);
-    file.rewind()?;
-    actix_rt::System::new().block_on(async {
-        let mut node = args.node_options.connect().await?;
-        take_in(&mut node, file, totals, args).await.context("the backup was not restored")?;
-        note("restored: the server is ready");
-        if args.format.json {
-            args.format.print(&Checked { head: &head, totals }, String::new)?;
-        }
-        Ok(())
-    })
+    let is_local = options.socket.is_none() && options.server.name().is_none();
+    let is_stopped =
+        is_local && block_on(AdminClient::connect(&Config::data_dir(&options.config.path)?))?.is_none();
+    let api_keys = match is_stopped {
+        true => backup.restore_locally(&Config::load(&options.config.path)?, args.no_files)?,
+        false => block_on(async {
+            let mut node = AccountAccess::of_node(options.connect().await?);
+            backup.load(&mut node, args.no_files).await
+        })?,
+    };
+    note(if is_stopped { "restored: start the server" } else { "restored: the server is ready" });
+    if args.format.json {
+        args.format.print(&Checked { head: &backup.head, totals: backup.totals, api_keys }, String::new)?;
+    }
+    Ok(())
 }
 
-/// Reads a backup to its end.
-fn check(file: &mut (impl Read + Seek)) -> anyhow::Result<(Head, Totals)> {
-    // A pipe has no size, but can be checked.
-    let size = file.seek(SeekFrom::End(0)).unwrap_or(0);
-    if size > 0 {
-        file.rewind()?;
+fn read_identity(file: Option<&Path>) -> anyhow::Result<Keys> {
+    let Some(file) = file else { return Ok(Keys::default()) };
+    // The argument is not quoted, because it may be the key itself.
+    let text = fs::read_to_string(file).context("the --identity file cannot be read")?;
+    Keys::parse(&text).context("the --identity file cannot be used")
+}
+
+/// A backup that was read to its end without an error.
+pub(super) struct Verified {
+    input: Box<dyn Input>,
+    keys: Keys,
+    pub(super) head: Head,
+    totals: Totals,
+}
+
+impl Verified {
+    /// Verifies `source`, or the newest backup there if it is a folder or a prefix.
+    pub(super) fn newest(source: &Path, identity: Option<&Path>) -> anyhow::Result<Self> {
+        let (keys, path) =
+            (read_identity(identity)?, newest_backup(source).with_context(|| refused(source))?);
+        let backup =
+            open_backup(&path).and_then(|input| Self::read(input, keys)).with_context(|| refused(&path))?;
+        note(backup.describe(&path));
+        Ok(backup)
     }
-    let mut progress = Progress::default();
-    let mut reader = Reader::open(BufReader::new(file))?;
-    while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
-        progress.report(|| format!("checking: {}", share(reader.totals().bytes, size)));
+
+    fn read(mut input: Box<dyn Input>, keys: Keys) -> anyhow::Result<Self> {
+        // A pipe has no size, but can be checked.
+        let size = input.seek(SeekFrom::End(0)).unwrap_or(0);
+        if size > 0 {
+            input.rewind()?;
+        }
+        let mut progress = Progress::default();
+        let (head, totals) = {
+            let mut reader = Reader::open(age::plaintext(&mut input, &keys)?)?;
+            while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
+                progress.report(|| format!("checking: {}", share(reader.totals().bytes, size)));
+            }
+            reader.check()?
+        };
+        Ok(Verified { input, keys, head, totals })
     }
-    Ok(reader.check()?)
+
+    fn describe(&self, path: &Path) -> String {
+        let Head { domains, made, node, .. } = &self.head;
+        format!(
+            "{}: of {}, made at {made} by {node}; {}",
+            path.display(),
+            domains.join(", "),
+            counted(&self.totals)
+        )
+    }
+
+    /// Restores into the single server of `config`, which need not be running. The new files belong to its system user.
+    pub(super) fn restore_locally(
+        &mut self,
+        config: &Config,
+        no_files: bool,
+    ) -> anyhow::Result<Option<Vec<String>>> {
+        as_node_user(&config.node.data_dir, || {
+            block_on(async {
+                let mut node = AccountAccess::by(config).await?;
+                let restored = self.load(&mut node, no_files).await;
+                node.close().await?;
+                restored
+            })
+        })
+    }
+
+    /// Restores the backup, and names its API keys. Returns them, unless the node cannot list them.
+    async fn load(
+        &mut self,
+        node: &mut AccountAccess,
+        no_files: bool,
+    ) -> anyhow::Result<Option<Vec<String>>> {
+        self.input.rewind()?;
+        let file = age::plaintext(&mut self.input, &self.keys)?;
+        take_in(node, file, self.totals, no_files).await.context("the backup was not restored")?;
+        let names = api_key_names(node).await;
+        match &names {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => note(format_args!(
+                "restored API keys: {}. If you revoked one after the backup, run `althing api-key revoke` again",
+                names.join(", ")
+            )),
+            Err(error) => note(format_args!("the restored API keys cannot be listed: {error:#}")),
+        }
+        Ok(names.ok())
+    }
+}
+
+async fn api_key_names(node: &mut AccountAccess) -> anyhow::Result<Vec<String>> {
+    let (mut names, mut input) = (Vec::new(), serde_json::json!({}));
+    loop {
+        let page = node.run::<ListKeys>(input.clone()).await?;
+        names.extend(page.items.into_iter().map(|key| key.name));
+        let Some(next) = page.next else { return Ok(names) };
+        input["after"] = next.into();
+    }
 }
 
 fn refused(file: &Path) -> String {
@@ -99,7 +194,7 @@ fn refused(file: &Path) -> String {
 
 /// Copies standard input to a file, because the backup is read twice. The file has no name, so no other process can open it, and
 /// it is removed when this process ends.
-fn from_input(args: &RestoreArgs) -> anyhow::Result<File> {
+fn from_input(args: &RestoreArgs) -> anyhow::Result<Box<dyn Input>> {
     let dir = match &args.node_options.socket {
         Some(socket) => socket.parent().map(Path::to_owned).unwrap_or_default(),
         None if args.node_options.server.name().is_some() => std::env::temp_dir(),
@@ -113,28 +208,28 @@ fn from_input(args: &RestoreArgs) -> anyhow::Result<File> {
     let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
     let mut file = file.with_context(|| format!("{} cannot be written", path.display()))?;
     fs::remove_file(&path)?;
-    spool(&mut io::stdin().lock(), &mut file, || {
+    // With --socket or --check, there may be no configuration.
+    let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
+    spool(&mut io::stdin().lock(), &mut file, config.storage.reserve_bytes(), || {
         let disk = rustix::fs::statvfs(&dir)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     })?;
     file.rewind()?;
-    Ok(file)
+    Ok(Box::new(file))
 }
 
-/// Bytes that stay free on the disk of a running node. With less free space, the store accepts no new data.
-const SPARE: u64 = 256 << 20;
-
-/// Copies as long as there is enough free space, because a node fails if its disk is full.
+/// Copies as long as `reserve_bytes` stay free, because the store accepts no data with less.
 fn spool(
     from: &mut impl Read,
     to: &mut impl Write,
+    reserve_bytes: u64,
     free: impl Fn() -> io::Result<u64>,
 ) -> anyhow::Result<()> {
     const STEP: u64 = 8 << 20;
     let (mut bytes, mut progress) = (0, Progress::default());
     loop {
         ensure!(
-            free()? >= SPARE + STEP,
+            free()? >= reserve_bytes + STEP,
             "it is buffered in the node's data directory until it has been verified, and there is not enough \
              space for that: pass it as a file"
         );
@@ -147,24 +242,24 @@ fn spool(
 }
 
 async fn take_in(
-    node: &mut AdminClient,
+    node: &mut AccountAccess,
     file: impl Read,
     all: Totals,
-    args: &RestoreArgs,
+    no_files: bool,
 ) -> anyhow::Result<()> {
     let id = number()?;
-    let (mut file, mut progress) = (Reader::open(BufReader::new(file))?, Progress::default());
-    while !done(node, &Request::RestoreBegin { id, head: file.head().clone() }).await? {}
+    let (mut file, mut progress) = (Reader::open(file)?, Progress::default());
+    while !done(node, Request::RestoreBegin { id, head: file.head().clone() }).await? {}
     // The checksum is verified again, because the file may have changed.
     while let Some(parts) = file.next_rows()? {
         for rows in parts {
-            done(node, &Request::RestoreRows { id, rows }).await?;
+            done(node, Request::RestoreRows { id, rows }).await?;
         }
         let read = file.totals();
         progress.report(|| format!("{} of {} rows: {}", read.rows, all.rows, share(read.bytes, all.bytes)));
     }
     while let Some(piece) = file.next_piece()? {
-        if !args.no_files {
+        if !no_files {
             restore_piece(node, piece).await?;
         }
         let read = file.totals();
@@ -172,20 +267,20 @@ async fn take_in(
             format!("{} of {} uploaded files: {}", read.files, all.files, share(read.bytes, all.bytes))
         });
     }
-    done(node, &Request::RestoreFinish { id }).await?;
+    done(node, Request::RestoreFinish { id }).await?;
     Ok(())
 }
 
 /// After the last piece of a file, returns when a majority of the replicas has it.
-async fn restore_piece(node: &mut AdminClient, piece: FilePiece) -> anyhow::Result<()> {
+async fn restore_piece(node: &mut AccountAccess, piece: FilePiece) -> anyhow::Result<()> {
     let is_last = piece.is_last();
     let FilePiece { file, from, bytes } = piece;
-    done(node, &Request::RestoreFile { file, from, bytes }).await?;
-    while is_last && !done(node, &Request::RestoreCopies { file }).await? {}
+    done(node, Request::RestoreFile { file, from, bytes }).await?;
+    while is_last && !done(node, Request::RestoreCopies { file }).await? {}
     Ok(())
 }
 
-async fn done(node: &mut AdminClient, request: &Request) -> anyhow::Result<bool> {
+async fn done(node: &mut AccountAccess, request: Request) -> anyhow::Result<bool> {
     match node.ask(request).await? {
         Answer::Done { changed } => Ok(changed),
         _ => bail!(OTHER_ANSWER),
@@ -196,11 +291,13 @@ async fn done(node: &mut AdminClient, request: &Request) -> anyhow::Result<bool>
 mod tests {
     use super::*;
 
+    const SPARE: u64 = 32 << 20;
+
     #[test]
     fn a_backup_that_comes_by_standard_input_does_not_fill_the_disk_of_the_node() {
         let bytes = vec![7; 20 << 20];
         let mut copied = Vec::new();
-        spool(&mut &bytes[..], &mut copied, || Ok(u64::MAX)).unwrap();
+        spool(&mut &bytes[..], &mut copied, SPARE, || Ok(u64::MAX)).unwrap();
         assert_eq!(copied, bytes);
         let free = std::cell::Cell::new(SPARE + (16 << 20));
         let less = || {
@@ -208,7 +305,7 @@ mod tests {
             Ok(free.get())
         };
         copied.clear();
-        let refused = spool(&mut &bytes[..], &mut copied, less).unwrap_err().to_string();
+        let refused = spool(&mut &bytes[..], &mut copied, SPARE, less).unwrap_err().to_string();
         assert!(refused.contains("not enough space"), "{refused}");
         assert_eq!(copied.len(), 8 << 20);
     }

@@ -52,6 +52,7 @@ pub(crate) mod subscriptions;
 pub(crate) mod together;
 pub(crate) mod tokens;
 pub(crate) mod traces;
+pub(crate) mod unused;
 pub(crate) mod uploads;
 pub(crate) mod usage;
 pub(crate) mod webhooks;
@@ -133,8 +134,10 @@ macro_rules! concerns {
 
             /// Makes the change in `view`. If it is refused or fails, the view is unchanged.
             pub(crate) fn apply(self, view: &mut View<'_>) -> Result<Reply, Fault> {
-                let is_restore =
-                    matches!(self, Command::BeginRestore(_) | Command::RestoreRows(_) | Command::FinishRestore(_));
+                let is_restore = matches!(
+                    self,
+                    Command::DiscardUnusedAccounts(_) | Command::BeginRestore(_) | Command::RestoreRows(_) | Command::FinishRestore(_)
+                );
                 view.apply(is_restore, |rows| self.apply_to(rows))
             }
 
@@ -281,7 +284,7 @@ concerns! {
         { 470 ListWebhooks, 471 GetWebhookSecrets }
     reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }
     block_lists since 5 { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
-    last_backup since 5 { 525 RecordBackup } { 525 GetLastBackup }
+    last_backup since 5 { 525 RecordBackup, 526 ChangeBackupHistory since 6 } { 525 GetLastBackup, 526 GetBackupHistory since 6 }
     reset_links since 5 { 520 PutResetLink, 521 UseResetLink, 522 PutKeyResetLink since 6 } { 520 GetResetLink }
     console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
     directories since 5 { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
@@ -291,6 +294,7 @@ concerns! {
     traces since 5 { 620 EraseFromRoomTombstone }
         { 620 FindArchivedFrom, 621 FindWaitingFrom, 622 FindItemsOf, 623 FindRoomTombstonesOf, 624 ListUploadsOf }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
+    unused since 6 { 133 DiscardUnusedAccounts } { 133 FindAccountUse }
 }
 
 #[cfg(test)]

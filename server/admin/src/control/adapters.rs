@@ -11,9 +11,11 @@ use tokio::time::timeout;
 use althing_engine::auth::devices::{self, Revoked};
 use althing_engine::auth::sources::explain_login;
 use althing_modules::rooms::operator as rooms;
-use althing_modules::upload::{copy_restored, read_for_backup};
+use althing_modules::upload::copy_restored;
 use althing_proto::jid::{BareJid, Jid};
-use althing_services::backup::file::PIECE_BYTES;
+use althing_services::backup::last;
+use althing_services::backup::source::read_piece;
+use althing_services::backup::space::DataDisk;
 use althing_storage::{GroupName, Query, RestoreRows};
 
 use super::bans::{BanAnswer, BanRequest};
@@ -157,16 +159,19 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::BackupRows { rows: admin.backups.next(&admin.context, id).await?.unwrap_or_default() }
         }
         Request::BackupFile { file, from } => {
-            let range = from..file.size.min(from.saturating_add(PIECE_BYTES));
-            match read_for_backup(&gate.audited("copy_upload", Step).context, file.id, range).await? {
+            match read_piece(&gate.audited("copy_upload", Step).context, file, from).await? {
                 Ok(bytes) => Answer::BackupFile { bytes },
                 Err(absence) => Answer::BackupFileAbsent { absence },
             }
         }
         Request::BackupFinish => {
-            althing_services::backup::last::record(&gate.audited("finish_backup", Done).context)
-                .await
-                .map(done)?
+            last::record(&gate.audited("finish_backup", Done).context).await.map(done)?
+        }
+        Request::BackupDisk => Answer::BackupDisk(DataDisk::for_command(&gate.read_only().context)),
+        Request::BackupReport { mut run } => {
+            let node = &gate.audited("finish_backup", Step).context;
+            run.node.clone_from(&node.config().node.name);
+            last::record_run(node, *run).await.map(done)?
         }
         Request::RestoreBegin { id, head } => {
             let node = &gate.audited("restore", Step).context;

@@ -13,8 +13,9 @@ use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{DeviceId, Secret};
 use althing_services::backup::file::Head;
+use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;
-use althing_storage::DiskFile;
+use althing_storage::{BackupRun, DiskFile};
 
 use super::servers::ServersReport;
 use super::status::ClusterStatus;
@@ -161,6 +162,15 @@ pub enum Request {
     /// Reports that a backup is written completely: [`Answer::Done`].
     #[serde(rename = "backup_finish.1")]
     BackupFinish,
+    /// Describes the disk that a backup must not fill: [`Answer::BackupDisk`].
+    #[serde(rename = "backup_disk.1")]
+    BackupDisk,
+    /// Adds a command's backup to the history: [`Answer::Done`].
+    #[serde(rename = "backup_report.1")]
+    BackupReport {
+        /// The result.
+        run: Box<BackupRun>,
+    },
     /// Begins to restore a backup: [`Answer::Done`]. With `changed: false`, the store is not empty yet, and the client sends the
     /// request again.
     #[serde(rename = "restore_begin.1")]
@@ -448,6 +458,9 @@ pub enum Answer {
         /// The header of the backup.
         head: Head,
     },
+    /// To [`Request::BackupDisk`].
+    #[serde(rename = "backup_disk.1")]
+    BackupDisk(DataDisk),
     /// To [`Request::BackupRows`].
     #[serde(rename = "backup_rows.1")]
     BackupRows {

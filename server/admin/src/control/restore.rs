@@ -1,11 +1,16 @@
-//! Restores a backup into a running node.
+//! Restores a backup into a node.
 
 use anyhow::bail;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_proto::jid::BareJid;
 use althing_services::backup::file::Head;
 use althing_storage::format::{CURRENT, EARLIER};
-use althing_storage::{BeginRestore, Engine, FinishRestore};
+use althing_storage::{
+    AccountUse, BeginRestore, Command, DiscardUnusedAccounts, Engine, FindAccountUse, FinishRestore,
+    StorageError,
+};
 
 use super::moving::run;
 
@@ -43,7 +48,38 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
     if matches!(node.storage.engine, Engine::Memory(_)) {
         node.storage.engine.backup_source()?;
     }
-    run(node, BeginRestore { id }).await
+    let can_discard = node.storage.engine.has_version(Command::from(DiscardUnusedAccounts { id }).since());
+    match run(node, BeginRestore { id }).await {
+        Err(error)
+            if can_discard
+                && matches!(error.downcast_ref::<StorageError>(), Some(StorageError::Backup { .. })) =>
+        {
+            if let Some(reason) = find_use(node).await? {
+                return Err(error.context(reason));
+            }
+            run(node, DiscardUnusedAccounts { id }).await?;
+            tracing::info!("a restore is replacing the unused accounts of this server");
+            Ok(false)
+        }
+        // A stopped server has not raised its format yet.
+        Ok(true) if head.format == CURRENT => Ok(node.storage.engine.switch_format().await.map(|()| true)?),
+        begun => begun,
+    }
+}
+
+/// The reason why the existing accounts must not be replaced, if there is one.
+async fn find_use(node: &NodeContext) -> anyhow::Result<Option<String>> {
+    let mut admins: Vec<BareJid> =
+        node.config().xmpp.admins.iter().map(|admin| BareJid::new(admin)).collect::<Result<_, _>>()?;
+    admins.extend(node.state::<DirectoryAdmins>().all().iter().cloned());
+    let mut after = None;
+    loop {
+        match node.storage.ask(FindAccountUse { admins: admins.clone(), after }).await? {
+            AccountUse::Unused => return Ok(None),
+            AccountUse::UnusedUntil(user) => after = Some(user),
+            AccountUse::Used(reason) => return Ok(Some(reason)),
+        }
+    }
 }
 
 /// Ends a restore.

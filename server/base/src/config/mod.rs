@@ -8,6 +8,7 @@ mod access;
 mod account_sources;
 mod acme;
 mod api;
+mod backup;
 mod change;
 mod cluster;
 mod components;
@@ -51,6 +52,7 @@ pub use access::{Auth, MECHANISMS, Registration, Search};
 pub use account_sources::{HttpSource, JwtSource, LdapSource, LdapSync, Sources};
 pub use acme::{Acme, dns_name};
 pub use api::Api;
+pub use backup::{Backup, age_recipient, bucket_address};
 pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
@@ -153,6 +155,8 @@ pub struct Config {
     pub limits: Limits,
     /// Section `[storage]`.
     pub storage: Storage,
+    /// Section `[backup]`.
+    pub backup: Backup,
     /// Section `[health]`.
     pub health: Health,
     /// Section `[log]`.
@@ -214,6 +218,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Filters>(),
     info::<Limits>(),
     info::<Storage>(),
+    info::<Backup>(),
     info::<Health>(),
     info::<Log>(),
     info::<Http>(),
@@ -326,7 +331,7 @@ impl Config {
 
     fn resolve_paths(&mut self, base: &Path) {
         self.node.data_dir = base.join(&self.node.data_dir);
-        for path in self.sources.paths_mut().chain(self.filters.paths_mut()) {
+        for path in self.sources.paths_mut().chain(self.filters.paths_mut()).chain(self.backup.paths_mut()) {
             *path = base.join(&*path);
         }
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);

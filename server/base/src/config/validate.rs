@@ -71,6 +71,7 @@ impl Config {
         self.check_components(&mut found);
         self.federation.check(&mut found);
         self.filters.check(&mut found);
+        self.backup.check(&mut found);
         self.health.check(&mut found);
         self.check_moderation(&mut found);
         self.check_services(&mut found);

@@ -17,7 +17,7 @@ use althing_storage::{DiskFile, StorageError, UploadId};
 
 use super::http::{Refusal, find};
 use super::writer::FileWriter;
-use super::{Uploads, content, copies};
+use super::{Uploads, content, copies, slot};
 
 /// The time for one step. It is less than the timeout of the admin socket.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,12 +51,19 @@ pub async fn read_for_backup(
         }
         Ok::<_, Refusal>(bytes)
     };
-    let absence = match timeout(STEP_TIMEOUT, read).await {
+    let (absence, error) = match timeout(STEP_TIMEOUT, read).await {
         Ok(Ok(bytes)) => return Ok(Ok(bytes.into())),
-        Ok(Err(Refusal::Lost)) => Absence::Lost,
-        _ => Absence::Unreachable,
+        Ok(Err(Refusal::Lost)) => (Absence::Lost, None),
+        Ok(Err(refusal)) => (Absence::Unreachable, Some(refusal.to_string())),
+        Err(elapsed) => (Absence::Unreachable, Some(elapsed.to_string())),
     };
-    Ok(Err(if find(node, id).await?.is_some() { absence } else { Absence::Deleted }))
+    if find(node, id).await?.is_none() {
+        return Ok(Err(Absence::Deleted));
+    }
+    if let Some(error) = error {
+        tracing::warn!(path = slot::id_text(&id), error, "an uploaded file cannot be read for a backup");
+    }
+    Ok(Err(absence))
 }
 
 /// The file that a restore is writing on this node.

@@ -1,19 +1,12 @@
 //! Backups in an S3 bucket: objects with dated names below a prefix.
 
-use std::io::{Read, Seek};
-use std::path::Path;
-use std::time::Duration;
+use std::io::Write;
+use std::sync::Arc;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::ensure;
 
-use althing_base::runtime::clock;
-
-use super::note;
-use super::s3_client::{Client, Object, PART_BYTES, Upload};
-use super::target::{Kind, dated_name, is_dated};
-
-/// The size of the range that is read for the head of a backup.
-const HEAD_BYTES: usize = 16 * 1024;
+use super::s3_client::{Client, Download, Object};
+use super::s3_role::Variables;
 
 /// The parts of `s3://BUCKET/PATH`.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,92 +33,72 @@ impl Address {
     }
 }
 
-/// PURE: the beginning of the keys below `path`.
-fn folder(path: &str) -> String {
-    if path.is_empty() { String::new() } else { format!("{path}/") }
-}
-
-/// A backup or a prefix in a bucket.
-pub(in crate::cli) struct BucketLocation {
+/// A prefix in a bucket.
+pub struct Bucket {
     address: Address,
-    client: Client,
+    client: Arc<Client>,
 }
 
-impl BucketLocation {
-    /// `None` if the argument of the command does not begin with `s3://`.
-    pub(in crate::cli) fn open(argument: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(text) = argument.to_str().and_then(|text| text.strip_prefix("s3://")) else {
-            return Ok(None);
+impl Bucket {
+    /// `address` is the text after `s3://`.
+    pub(super) fn new(address: &str, variables: &Variables) -> anyhow::Result<Self> {
+        let address = Address::parse(address)?;
+        Ok(Bucket { client: Arc::new(Client::new(&address.bucket, variables)?), address })
+    }
+
+    pub(super) fn parent(&self) -> Self {
+        let path = self.address.path.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
+        Bucket {
+            address: Address { bucket: self.address.bucket.clone(), path },
+            client: Arc::clone(&self.client),
+        }
+    }
+
+    fn key(&self, name: &str) -> String {
+        let path = &self.address.path;
+        if path.is_empty() { name.to_owned() } else { format!("{path}/{name}") }
+    }
+
+    pub(super) fn url(&self, name: &str) -> String {
+        format!("s3://{}/{}", self.address.bucket, self.key(name))
+    }
+
+    /// The objects directly below the prefix, with keys that are relative to it.
+    pub(super) fn list(&self) -> anyhow::Result<Vec<Object>> {
+        let prefix = self.key("");
+        let relative = |found: Object| {
+            Some(Object { key: found.key.strip_prefix(&prefix)?.to_owned(), size: found.size })
         };
-        let address = Address::parse(text)?;
-        Ok(Some(BucketLocation { client: Client::from_environment(&address.bucket)?, address }))
+        Ok(self.client.list(&prefix)?.into_iter().filter_map(relative).collect())
     }
 
-    /// The argument that names the object `key`.
-    pub(super) fn url(&self, key: &str) -> String {
-        format!("s3://{}/{key}", self.address.bucket)
-    }
-
-    /// The objects with dated names directly below `path`, the oldest first.
-    fn backups(&self, path: &str) -> anyhow::Result<Vec<Object>> {
-        let folder = folder(path);
-        let mut objects = self.client.list(&folder)?;
-        objects.retain(|object| object.key.strip_prefix(&folder).is_some_and(is_dated));
-        Ok(objects)
-    }
-
-    /// Begins an object with a dated name below the prefix.
-    pub(super) fn begin_backup(&self) -> anyhow::Result<Upload<'_>> {
-        let earlier = self.backups(&self.address.path)?;
-        loop {
-            let key = format!("{}{}", folder(&self.address.path), dated_name(clock::now()));
-            if earlier.iter().all(|object| object.key != key) {
-                return self.client.upload(key);
-            }
-            // The previous backup began in the same second.
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    /// Deletes the oldest backups below the prefix, so that `keep` of the kind of `new` stay. `new` stays whatever the clock says.
-    pub(super) fn delete_old(&self, new: &Object, keep: usize) -> anyhow::Result<()> {
-        let kind_of = |object: &Object| Kind::read(self.client.download(object.clone(), HEAD_BYTES));
-        let kind = kind_of(new).context("the new backup")?;
-        let mut old = self.backups(&self.address.path)?;
-        old.retain(|object| {
-            let is_same_kind = || {
-                let found = kind_of(object)
-                    .map_err(|error| note(format_args!("kept {}: {error}", self.url(&object.key))));
-                found.is_ok_and(|found| found == kind)
-            };
-            object.key != new.key && is_same_kind()
-        });
-        old.truncate((old.len() + 1).saturating_sub(keep));
-        for object in old {
-            self.client.delete(&object.key)?;
-            note(format_args!("deleted {}", self.url(&object.key)));
-        }
-        Ok(())
-    }
-
-    /// Opens the object for reading. If there is none, the error lists the backups that may be meant.
-    pub(in crate::cli) fn open_backup(&self) -> anyhow::Result<impl Read + Seek> {
+    /// Opens the object whose key is the prefix itself, if there is one.
+    pub(super) fn open_object(&self) -> anyhow::Result<Option<Download>> {
         let path = self.address.path.as_str();
-        if let Some(object) = self.client.list(path)?.into_iter().find(|object| object.key == path) {
-            return Ok(self.client.download(object, PART_BYTES));
-        }
-        let mut backups = self.backups(path)?;
-        if backups.is_empty() {
-            backups = self.backups(path.rsplit_once('/').map_or("", |(parent, _)| parent))?;
-        }
-        ensure!(!backups.is_empty(), "there is no such object, and no backup below this prefix");
-        let lines = backups
-            .iter()
-            .map(|object| format!("{}  {} MiB", self.url(&object.key), object.size.div_ceil(1 << 20)));
-        bail!(
-            "there is no such object. Name one of these backups; the newest is the last:\n{}",
-            Vec::from_iter(lines).join("\n")
-        )
+        let found = self.client.list(path)?.into_iter().find(|object| object.key == path);
+        Ok(found.map(|object| self.client.download(object)))
+    }
+
+    pub(super) fn download(&self, name: &str, size: u64) -> Download {
+        self.client.download(Object { key: self.key(name), size })
+    }
+
+    /// Creates an object, unless `write` fails. Returns the result of `write`, and the size.
+    pub(super) fn upload<T>(
+        &self,
+        name: &str,
+        write: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>,
+    ) -> anyhow::Result<(T, u64)> {
+        let mut upload = self.client.upload(self.key(name))?;
+        let result = write(&mut upload).and_then(|value| Ok((value, upload.finish()?)));
+        result.map_err(|error| match upload.abort() {
+            Ok(()) => error,
+            Err(_) => error.context(format!("the parts of {} may stay in the bucket", self.url(name))),
+        })
+    }
+
+    pub(super) fn delete(&self, name: &str) -> anyhow::Result<()> {
+        self.client.delete(&self.key(name))
     }
 }
 

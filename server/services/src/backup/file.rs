@@ -37,6 +37,9 @@ pub struct Head {
     pub node: String,
     /// `xmpp.domains` of this node. Added domains are among the rows.
     pub domains: Vec<String>,
+    /// `xmpp.admins` of this node, for `althing init --restore`. Empty before 0.5.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub admins: Vec<String>,
     /// The version of the row format.
     pub format: u32,
     /// The last change of the store group that the backup contains. `None` for a single server.
@@ -44,7 +47,7 @@ pub struct Head {
 }
 
 /// The size of a complete backup.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     /// Number of rows.
     pub rows: u64,
@@ -408,6 +411,7 @@ mod tests {
             release: "0.1.0".to_owned(),
             node: "node-0".to_owned(),
             domains: vec!["d".to_owned()],
+            admins: Vec::new(),
             format: 1,
             index: Some(9),
         }

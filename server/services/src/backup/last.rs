@@ -1,38 +1,140 @@
-//! The time of the last complete backup, in the store and in the metrics.
+//! The results of recent backups: in the store, in the metrics, and as health conditions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use althing_base::config::{Backend, Config};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
-use althing_storage::{GetLastBackup, RecordBackup, StorageError};
+use althing_storage::{
+    BackupHistory, BackupRun, ChangeBackupHistory, GetBackupHistory, GetLastBackup, Query, RecordBackup,
+    StorageError,
+};
+
+use crate::conditions::{self, Condition, Severity, Topic};
 
 /// Interval at which a node looks for backups that were made through other nodes.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
+/// The same limit as in the alert `AlthingBackupOld`.
+const MAX_AGE: Duration = Duration::from_secs(48 * 3_600);
+
+/// The stored results.
+#[derive(Debug, Default)]
+pub struct Results {
+    /// The time of the last complete backup.
+    pub last_success: Option<Timestamp>,
+    /// Empty while a member runs an earlier release.
+    pub history: BackupHistory,
+}
+
+/// Whether all members support the history, which the schedule needs.
+#[must_use]
+pub fn has_history(node: &NodeContext) -> bool {
+    node.storage.engine.has_version(Query::from(GetBackupHistory).since())
+}
 
 /// Records that a backup is complete now.
 pub async fn record(node: &NodeContext) -> Result<(), StorageError> {
-    let time = node.now();
-    node.storage.run(RecordBackup { time }).await?;
-    show(node, Some(time));
-    Ok(())
+    node.storage.run(RecordBackup { time: node.now() }).await?;
+    refresh(node).await.map(drop)
 }
 
-/// Keeps the metric up to date. Never returns.
+/// Adds a backup to the history, or updates it.
+pub async fn record_run(node: &NodeContext, run: BackupRun) -> Result<(), StorageError> {
+    if has_history(node) {
+        node.storage.run(ChangeBackupHistory::Record(Box::new(run))).await?;
+    }
+    refresh(node).await.map(drop)
+}
+
+/// Reads the results, and updates this node's metric and conditions.
+pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
+    let mut results = Results::default();
+    if !node.storage.engine.has_version(Query::from(GetLastBackup).since()) {
+        return Ok(results);
+    }
+    results.last_success = node.storage.ask(GetLastBackup).await?;
+    if has_history(node) {
+        results.history = node.storage.ask(GetBackupHistory).await?;
+    }
+    let seconds = results.last_success.map_or(0, |time| time.as_millis() / 1000);
+    node.metrics.upkeep.last_backup.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+    conditions::set(node, Topic::Backup, results.conditions(&node.config(), node.now()));
+    Ok(results)
+}
+
+/// Keeps the metric and the conditions up to date. Never returns.
 pub async fn follow(node: Arc<NodeContext>) {
-    let version = althing_storage::Query::from(GetLastBackup).since();
+    let version = Query::from(GetLastBackup).since();
     let round = async || {
         if !node.lease.holds() || !node.storage.engine.has_version(version) {
             return Ok(Next::NotReady);
         }
-        show(&node, node.storage.ask(GetLastBackup).await?);
+        refresh(&node).await?;
         Ok(Next::Interval)
     };
     Job::new("last_backup", READ_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }
 
-fn show(node: &NodeContext, time: Option<Timestamp>) {
-    let seconds = time.map_or(0, |time| time.as_millis() / 1000);
-    node.metrics.upkeep.last_backup.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+impl Results {
+    /// PURE.
+    fn conditions(&self, config: &Config, now: Timestamp) -> Vec<Condition> {
+        let mut found = Vec::new();
+        let mut add = |subject: &str, severity: Severity, summary: &str, fix: &str| {
+            found.push(Condition::new(Topic::Backup, severity, summary, fix).about(subject));
+        };
+        let destination = config.backup.destination.as_ref();
+        let (start, retry) = match destination {
+            Some(_) => ("Run `althing backup` to make one now.", "Fix the cause, then run `althing backup`."),
+            None => (
+                "Set backup.destination to schedule backups, or check the timer or CronJob that makes them.",
+                "Fix the cause, then make another backup.",
+            ),
+        };
+        // A manual backup to another place does not hide a failing schedule.
+        let scheduled = self.history.scheduled().find(|run| destination.is_some() && run.ended.is_some());
+        let latest = self.history.runs.iter().find(|run| run.ended.is_some());
+        let problem = scheduled.into_iter().chain(latest).find_map(|run| match (&run.error, &run.warning) {
+            (Some(error), _) => Some(format!("The last backup to {} failed: {error}.", run.location)),
+            (None, warning) => {
+                warning.as_ref().map(|text| format!("The last backup needs attention: {text}."))
+            }
+        });
+        let since = self.last_success.or(destination.and(self.history.enabled_at));
+        if let Some(summary) = problem {
+            add("result", Severity::Warning, &summary, retry);
+        } else if since.is_some_and(|time| now.since(time) > MAX_AGE) {
+            add("result", Severity::Warning, "No backup has succeeded for more than two days.", start);
+        } else if self.last_success.is_none() && config.storage.backend != Backend::Memory {
+            add("result", Severity::Notice, "This server has not made a backup yet.", start);
+        }
+        if destination.is_some_and(|path| path.starts_with(&config.node.data_dir))
+            || scheduled.or(latest).is_some_and(|run| run.is_on_data_disk)
+        {
+            let summary = "Backups are on the data disk, and would be lost with it.";
+            add("location", Severity::Notice, summary, "Set backup.destination to a bucket or another disk.");
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_is_old_or_never_ends_is_a_warning() {
+        let (start, mut config) = (Timestamp::from_millis(0), Config::default());
+        config.backup.destination = Some("s3://backups".into());
+        let severities = |results: &Results| {
+            [MAX_AGE, MAX_AGE * 2]
+                .map(|age| results.conditions(&config, start.after(age)).first().map(|found| found.severity))
+        };
+        let mut results = Results::default();
+        results.history.enabled_at = Some(start);
+        assert_eq!(severities(&results), [Some(Severity::Notice), Some(Severity::Warning)]);
+        results.last_success = Some(start);
+        assert_eq!(severities(&results), [None, Some(Severity::Warning)]);
+    }
 }

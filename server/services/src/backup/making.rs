@@ -12,7 +12,7 @@ use althing_cluster::raft::store_machine;
 use althing_cluster::store_log::RowReader;
 use althing_engine::core::context::NodeContext;
 use althing_storage::embedded::backup::without_private_keys;
-use althing_storage::{Engine, StorageError};
+use althing_storage::{Engine, FreeSpace, StorageError};
 
 use super::file::Head;
 
@@ -38,14 +38,14 @@ impl CurrentBackup {
     /// Begins a backup with the number `id`.
     ///
     /// # Errors
-    /// See [`Engine::read_rows`]. It also fails if the disk is nearly full.
+    /// See [`Engine::read_rows`].
     pub async fn begin(&self, node: &NodeContext, id: u64) -> Result<Head, StorageError> {
         let over = self.0.lock().take_if(|current| current.questions.is_none());
         if let Some(over) = over {
             // The task ends as soon as it notices that its client has gone. If it has panicked, its snapshot is closed too.
             let _ = over.reading.await;
         }
-        ensure_free_space(&node.storage.engine).await?;
+        let space = node.storage.engine.free_space().await?;
         let reader = node.storage.engine.read_rows().await?;
         let config = node.config();
         let head = Head {
@@ -53,11 +53,12 @@ impl CurrentBackup {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             node: config.node.name.clone(),
             domains: config.configured_domains().to_vec(),
+            admins: config.xmpp.admins.clone(),
             format: node.storage.engine.backup_format(),
             index: reader.mark().and_then(|mark| store_machine::index_of(&mark)),
         };
         let (questions, asked) = mpsc::channel(1);
-        let reading = tokio::spawn(read(reader, node.storage.engine.clone(), asked));
+        let reading = tokio::spawn(read(reader, node.storage.engine.clone(), space, asked));
         *self.0.lock() = Some(Current { id, questions: Some(questions), reading });
         tracing::info!("a backup begins");
         Ok(head)
@@ -86,16 +87,19 @@ impl CurrentBackup {
     }
 }
 
-/// Refuses a backup if the disk is nearly full. The old values of changed rows need space while a backup is made, and so may the
-/// backup itself. This space is reserved for the data of the node.
-async fn ensure_free_space(engine: &Engine) -> Result<(), StorageError> {
-    match engine.free_space().await? {
-        Some(space) if space.is_low => {
-            let mib = space.free >> 20;
+/// PURE: whether to abort a backup, because the old values of changed rows need space until it ends. It must not cause the store to
+/// reject messages. If that is already happening, few rows change, and the backup is the way to a larger disk.
+fn is_filling(start: FreeSpace, now: FreeSpace) -> bool {
+    now.is_low && (!start.is_low || now.free < start.free / 2)
+}
+
+async fn ensure_free_space(engine: &Engine, start: Option<FreeSpace>) -> Result<(), StorageError> {
+    match start.zip(engine.free_space().await?) {
+        Some((start, now)) if is_filling(start, now) => {
             let why = format!(
-                "this node's data disk is nearly full ({mib} MiB are free, and storage.reserve_mib must stay \
-                 free), but a backup needs space there: free some space, write it to another disk, or use \
-                 another node"
+                "this node's data disk became nearly full during the backup ({} MiB are free): free some space, \
+                 or try again when the server is less busy",
+                now.free >> 20
             );
             Err(StorageError::Backup { why })
         }
@@ -117,10 +121,11 @@ async fn next_rows(reader: &mut Box<dyn RowReader>) -> Part {
 async fn read(
     mut reader: Box<dyn RowReader>,
     engine: Engine,
+    space_at_start: Option<FreeSpace>,
     mut asked: mpsc::Receiver<oneshot::Sender<Part>>,
 ) {
     while let Ok(Some(answer)) = timeout(ABANDON_TIMEOUT, asked.recv()).await {
-        let part = match ensure_free_space(&engine).await {
+        let part = match ensure_free_space(&engine, space_at_start).await {
             Ok(()) => next_rows(&mut reader).await,
             Err(full) => Err(full.to_string()),
         };
@@ -172,10 +177,13 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn none_is_made_at_the_cost_of_what_is_to_be_kept() {
+    async fn a_nearly_full_disk_is_backed_up_but_not_filled() {
         let dir = tempfile::tempdir().unwrap();
-        let refused =
-            CurrentBackup::default().begin(&node(dir.path(), u64::MAX), 1).await.unwrap_err().to_string();
-        assert!(refused.contains("nearly full"), "{refused}");
+        let (node, making) = (node(dir.path(), u64::MAX), CurrentBackup::default());
+        making.begin(&node, 1).await.unwrap();
+        while making.next(1).await.unwrap().is_some() {}
+        let space = |free| FreeSpace { free, is_low: free < 100 };
+        assert!(is_filling(space(101), space(99)) && is_filling(space(80), space(39)));
+        assert!(!is_filling(space(900), space(100)) && !is_filling(space(80), space(70)));
     }
 }

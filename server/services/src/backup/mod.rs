@@ -1,18 +1,33 @@
 //! Backups: a copy of all data of a server in one file.
 //!
-//! | file     | content                                                                                    |
-//! |----------|--------------------------------------------------------------------------------------------|
-//! | [`file`] | PURE: the file format: writing, reading and checking                                       |
-//! | `last`   | the time of the last complete backup                                                       |
-//! | [`making`] | backups that a running node is making, one part at a time                                |
-//! | [`source`] | where the rows come from: this node, or a replica if this node has none                  |
+//! | file            | content                                                            |
+//! |-----------------|--------------------------------------------------------------------|
+//! | [`mod@file`]    | PURE: the file format: writing, reading and checking               |
+//! | [`age`]         | encryption                                                         |
+//! | [`making`]      | the snapshot that a running node serves, one part at a time        |
+//! | [`source`]      | the choice of the node that serves it                              |
+//! | [`writing`]     | the steps of a backup, from the snapshot to the rotation           |
+//! | [`destination`] | folders and buckets, using [`partial`] and [`bucket`]              |
+//! | [`space`]       | protection of the data disk                                        |
+//! | [`rotation`]    | deletion of older backups                                          |
+//! | [`schedule`]    | the job for `[backup]`                                             |
+//! | [`last`]        | results, as history, metric and health conditions                  |
 //!
-//! The rows come from a snapshot of the store ([`Engine`](althing_storage::Engine)). They are all of the same moment, and the
-//! node continues to write. A backup is restored by commands of the store, into a server without accounts. The command line
-//! (`server/src/cli/backup/`) reads and writes the file. The node only sends and receives rows and pieces of
-//! uploaded files, over its admin socket. The rows say which uploaded files belong to the backup.
+//! The rows come from a snapshot of the store ([`Engine`](althing_storage::Engine)), so the node continues to write. They say which
+//! uploaded files belong to the backup. `althing backup FILE` fetches both over the admin socket and writes the file itself.
+//! A backup is restored by commands of the store.
 
+pub mod age;
+pub mod bucket;
+pub mod destination;
 pub mod file;
 pub mod last;
 pub mod making;
+pub mod partial;
+pub mod rotation;
+mod s3_client;
+mod s3_role;
+pub mod schedule;
 pub mod source;
+pub mod space;
+pub mod writing;

@@ -1,7 +1,8 @@
-//! The requests with which a command writes, lists, reads and deletes objects of an S3 bucket. All of them block.
+//! The requests that write, list, read and delete objects of an S3 bucket. All of them block.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -17,11 +18,13 @@ use althing_base::runtime::http_client::{HttpClient, HttpError, full, retry_afte
 use althing_base::runtime::s3;
 use althing_base::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
 
-use super::note;
-use super::s3_role::{Role, variable};
+use super::s3_role::{Role, Variables};
 
 /// The size of the first parts of an upload, and of the ranges of a download.
-pub(super) const PART_BYTES: usize = 8 << 20;
+const PART_BYTES: usize = 8 << 20;
+
+/// The size of the first range of a download, because the rotation often needs only the header.
+const FIRST_RANGE_BYTES: usize = 16 << 10;
 
 /// S3 accepts no more parts for one object.
 const MAX_PARTS: usize = 10_000;
@@ -152,18 +155,19 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Takes the key, the region and the server from the environment variables that the tools of AWS use.
-    pub(super) fn from_environment(bucket: &str) -> anyhow::Result<Self> {
+    /// Takes the key, the region and the server from the variables that the tools of AWS use.
+    pub(super) fn new(bucket: &str, variables: &Variables) -> anyhow::Result<Self> {
+        let variable = |name: &str| variables.get(name);
         let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         ensure!(
             region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
             "AWS_REGION must be a name such as eu-west-1"
         );
-        let role = Role::from_environment(&region).filter(|_| variable("AWS_ACCESS_KEY_ID").is_none());
+        let role = Role::new(&region, variables).filter(|_| variable("AWS_ACCESS_KEY_ID").is_none());
         let needed = |name: &str| {
             let value = if role.is_some() { Some(String::new()) } else { variable(name) };
-            value.with_context(|| format!("a bucket needs the environment variable {name}, or a role"))
+            value.with_context(|| format!("a bucket needs the variable {name}, or a role"))
         };
         let (key_id, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?.into());
         let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
@@ -212,9 +216,9 @@ impl Client {
         self.call(&Call { method: Method::DELETE, key, ..Call::default() }).map(drop)
     }
 
-    /// Reads an object in ranges of `step` bytes, which is [`PART_BYTES`] at most.
-    pub(super) fn download(&self, object: Object, step: usize) -> Download<'_> {
-        Download { client: self, object, step, position: 0, ahead: Bytes::new() }
+    /// Reads an object in ranges.
+    pub(super) fn download(self: &Arc<Self>, object: Object) -> Download {
+        Download { client: Arc::clone(self), object, position: 0, ahead: Bytes::new() }
     }
 
     /// Begins a multipart upload.
@@ -227,14 +231,7 @@ impl Client {
         };
         let begun = self.call(&call)?.xml("InitiateMultipartUploadResult")?;
         let id = child_text(&begun, "UploadId").context("the bucket has sent no UploadId")?;
-        Ok(Upload {
-            client: self,
-            object: Object { key, size: 0 },
-            id,
-            part: Vec::new(),
-            etags: Vec::new(),
-            is_finished: false,
-        })
+        Ok(Upload { client: self, object: Object { key, size: 0 }, id, part: Vec::new(), etags: Vec::new() })
     }
 
     /// Sends a request on a thread of its own. Backups are written and read through `Write` and `Read` inside a runtime, which
@@ -294,8 +291,7 @@ impl Client {
     }
 }
 
-/// An object that is being written, with one part in memory. It appears in the bucket when it is finished. If this value is
-/// dropped before, the upload is aborted.
+/// An object that is being written, with one part in memory. It appears in the bucket when it is finished.
 pub(super) struct Upload<'a> {
     client: &'a Client,
     object: Object,
@@ -303,7 +299,6 @@ pub(super) struct Upload<'a> {
     part: Vec<u8>,
     /// The entity tags of the parts that were sent.
     etags: Vec<String>,
-    is_finished: bool,
 }
 
 impl Upload<'_> {
@@ -325,8 +320,8 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Sends the last part and makes the object visible.
-    pub(super) fn finish(mut self) -> anyhow::Result<Object> {
+    /// Sends the last part and makes the object visible. Returns its size.
+    pub(super) fn finish(&mut self) -> anyhow::Result<u64> {
         self.send_part()?;
         let element = |name: &str| Element::builder(name, "http://s3.amazonaws.com/doc/2006-03-01/");
         let parts = self.etags.iter().zip(1_usize..).map(|(etag, number)| {
@@ -335,8 +330,12 @@ impl Upload<'_> {
         });
         let list = String::from(&element("CompleteMultipartUpload").append_all(parts).build());
         self.client.call(&self.request(Method::POST, list.into()))?.xml("CompleteMultipartUploadResult")?;
-        self.is_finished = true;
-        Ok(self.object.clone())
+        Ok(self.object.size)
+    }
+
+    /// Deletes the parts that were sent.
+    pub(super) fn abort(&self) -> anyhow::Result<()> {
+        self.client.call(&self.request(Method::DELETE, Bytes::new())).map(drop)
     }
 }
 
@@ -356,30 +355,20 @@ impl Write for Upload<'_> {
     }
 }
 
-impl Drop for Upload<'_> {
-    fn drop(&mut self) {
-        if !self.is_finished
-            && let Err(error) = self.client.call(&self.request(Method::DELETE, Bytes::new()))
-        {
-            note(format_args!("the parts of {} may stay in the bucket: {error:#}", self.object.key));
-        }
-    }
-}
-
 /// An object that is being read, with one range in memory.
-pub(super) struct Download<'a> {
-    client: &'a Client,
+pub(super) struct Download {
+    client: Arc<Client>,
     object: Object,
-    step: usize,
     position: u64,
     /// The bytes from `position` on that have arrived.
     ahead: Bytes,
 }
 
-impl Read for Download<'_> {
+impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.ahead.is_empty() && self.position < self.object.size {
-            let length = (self.object.size - self.position).min(self.step as u64);
+            let step = if self.position == 0 { FIRST_RANGE_BYTES } else { PART_BYTES };
+            let length = (self.object.size - self.position).min(step as u64);
             let range = Some(format!("bytes={}-{}", self.position, self.position + length - 1));
             let call = Call { key: &self.object.key, range, ..Call::default() };
             let body = self.client.call(&call).map_err(io::Error::other)?.body;
@@ -395,7 +384,7 @@ impl Read for Download<'_> {
     }
 }
 
-impl Seek for Download<'_> {
+impl Seek for Download {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let position = match to {
             SeekFrom::Start(position) => Some(position),

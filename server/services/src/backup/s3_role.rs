@@ -1,5 +1,6 @@
-//! Temporary S3 credentials for the role of a Kubernetes service account, found as the AWS SDKs find them.
+//! S3 credentials: variables, and the role of a Kubernetes service account, found as the AWS SDKs find them.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -13,9 +14,29 @@ use althing_base::runtime::s3::{self, Signer};
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// A non-empty environment variable. A value from a file often ends with a line break.
-pub(super) fn variable(name: &str) -> Option<String> {
-    Some(std::env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+/// The `AWS_*` variables from a file, or else from the environment. The two are never mixed.
+pub(super) struct Variables(Option<String>);
+
+impl Variables {
+    pub(super) fn read(file: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(file) = file else { return Ok(Variables(None)) };
+        let text = std::fs::read_to_string(file)
+            .with_context(|| format!("backup.credentials_file: {} cannot be read", file.display()))?;
+        Ok(Variables(Some(text)))
+    }
+
+    /// A non-empty value. One from a Kubernetes Secret often ends with a line break.
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        let value = match &self.0 {
+            Some(text) => {
+                let mut pairs = text.lines().filter_map(|line| line.split_once('='));
+                let (_, value) = pairs.rfind(|(key, _)| key.trim().trim_start_matches("export ") == name)?;
+                value.trim().trim_matches(['"', '\'']).to_owned()
+            }
+            None => std::env::var(name).ok()?.trim().to_owned(),
+        };
+        Some(value).filter(|value| !value.is_empty())
+    }
 }
 
 /// A service that exchanges the pod's token for credentials.
@@ -27,7 +48,8 @@ pub(super) struct Role {
 }
 
 impl Role {
-    pub(super) fn from_environment(region: &str) -> Option<Self> {
+    pub(super) fn new(region: &str, variables: &Variables) -> Option<Self> {
+        let variable = |name: &str| variables.get(name);
         let Some(token_file) = variable("AWS_WEB_IDENTITY_TOKEN_FILE") else {
             let url = variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")?;
             return Some(Role {
@@ -72,5 +94,17 @@ impl Role {
         (signer.key_id, signer.secret) = (field("AccessKeyId")?, field("SecretAccessKey")?.into());
         signer.session_token = Some(token.into());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_be_written_for_a_shell_or_for_systemd() {
+        let variables = Variables(Some("A=old\nexport A='x/+='\r\n# A=no\nB = \"b\"\nC=\n".to_owned()));
+        let values = ["A", "B", "C", "PATH"].map(|name| variables.get(name));
+        assert_eq!(values, [Some("x/+=".to_owned()), Some("b".to_owned()), None, None]);
     }
 }

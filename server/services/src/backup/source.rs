@@ -1,6 +1,7 @@
 //! Where the rows of a backup come from. A node without a replica passes the requests on to a node that has one.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
@@ -10,8 +11,10 @@ use parking_lot::Mutex;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup, TaskKind, TaskReply};
 use althing_engine::core::context::NodeContext;
+use althing_modules::upload::{Absence, read_for_backup};
+use althing_storage::DiskFile;
 
-use super::file::Head;
+use super::file::{Head, PIECE_BYTES};
 use super::making::CurrentBackup;
 
 /// The timeout for a replica to begin. It is longer than the one that the replica has for its leader.
@@ -30,8 +33,11 @@ impl BackupSources {
     /// See [`CurrentBackup::begin`]; no replica accepts.
     pub async fn begin(&self, node: &NodeContext, id: u64) -> anyhow::Result<Head> {
         let engine = &node.storage.engine;
+        let has_replica = engine.backup_source().is_ok();
+        // A replica with a nearly full disk may have stopped applying changes.
+        let is_low = engine.free_space().await?.is_some_and(|space| space.is_low);
         let is_remote = engine.postgres().is_none()
-            && engine.backup_source().is_err()
+            && (!has_replica || is_low)
             && engine.has_version(TaskKind::BeginBackup.since());
         let Some(mut replicas) = engine.replicas().filter(|_| is_remote) else {
             return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
@@ -51,6 +57,9 @@ impl BackupSources {
                 Err(error) => error.to_string(),
             };
             refusal = format!("{}: {why}", node.links.name(replica));
+        }
+        if has_replica {
+            return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
         }
         bail!(
             "this node has no working replica of the store, and no other replica can make a backup: \
@@ -87,6 +96,18 @@ impl BackupSources {
             None => node.state::<CurrentBackup>().end(id),
         }
     }
+}
+
+/// Reads the piece of an uploaded file at the position `from`.
+///
+/// # Errors
+/// See [`read_for_backup`].
+pub async fn read_piece(
+    node: &Arc<NodeContext>,
+    file: DiskFile,
+    from: u64,
+) -> anyhow::Result<Result<Bytes, Absence>> {
+    Ok(read_for_backup(node, file.id, from..file.size.min(from.saturating_add(PIECE_BYTES))).await?)
 }
 
 /// Begins a backup for another node, and returns its header as JSON.

@@ -1,37 +1,41 @@
 //! `althing backup`: writes a copy of all data of a running server.
 
-pub(super) mod bucket;
-mod s3_client;
-mod s3_role;
-pub(super) mod target;
+mod scheduled;
 
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write};
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use actix_rt::{System, SystemRunner};
 use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
 use clap::Args;
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::signal::unix::{SignalKind, signal};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
+use althing_base::config::bucket_address;
 use althing_base::runtime::clock;
 use althing_modules::upload::Absence;
-use althing_services::backup::file::{FilePiece, Head, Totals, Writer};
-use althing_storage::{DiskFile, UploadList};
+use althing_services::backup::age::Recipient;
+use althing_services::backup::destination::Destination;
+use althing_services::backup::file::{Head, Totals};
+use althing_services::backup::writing::{Options, Source, Stage, Written, conclude, uploaded_files};
+use althing_storage::{BackupRun, DiskFile};
 
-use super::{NodeOptions, OTHER_ANSWER};
-use bucket::BucketLocation;
-use target::PartialFile;
+use super::{NodeOptions, OTHER_ANSWER, block_on};
 
 /// How often the progress is shown on a terminal, where one line is overwritten.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often it is written to a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-
-const NOT_WRITTEN: &str = "the backup cannot be written";
 
 /// Arguments of `althing backup`.
 #[derive(Debug, Args)]
@@ -39,209 +43,171 @@ pub(super) struct BackupArgs {
     #[command(flatten)]
     node_options: NodeOptions,
     /// Overwrite FILE once the new backup is complete
-    #[arg(long, conflicts_with = "keep")]
+    #[arg(long, conflicts_with = "keep", requires = "file")]
     replace: bool,
     /// Treat FILE as a directory or bucket: write a timestamped backup, then keep only the newest N
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "file")]
     keep: Option<NonZeroUsize>,
     /// Exclude uploaded files
-    #[arg(long)]
+    #[arg(long, requires = "file")]
     no_files: bool,
+    /// Encrypt to this public key from age-keygen; can be repeated
+    #[arg(long, value_name = "KEY", requires = "file")]
+    recipient: Vec<String>,
     /// Output file, readable only by its owner. "-": standard output. s3://BUCKET/PREFIX: a timestamped object, using the
-    /// credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    /// credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without FILE, the server makes its scheduled backup now
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    file: Option<PathBuf>,
 }
 
 /// Writes its messages to standard error, because the backup may go to standard output.
 pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
-    if let Some(location) = BucketLocation::open(&args.file)? {
-        return actix_rt::System::new().block_on(backup_to_bucket(&location, args));
-    }
-    let is_output = args.file.as_os_str() == "-";
+    let Some(path) = &args.file else { return block_on(scheduled::run_now(&args.node_options)) };
     ensure!(
-        !is_output || (!args.replace && args.keep.is_none()),
+        path.as_os_str() != "-" || (!args.replace && args.keep.is_none()),
         "--replace and --keep need a path, not \"-\""
     );
-    actix_rt::System::new().block_on(async {
-        let mut node = args.node_options.connect().await?;
-        if is_output {
-            let copied = copy(&mut node, BufWriter::new(io::stdout()), args).await?;
-            return copied.finish(&mut node, args).await;
-        }
-        let path = if args.keep.is_some() { target::dated_path(&args.file)? } else { args.file.clone() };
-        let file = PartialFile::make(&path, args.replace)?;
-        let copied = copy(&mut node, BufWriter::new(file.file.try_clone()?), args).await?;
-        if file.replaces {
-            copied.check_reachable().with_context(|| format!("{} was not replaced", path.display()))?;
-        }
-        file.finish()?;
-        if args.keep.is_some() {
-            note(format_args!("written to {}", path.display()));
-        }
-        copied.finish(&mut node, args).await?;
-        if let Some(keep) = args.keep {
-            let deleted = target::delete_old(&args.file, &path, keep.get());
-            for old in deleted.context("the backup is complete, but older ones cannot be deleted")? {
-                note(format_args!("deleted {}", old.display()));
-            }
-        }
-        Ok(())
-    })
-}
-
-/// Writes a backup with a dated name below `location`.
-async fn backup_to_bucket(location: &BucketLocation, args: &BackupArgs) -> anyhow::Result<()> {
     ensure!(
-        !args.replace,
+        !args.replace || bucket_address(path).is_none(),
         "a backup in a bucket has the date in its name: use --keep 1 instead of --replace"
     );
-    let mut node = args.node_options.connect().await?;
-    let mut upload = location.begin_backup().context(NOT_WRITTEN)?;
-    // The default action of these signals would leave the uploaded parts in the bucket.
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let copied = tokio::select! {
-        biased;
-        _ = interrupt.recv() => bail!("{NOT_WRITTEN}: interrupted"),
-        _ = terminate.recv() => bail!("{NOT_WRITTEN}: terminated"),
-        copied = copy(&mut node, &mut upload, args) => copied?,
+    let (recipients, system, id) = (Recipient::parse_all(&args.recipient)?, System::new(), number()?);
+    let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), !recipients.is_empty());
+    let client = system.block_on(args.node_options.connect())?;
+    let mut node = Connection {
+        system: &system,
+        client,
+        id,
+        progress: Progress::default(),
+        is_cancelled: Arc::default(),
     };
-    let new = upload.finish().context(NOT_WRITTEN)?;
-    note(format_args!("written to {}", location.url(&new.key)));
-    copied.finish(&mut node, args).await?;
-    match args.keep {
-        Some(keep) => location
-            .delete_old(&new, keep.get())
-            .context("the backup is complete, but older ones cannot be deleted"),
-        None => Ok(()),
+    // An earlier release rejects this request. After any other failure, the next request fails too.
+    let data_disk =
+        if let Ok(Answer::BackupDisk(disk)) = node.ask(&Request::BackupDisk) { Some(disk) } else { None };
+    let options = Options { has_files: !args.no_files, recipients, data_disk };
+    let result = write(node, path, &options, args);
+    conclude(&mut run, &result, clock::now());
+    if let Ok(written) = &result {
+        report(written, path, args);
     }
-}
-
-/// A backup that was written to its end.
-struct Copied {
-    head: Head,
-    totals: Totals,
-    /// The uploaded files that its rows describe.
-    uploads: UploadList,
-    absent: AbsentFiles,
-}
-
-/// The numbers of uploaded files that no node has sent.
-#[derive(Default)]
-struct AbsentFiles {
-    lost: u64,
-    unreachable: u64,
-}
-
-impl Copied {
-    /// Reports the backup to the operator, and to the server if it is complete.
-    async fn finish(&self, node: &mut AdminClient, args: &BackupArgs) -> anyhow::Result<()> {
-        self.report(args)?;
-        if let Err(error) = node.ask(&Request::BackupFinish).await {
-            note(format_args!("the backup is complete, but the server has not recorded its time: {error:#}"));
+    // A rotating backup usually runs unattended, so its failure becomes a health condition.
+    if result.is_ok() || args.keep.is_some() {
+        let is_complete = result.as_ref().is_ok_and(Written::is_complete);
+        let run = options.data_disk.is_some().then_some(run);
+        if let Err(error) = system.block_on(record(&args.node_options, run, is_complete)) {
+            note(format_args!("the server has not recorded the result: {error:#}"));
         }
-        Ok(())
     }
+    result?.failure().map_or(Ok(()), |failure| Err(anyhow!(failure)))
+}
 
-    /// Says what the backup has and what it does not.
-    fn report(&self, args: &BackupArgs) -> anyhow::Result<()> {
-        let when = self
-            .head
-            .index
-            .map_or_else(String::new, |index| format!(", as of entry {index} of the store group"));
-        let state = if self.absent.unreachable == 0 { "whole" } else { "written" };
-        note(format_args!("{}: {state}{when}", counted(&self.totals)));
-        let left_out = if args.no_files { self.uploads.files.len() as u64 } else { 0 };
-        for (files, why) in [
-            (left_out, "--no-files"),
-            (self.uploads.in_bucket, "in the bucket, which needs a backup of its own"),
-            (self.absent.lost, "already lost, not on any node"),
-        ] {
-            if files > 0 {
-                note(format_args!("not in the backup: {} ({why})", uploaded_files(files)));
-            }
+fn write(
+    mut node: Connection<'_>,
+    path: &Path,
+    options: &Options,
+    args: &BackupArgs,
+) -> anyhow::Result<Written> {
+    if path.as_os_str() == "-" {
+        return options.write_stream(&mut node, &File::from(io::stdout().as_fd().try_clone_to_owned()?));
+    }
+    if bucket_address(path).is_some() {
+        // The default action of these signals would leave the uploaded parts in the bucket. A second one exits immediately.
+        for signal in [SIGINT, SIGTERM] {
+            flag::register_conditional_shutdown(signal, 1, Arc::clone(&node.is_cancelled))?;
+            flag::register(signal, Arc::clone(&node.is_cancelled))?;
         }
-        self.check_reachable().context("the backup can be restored, but is not complete")
+    } else if args.keep.is_none() {
+        return options.write_file(&mut node, path, args.replace);
     }
+    options.write_dated(&mut node, &Destination::new(path, None)?, args.keep.map(NonZeroUsize::get))
+}
 
-    /// Fails if a later backup may have more files, so that no older one gives way to this one.
-    fn check_reachable(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.absent.unreachable == 0,
-            "{} cannot be read from any node that is up: see `althing cluster status` and the log",
-            uploaded_files(self.absent.unreachable)
-        );
-        Ok(())
+/// Uses a new connection, because verification can outlast the idle timeout of the first. `run` is `None` for a node of
+/// an earlier release, which keeps no history.
+async fn record(options: &NodeOptions, run: Option<BackupRun>, is_complete: bool) -> anyhow::Result<()> {
+    let mut node = options.connect().await?;
+    if is_complete {
+        node.ask(&Request::BackupFinish).await?;
+    }
+    let Some(run) = run else { return Ok(()) };
+    node.ask(&Request::BackupReport { run: Box::new(run) }).await.map(drop)
+}
+
+/// Says what the backup has and what it does not.
+fn report(written: &Written, path: &Path, args: &BackupArgs) {
+    if args.keep.is_some() || bucket_address(path).is_some() {
+        note(format_args!("written to {}", written.location));
+    }
+    let when = written
+        .head
+        .index
+        .map_or_else(String::new, |index| format!(", as of entry {index} of the store group"));
+    let state = if written.is_complete() { "whole" } else { "written" };
+    note(format_args!("{}: {state}{when}", counted(&written.totals)));
+    let left_out = if args.no_files { written.uploads.files.len() as u64 } else { 0 };
+    for (files, why) in [
+        (left_out, "--no-files"),
+        (written.uploads.in_bucket, "in the bucket, which needs a backup of its own"),
+        (written.lost_files, "already lost, not on any node"),
+    ] {
+        if files > 0 {
+            note(format_args!("not in the backup: {} ({why})", uploaded_files(files)));
+        }
+    }
+    written.rotation.notes.iter().for_each(note);
+    if let Some(loss) = &written.rotation.loss {
+        note(format_args!("warning: {loss}"));
     }
 }
 
-/// Copies all rows from the node to `out`, and then the uploaded files that they describe.
-async fn copy(node: &mut AdminClient, out: impl Write, args: &BackupArgs) -> anyhow::Result<Copied> {
-    let (id, now) = (number()?, clock::now());
-    let Answer::BackupBegun { head } = node.ask(&Request::BackupBegin { id }).await? else {
-        bail!(OTHER_ANSWER);
-    };
-    let writer = if args.no_files { Writer::begin(out, &head) } else { Writer::begin_with_files(out, &head) };
-    let mut writer = writer.context(NOT_WRITTEN)?;
-    let (mut progress, mut uploads) = (Progress::default(), UploadList::default());
-    loop {
-        let Answer::BackupRows { rows } = node.ask(&Request::BackupRows { id }).await? else {
-            bail!(OTHER_ANSWER);
+/// Reads the backup from a node's admin socket or port.
+struct Connection<'a> {
+    system: &'a SystemRunner,
+    client: AdminClient,
+    id: u64,
+    progress: Progress,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Connection<'_> {
+    fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
+        self.system.block_on(self.client.ask(request))
+    }
+}
+
+impl Source for Connection<'_> {
+    fn begin(&mut self) -> anyhow::Result<Head> {
+        let Answer::BackupBegun { head } = self.ask(&Request::BackupBegin { id: self.id })? else {
+            bail!(OTHER_ANSWER)
         };
-        if rows.is_empty() {
-            break;
-        }
-        writer.rows(&rows).context(NOT_WRITTEN)?;
-        uploads.add_rows(&rows, now).map_err(|why| anyhow!("{NOT_WRITTEN}: {why}"))?;
-        progress.report(|| format!("{} so far", counted(&writer.totals())));
+        Ok(head)
     }
-    let files = if args.no_files { &[] } else { uploads.files.as_slice() };
-    let absent = copy_files(node, &mut writer, files, &mut progress).await?;
-    let (_, totals) = writer.finish().context(NOT_WRITTEN)?;
-    Ok(Copied { head, totals, uploads, absent })
-}
 
-async fn copy_files(
-    node: &mut AdminClient,
-    writer: &mut Writer<impl Write>,
-    files: &[DiskFile],
-    progress: &mut Progress,
-) -> anyhow::Result<AbsentFiles> {
-    let all_bytes = files.iter().map(|file| file.size).sum();
-    let (mut absent, mut earlier_bytes) = (AbsentFiles::default(), 0);
-    for (index, &file) in files.iter().enumerate() {
-        let mut from = 0;
-        loop {
-            progress.report(|| {
-                format!(
-                    "uploaded file {} of {}: {}",
-                    index + 1,
-                    files.len(),
-                    share(earlier_bytes + from, all_bytes)
-                )
-            });
-            let answer = node.ask(&Request::BackupFile { file, from }).await;
-            let piece =
-                match answer.context("an uploaded file cannot be read (--no-files leaves them out)")? {
-                    Answer::BackupFile { bytes } if !bytes.is_empty() || file.size == 0 => {
-                        FilePiece { file, from, bytes }
-                    }
-                    Answer::BackupFileAbsent { absence } => {
-                        absent.lost += u64::from(absence == Absence::Lost);
-                        absent.unreachable += u64::from(absence == Absence::Unreachable);
-                        break;
-                    }
-                    _ => bail!(OTHER_ANSWER),
-                };
-            writer.piece(&piece).context(NOT_WRITTEN)?;
-            if piece.is_last() {
-                break;
-            }
-            from += piece.bytes.len() as u64;
-        }
-        earlier_bytes += file.size;
+    fn rows(&mut self) -> anyhow::Result<Option<Bytes>> {
+        let Answer::BackupRows { rows } = self.ask(&Request::BackupRows { id: self.id })? else {
+            bail!(OTHER_ANSWER)
+        };
+        Ok(Some(rows).filter(|rows| !rows.is_empty()))
     }
-    Ok(absent)
+
+    fn piece(&mut self, file: DiskFile, from: u64) -> anyhow::Result<Result<Bytes, Absence>> {
+        let answer = self.ask(&Request::BackupFile { file, from });
+        match answer.context("an uploaded file cannot be read (--no-files leaves them out)")? {
+            Answer::BackupFile { bytes } => Ok(Ok(bytes)),
+            Answer::BackupFileAbsent { absence } => Ok(Err(absence)),
+            _ => bail!(OTHER_ANSWER),
+        }
+    }
+
+    fn advance(&mut self, stage: Stage) -> anyhow::Result<()> {
+        ensure!(!self.is_cancelled.load(Ordering::Relaxed), "the backup was interrupted");
+        self.progress.report(|| match stage {
+            Stage::Rows(totals) => format!("{} so far", counted(&totals)),
+            Stage::Files(done, all) => format!("uploaded files: {}", share(done, all)),
+            Stage::Verifying(done, all) => format!("verifying: {}", share(done, all)),
+        });
+        Ok(())
+    }
 }
 
 /// Returns a random number for a backup or a restore.
@@ -257,10 +223,6 @@ pub(super) fn counted(totals: &Totals) -> String {
     let accounts = if totals.accounts == 1 { "account" } else { "accounts" };
     let files = if totals.files == 0 { String::new() } else { format!(", {}", uploaded_files(totals.files)) };
     format!("{} {accounts}, {} rows{files}, {mib} MiB", totals.accounts, totals.rows)
-}
-
-fn uploaded_files(files: u64) -> String {
-    format!("{files} uploaded {}", if files == 1 { "file" } else { "files" })
 }
 
 /// A part of some bytes as text.

@@ -17,6 +17,7 @@ use althing_proto::sasl::Secret;
 use super::account_access::AccountAccess;
 use super::console::print_line;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
+use super::restore::Verified;
 use super::user::read_password;
 use super::{ConfigFile, check_config};
 use plan::Plan;
@@ -28,10 +29,17 @@ const ANSWER_BYTES: u64 = 100;
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
     /// The domain in user addresses: example.org for alice@example.org
-    domain: String,
-    /// User name of the administrator
-    #[arg(long, value_name = "NAME", default_value = "admin")]
-    admin: String,
+    #[arg(required_unless_present = "restore")]
+    domain: Option<String>,
+    /// Take the data, domains and administrators from this backup, or from the newest one in a folder or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "SOURCE")]
+    restore: Option<PathBuf>,
+    /// File with the private key from age-keygen, for an encrypted backup
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    identity: Option<PathBuf>,
+    /// User name of the administrator [default: admin]
+    #[arg(long, value_name = "NAME")]
+    admin: Option<String>,
     /// Read the administrator's password from the first line of standard input instead of asking for it
     #[arg(long)]
     password_stdin: bool,
@@ -63,7 +71,6 @@ pub(super) struct InitArgs {
 /// The configuration gets its name last, so the command can be repeated after any failure.
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let file = &args.config.path;
-    let plan = Plan::new(args)?;
     let exists = fs::symlink_metadata(file).is_ok();
     ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
     ensure!(
@@ -71,6 +78,12 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         "{} exists. Edit it, or use --replace, which keeps a copy of it",
         file.display()
     );
+    let backup = args
+        .restore
+        .as_deref()
+        .map(|source| Verified::newest(source, args.identity.as_deref()))
+        .transpose()?;
+    let plan = Plan::new(args, backup.as_ref().map(|backup| &backup.head))?;
     let draft = Draft::write(file, &plan.configuration()).with_context(|| {
         format!(
             "{} cannot be written: run the command as root, or use --config and --data-dir",
@@ -87,15 +100,38 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     if config.acme.enabled && !args.accept_terms {
         ask_for_terms(&config.acme.directory)?;
     }
-    let is_new = add_administrator(&config, &plan.admin, args.password_stdin)?;
+    let accounts = match backup {
+        Some(mut backup) => {
+            backup.restore_locally(&config, false)?;
+            let admins = if plan.admins.is_empty() {
+                "none; set xmpp.admins".to_owned()
+            } else {
+                plan.admins.join(", ")
+            };
+            format!(
+                "restored; administrators: {admins}\nBackups contain no other settings: add yours to the configuration before you start the server."
+            )
+        }
+        None => {
+            let admin = plan.admins.first().context("there is no administrator")?;
+            let is_new = add_administrator(&config, admin, args.password_stdin)?;
+            let account = if is_new { "made" } else { "already exists and keeps its password" };
+            format!("{admin}: {account}; this is the administrator")
+        }
+    };
 
     if exists {
         print_line(format_args!("{}: the previous configuration", keep_copy(file)?.display()))?;
     }
     fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
     print_line(format_args!("{}: written", file.display()))?;
-    let account = if is_new { "made" } else { "already exists and keeps its password" };
-    print_line(format_args!("{}: {account}; this is the administrator", plan.admin))?;
+    print_line(accounts)?;
+    if let Some(folder) = &config.backup.destination {
+        print_line(format_args!(
+            "{}: daily backups; set backup.destination to keep them off this machine",
+            folder.display()
+        ))?;
+    }
     for warning in warnings {
         print_line(format_args!("warning: {warning}"))?;
     }

@@ -7,19 +7,34 @@ use anyhow::{Context, ensure};
 use idna::AsciiDenyList;
 
 use althing_admin::control::account_address;
+use althing_base::config::Config;
 use althing_proto::jid;
+use althing_services::backup::file::Head;
 
 use super::InitArgs;
+
+/// The lost server may have had higher limits, so the defaults could delete restored messages at the first start.
+const KEEP_ARCHIVES: &str =
+    "# Keeps all restored messages. Set your previous limits, or remove this section for the defaults.
+[archive]
+retention_days = 0
+max_bytes_per_user = 0
+
+";
 
 /// The settings of the new server.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The domain in its prepared form (RFC 7622 §3.2).
-    domain: String,
+    /// The domains in their prepared form (RFC 7622 §3.2). Only a backup can bring several.
+    domains: Vec<String>,
     /// The domain as DNS has it.
     pub(super) dns_name: String,
-    /// The address of the administrator.
-    pub(super) admin: String,
+    /// The addresses of the administrators.
+    pub(super) admins: Vec<String>,
+    /// The folder for backups, as TOML.
+    backups: String,
+    /// The section `[archive]`, or nothing.
+    archive: &'static str,
     /// The section `[node]`, or nothing.
     node: String,
     /// The section `[acme]` or `[tls]`.
@@ -31,21 +46,40 @@ impl Plan {
     ///
     /// # Errors
     /// The domain, the administrator or a path cannot be used.
-    pub(super) fn new(args: &InitArgs) -> anyhow::Result<Self> {
-        let no_domain = || format!("{:?} is not a domain; give a name such as example.org", args.domain);
-        let address = jid::parse(&args.domain).with_context(no_domain)?;
+    pub(super) fn new(args: &InitArgs, backup: Option<&Head>) -> anyhow::Result<Self> {
+        let name = args
+            .domain
+            .as_ref()
+            .or(backup.and_then(|head| head.domains.first()))
+            .context("the backup has no domain")?;
+        let no_domain = || format!("{name:?} is not a domain; give a name such as example.org");
+        let address = jid::parse(name).with_context(no_domain)?;
         let domain = address.domain().as_str().to_owned();
         let is_ip = domain.parse::<IpAddr>().is_ok();
         ensure!(address.node().is_none() && address.resource().is_none() && !is_ip, no_domain());
         let dns_name = idna::domain_to_ascii_cow(domain.as_bytes(), AsciiDenyList::STD3);
         let dns_name = dns_name.ok().with_context(no_domain)?.into_owned();
 
-        let admin = match args.admin.contains('@') {
-            true => args.admin.clone(),
-            false => format!("{}@{domain}", args.admin),
+        let mut domains = vec![domain.clone()];
+        if let Some(head) = backup {
+            ensure!(
+                head.domains.contains(&domain),
+                "the backup is for {}, not {domain}",
+                head.domains.join(", ")
+            );
+            domains.clone_from(&head.domains);
+        }
+        let admins = match (args.admin.as_deref(), backup) {
+            // The default name may belong to an ordinary user in the backup.
+            (None, Some(head)) => {
+                head.admins.iter().filter(|admin| account_address(admin, &domains).is_ok()).cloned().collect()
+            }
+            (name, _) => {
+                let name = name.unwrap_or("admin");
+                let admin = if name.contains('@') { name.to_owned() } else { format!("{name}@{domain}") };
+                vec![account_address(&admin, &domains).context("--admin cannot be used")?.to_string()]
+            }
         };
-        let admin =
-            account_address(&admin, std::slice::from_ref(&domain)).context("--admin cannot be used")?;
 
         let certificates = match args.certificate.as_deref().zip(args.key.as_deref()) {
             Some((certificate, key)) => format!(
@@ -66,20 +100,24 @@ impl Plan {
             Some(dir) => format!("[node]\ndata_dir = {}\n\n", quoted_path(dir)?),
             None => String::new(),
         };
-        Ok(Plan { domain, dns_name, admin: admin.to_string(), node, certificates })
+        // The service and the container can write only to the data directory.
+        let data_dir = args.data_dir.clone().unwrap_or_else(|| Config::default().node.data_dir);
+        let backups = quoted_path(&data_dir.join("backups"))?;
+        let archive = if backup.is_some() { KEEP_ARCHIVES } else { "" };
+        Ok(Plan { domains, dns_name, admins, backups, archive, node, certificates })
     }
 
     /// The text of the configuration file.
     pub(super) fn configuration(&self) -> String {
-        let Plan { node, certificates, .. } = self;
-        let (domain, admin) = (quoted(&self.domain), quoted(&self.admin));
+        let Plan { backups, archive, node, certificates, .. } = self;
+        let [domains, admins] = [&self.domains, &self.admins].map(|list| toml::Value::from(list.clone()));
         format!(
             r#"# The configuration of Althing. `althing reference single` prints all keys with their defaults.
 # After a change: `althing check-config`, then `althing reload`.
 
 {node}[xmpp]
-domains = [{domain}]
-admins = [{admin}]
+domains = {domains}
+admins = {admins}
 
 [listen]
 web_tls = ["[::]:443"]     # pictures and files, invitations, WebSocket
@@ -92,7 +130,12 @@ api = ["127.0.0.1:5285"]   # the web console and the HTTP API, for this machine 
 account_stanzas_per_second = 100
 account_bytes_per_second = 131072
 
-# Pictures and files.
+# A backup every day at 03:00 UTC. To survive the loss of this disk, use another one or "s3://BUCKET/PREFIX".
+[backup]
+destination = {backups}
+keep = 3
+
+{archive}# Pictures and files.
 [upload]
 enabled = true
 

@@ -29,6 +29,7 @@ use althing_proto::sasl::{Credentials, Mechanism};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
+use althing_services::backup::partial::PartialFile;
 use althing_storage::{
     AccountStatus, ArchiveQuery, GetAccountIds, GetAccountStatus, GetArchivePreferences, GetEntryLink,
     GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes,
@@ -39,7 +40,6 @@ use althing_storage::{
 use super::messages::{is_id_by, remove_children};
 use super::store::Store;
 use crate::cli::account_access::AccountOptions;
-use crate::cli::backup::target::PartialFile;
 use crate::cli::backup::{Progress, note};
 use personal::UploadedFile;
 

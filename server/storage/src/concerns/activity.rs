@@ -13,7 +13,7 @@ use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::{Holds, Keyspace};
 
 /// `)` user: the time of the last login.
-const LAST_LOGINS: Keyspace = Keyspace::of_users(b')', Holds::Data);
+pub(super) const LAST_LOGINS: Keyspace = Keyspace::of_users(b')', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LAST_LOGINS];
 
 /// Maximum number of users in one [`NoteLogins`] or [`SummarizeAccounts`].

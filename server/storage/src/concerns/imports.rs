@@ -47,7 +47,7 @@ pub use updates::{
 };
 
 /// `+` user: empty. The account takes imported data. `+` user hash: the [`ImportMark`] of the data with this hash.
-const MARKS: Keyspace = Keyspace::of_users(b'+', Holds::Data);
+pub(super) const MARKS: Keyspace = Keyspace::of_users(b'+', Holds::Data);
 /// `,` hash: an account or a room was imported. The row outlasts it, so it does not contain the address. See also `rooms.rs`.
 const OWNERS: Keyspace = Keyspace::of_ids(b',', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] =

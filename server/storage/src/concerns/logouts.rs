@@ -11,7 +11,7 @@ use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::{Holds, Keyspace};
 
 /// `l` user: the last [`Logout`].
-const LOGOUTS: Keyspace = Keyspace::of_users(b'l', Holds::Data);
+pub(super) const LOGOUTS: Keyspace = Keyspace::of_users(b'l', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[LOGOUTS];
 
 /// Maximum size of the logouts in one [`NoteLogouts`], in bytes.

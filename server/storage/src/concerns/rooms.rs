@@ -49,7 +49,7 @@ const OCCUPANTS: Keyspace = Keyspace::of_addresses(b'O', Holds::Data).restored(l
 /// `L` room number: the events of one commit.
 const EVENTS: Keyspace = Keyspace::of_addresses(b'L', Holds::Data).restored(left_out).with_sessions();
 /// `M` room number: a [`RoomMessage`].
-const MESSAGES: Keyspace = Keyspace::of_addresses(b'M', Holds::Data).cold();
+pub(super) const MESSAGES: Keyspace = Keyspace::of_addresses(b'M', Holds::Data).cold();
 /// `P` room: the name of a public room.
 const DIRECTORY: Keyspace = Keyspace::of_addresses(b'P', Holds::Data);
 /// `J` user room: a room in which the user has an affiliation that ends with the account.

@@ -169,6 +169,7 @@ pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
         "questions",
         "whoever makes a backup asks for one part after the other",
     ),
+    ("server/services/src/backup/schedule.rs", "calls", "the backup thread waits for each response"),
     ("server/node/src/probes.rs", "report_start", "the thread reports its start"),
     ("server/src/cli/dev/child.rs", "last_lines", "the last lines of the log of a child of `althing dev`"),
 ];

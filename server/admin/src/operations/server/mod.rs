@@ -5,6 +5,7 @@ mod bans;
 mod cluster;
 mod confirm_clock;
 mod drain;
+mod get_backups;
 mod get_cluster;
 mod get_health;
 mod list_bans;
@@ -12,6 +13,7 @@ mod list_servers;
 mod remove_ban;
 mod remove_node;
 mod set_replicas;
+mod start_backup;
 mod statistics;
 mod top_accounts;
 
@@ -25,6 +27,7 @@ pub use bans::ListedBan;
 pub use confirm_clock::{ConfirmClock, ConfirmedClock};
 pub use drain::drain_for;
 pub use drain::{DrainNode, drain_member};
+pub use get_backups::{BackupSchedule, BackupStatus, Backups, GetBackups, ListedBackup};
 pub use get_cluster::GetCluster;
 pub use get_health::GetHealth;
 pub use list_bans::ListBans;
@@ -33,6 +36,7 @@ pub use list_servers::{Link, LinkStream, ListServers, ServersReport};
 pub use remove_ban::{RemoveBan, RemovedBan};
 pub use remove_node::RemoveNode;
 pub use set_replicas::SetReplicas;
+pub use start_backup::{RequestedBackup, StartBackup};
 pub use statistics::{GetStatistics, NodeStatistics, StatisticsReport};
 pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
 
@@ -44,6 +48,8 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<AddBan>(),
     Entry::of::<ListBans>(),
     Entry::of::<RemoveBan>(),
+    Entry::of::<GetBackups>(),
+    Entry::of::<StartBackup>(),
     Entry::of::<GetCluster>(),
     Entry::of::<SetReplicas>(),
     Entry::of::<RemoveNode>(),

@@ -13,6 +13,7 @@ use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
+use althing_services::backup::partial::PartialFile;
 use althing_storage::{
     DiskFile, GetAccount, GetImportState, IN_BUCKET, ImportState, ListUploadsOf, Upload, UploadId,
 };
@@ -21,7 +22,6 @@ use super::super::store::Store;
 use super::{ARCHIVE, EXTENSION, Export, ExportArgs, write_all};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::account_access::AccountAccess;
-use crate::cli::backup::target::PartialFile;
 use crate::cli::backup::{Progress, note};
 
 /// The file with all but the uploaded files. It gets this name last.

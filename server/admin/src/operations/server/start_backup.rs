@@ -1,0 +1,43 @@
+//! Requests a backup to the configured destination.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_services::backup::last;
+use althing_storage::ChangeBackupHistory;
+
+use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+
+/// Make a backup now
+///
+/// The backup goes to `backup.destination` and counts towards `backup.keep`. It begins within seconds, or after the one that is in
+/// progress. In the history, its `request` is at least the number in the response.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartBackup {}
+
+/// A backup request.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+pub struct RequestedBackup {
+    /// Its number.
+    pub request: u32,
+}
+
+impl Operation for StartBackup {
+    type Output = RequestedBackup;
+
+    // Repeated calls rotate out all older backups, so no narrower scope allows them.
+    const SPEC: Spec = Spec::post("start_backup", "/v1/backups", Scope::All).errors(&[ErrorKind::Conflict]);
+
+    async fn run(self, call: &Call<'_>) -> Result<RequestedBackup, Error> {
+        if call.node.config().backup.destination.is_none() {
+            return Err(Error::conflict(
+                "backup.destination is not set: set it, or run `althing backup FILE`",
+            ));
+        }
+        if !last::has_history(call.node) {
+            return Err(Error::unavailable("scheduled backups begin once all nodes run this release"));
+        }
+        Ok(RequestedBackup { request: call.node.storage.run(ChangeBackupHistory::Request).await? })
+    }
+}

@@ -1,0 +1,99 @@
+//! Section `[backup]`: scheduled backups.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::section::section;
+use super::validate::{Finding, finding};
+
+section! {
+    /// Scheduled backups. In a cluster, any node may make them, so all nodes should use the same values.
+    Backup = "backup" {
+        /// Folder or `s3://BUCKET/PREFIX` for the backups. Without it, none are scheduled.
+        destination: Option<PathBuf> = None, like "\"s3://backups/chat\"";
+        /// Time of day in UTC, as HH:MM or HH:MM:SS. A missed backup is made when the server runs again.
+        time: String = "03:00".to_owned();
+        /// Hours between backups, counted from `time`. It must divide 24.
+        interval_hours: u32 = 24, in 1..=24;
+        /// Number of backups to keep.
+        keep: usize = 7, in 1..=10000;
+        /// Whether to include uploaded files.
+        files: bool = true;
+        /// Public keys from `age-keygen` to encrypt to. A restore needs the private key of one of them. Empty: no encryption.
+        recipients: Vec<String> = Vec::new();
+        /// File with the `AWS_*` variables for a bucket, one `NAME=value` per line. It is read for each backup. Defaults to the
+        /// environment of the server.
+        credentials_file: Option<PathBuf> = None, like "\"/etc/althing/backup.env\"";
+    }
+}
+
+impl Backup {
+    /// `time` as an offset from midnight. `None` if it is invalid.
+    #[must_use]
+    pub fn time_of_day(&self) -> Option<Duration> {
+        let parts: Vec<u64> = self.time.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let (hour, minute, second) = match parts[..] {
+            [hour, minute] => (hour, minute, 0),
+            [hour, minute, second] => (hour, minute, second),
+            _ => return None,
+        };
+        (hour < 24 && minute < 60 && second < 60)
+            .then(|| Duration::from_secs((hour * 60 + minute) * 60 + second))
+    }
+
+    pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let folder = self.destination.iter_mut().filter(|path| bucket_address(path).is_none());
+        folder.chain(&mut self.credentials_file)
+    }
+
+    pub(super) fn check(&self, found: &mut Vec<Finding>) {
+        let folder = self.destination.as_deref().filter(|path| bucket_address(path).is_none());
+        if folder.and_then(Path::to_str).is_some_and(|folder| folder.is_empty() || folder.contains("://")) {
+            found.push(finding("backup.destination", "cannot be used", "a folder, or s3://BUCKET/PREFIX"));
+        }
+        if self.time_of_day().is_none() {
+            found.push(finding("backup.time", "is not a time of day", "a time in UTC, such as \"03:00\""));
+        }
+        if (1..24).contains(&self.interval_hours) && !24_u32.is_multiple_of(self.interval_hours) {
+            found.push(finding("backup.interval_hours", "does not divide 24", "1, 2, 3, 4, 6, 8, 12 or 24"));
+        }
+        // The value is not quoted, because it may be the private key.
+        if self.recipients.iter().any(|recipient| age_recipient(recipient).is_none()) {
+            let allowed = "X25519 public keys from age-keygen, which begin with age1";
+            found.push(finding("backup.recipients", "contains an invalid key", allowed));
+        }
+    }
+}
+
+/// The text after `s3://`, if `path` names a location in a bucket.
+#[must_use]
+pub fn bucket_address(path: &Path) -> Option<&str> {
+    path.to_str()?.strip_prefix("s3://")
+}
+
+/// Decodes an X25519 public key in age's format, whose checksum detects typos.
+#[must_use]
+pub fn age_recipient(text: &str) -> Option<[u8; 32]> {
+    let (prefix, key) = bech32::decode(text).ok()?;
+    key.try_into().ok().filter(|_| prefix.as_str() == "age")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
+
+    #[test]
+    fn mistakes_are_found_before_the_first_backup() {
+        let count = |destination: &str, time: &str, interval_hours, key: &str| {
+            let (destination, time, recipients) = (Some(destination.into()), time.into(), vec![key.into()]);
+            let mut found = Vec::new();
+            Backup { destination, time, interval_hours, recipients, ..Backup::default() }.check(&mut found);
+            found.len()
+        };
+        assert_eq!(count("s3://b/c", "23:59:59", 6, KEY), 0);
+        assert_eq!(count("https://s3.example/b", "24:00", 5, &KEY.replace("t7", "7t")), 4);
+        assert_eq!(count("", "0 3 * * *", 7, "ssh-ed25519 AAAA"), 4);
+    }
+}

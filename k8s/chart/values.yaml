@@ -185,6 +185,8 @@ backup:
   # In UTC.
   schedule: "0 3 * * *"
   keep: 7
+  # Public keys from age-keygen to encrypt to.
+  recipients: []
   volume:
     size: 50Gi
     storageClass: ""
@@ -205,6 +207,8 @@ backup:
 restore:
   # The name of a backup in the volume or bucket of `backup`. `helm install` restores it; `helm upgrade` never does.
   from: ""
+  # For an encrypted backup: a Secret with the private key as backup.key.
+  identitySecret: ""
 
 networkPolicy:
   enabled: true

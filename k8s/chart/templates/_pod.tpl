@@ -124,6 +124,7 @@ securityContext:
 {{/*
 The pod of a job that runs one command against the servers.
 Takes `root`, `component`, `args`, and `backups` if the command needs the volume or bucket with the backups.
+`identity` names a Secret with the key for an encrypted backup.
 */}}
 {{- define "althing.jobPod" -}}
 {{- $root := .root -}}
@@ -160,8 +161,16 @@ containers:
       {{- if $hasVolume }}
       - { name: backups, mountPath: /backups }
       {{- end }}
+      {{- if .identity }}
+      - { name: identity, mountPath: /identity, readOnly: true }
+      {{- end }}
 volumes:
   {{- include "althing.volumes" $root | nindent 2 }}
+  {{- with .identity }}
+  - name: identity
+    secret:
+      secretName: {{ quote . }}
+  {{- end }}
   {{- if $hasVolume }}
   - name: backups
     persistentVolumeClaim:

@@ -1,6 +1,9 @@
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
 {{- $args := list "backup" "--keep" (int $backup.keep | toString) (include "althing.backupLocation" .) }}
+{{- range $backup.recipients }}
+{{- $args = concat $args (list "--recipient" .) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -1,5 +1,8 @@
 {{- if .Values.restore.from }}
 {{- $args := list "restore" (printf "%s/%s" (include "althing.backupLocation" .) .Values.restore.from) }}
+{{- if .Values.restore.identitySecret }}
+{{- $args = concat $args (list "--identity" "/identity/backup.key") }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -14,5 +17,5 @@ spec:
   # The first attempts can come before the nodes have formed their cluster.
   backoffLimit: 5
   template:
-    {{- include "althing.jobTemplate" (dict "root" . "component" "restore" "args" $args "backups" true) | nindent 4 }}
+    {{- include "althing.jobTemplate" (dict "root" . "component" "restore" "args" $args "backups" true "identity" .Values.restore.identitySecret) | nindent 4 }}
 {{- end }}

@@ -367,6 +367,15 @@ def test_numbers_stay_texts_and_the_platform_can_choose_the_user():
     assert configuration(objects)["cluster"]["listen"] == "[::]:5275"
 
 
+def test_only_the_restore_job_gets_the_private_key():
+    recipient, restore = "age1" + "q" * 58, {"from": "old.backup.age", "identitySecret": "private-age-key"}
+    objects = render({"backup": {"enabled": True, "recipients": [recipient]}, "restore": restore})
+    commands = {name: pod["spec"]["containers"][0]["args"] for name, pod in job_pods(objects).items()}
+    assert commands[f"{NAME}-backup"][-2:] == ["--recipient", recipient]
+    assert commands[f"{NAME}-restore"][-2:] == ["--identity", "/identity/backup.key"]
+    assert [key for key, item in objects.items() if "private-age-key" in str(item)] == [("Job", f"{NAME}-restore")]
+
+
 def test_backups_with_a_role_need_no_secret():
     objects = render({"backup": {"enabled": True, "bucket": {"url": "s3://backups/chat"}}})
     job = json.dumps(objects["CronJob", f"{NAME}-backup"])

@@ -76,6 +76,12 @@ test-life-cycle: $(ALTHING) $(VENV)/.installed ## check all rows of the tables i
 test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health notifications with their real delays (root; several minutes)
 	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
 
+.PHONY: test-backup
+test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow the disaster recovery guide (needs weed and age, or micromamba)
+	export PATH="$(CURDIR)/target/backup-tools/bin:$$PATH"; \
+	{ command -v weed && command -v age; } >/dev/null || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 age=1.3 && \
+	$(VENV)/bin/python -m pytest -q tests/interop/backup
+
 .PHONY: test-clocks
 test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
 	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks

@@ -10,6 +10,7 @@ import pytest
 
 from harness import postgres
 from harness.api import API, Api, create_key
+from harness.backups import UPLOADS, upload
 from harness.certificates import Authority
 from harness.endpoint import DOMAIN, Account
 from harness.health import report, until_condition, until_level
@@ -183,3 +184,23 @@ def test_an_expiring_cluster_certificate(tmp_path):
         assert until_condition(cluster.nodes[0], "node_certificate", "warning")["node"] == "node-2"
         authority.issue(["node-2"], "node-2", client_auth=True)
         until_condition(cluster.nodes[0], "node_certificate", None)
+
+
+def test_a_backup_that_does_not_fit_leaves_the_server_its_space(tmp_path, disk):
+    config = f"storage.reserve_mib = 16\nnode.data_dir = '{disk}/data'\nbackup.destination = '{disk}/backups'\n"
+    with Node(tmp_path, config + UPLOADS) as node:
+        # The whole disk is smaller than the default reserve.
+        empty = subprocess.check_output(node.command("backup", "-"), timeout=TIMEOUT_S)
+        subprocess.run(node.command("restore", "-"), input=empty, check=True, timeout=TIMEOUT_S)
+        node.until_ready()
+        admin = available(node, *node.add_user(ADMIN))
+        upload(admin, bytes(40 << 20))
+        leave_free(disk, 48)
+        for file in ([], [disk / "backups/manual"]):
+            assert "does not fit on the data disk" in node.run("backup", *file, fails=True)
+        until_condition(node, "backup", "warning")
+        admin.chat(ADMIN.jid, "still served")
+        assert admin.message().get("type") == "chat" and not os.listdir(disk / "backups")
+        (disk / "filler").unlink()
+        node.run("backup")
+        until_condition(node, "backup", "notice")

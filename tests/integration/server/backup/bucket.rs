@@ -22,6 +22,8 @@ struct Content {
     parts: Option<Vec<Vec<u8>>>,
     /// The next request whose first line contains the text gets the status and the error code.
     fault: Option<(&'static str, u16, &'static str)>,
+    /// Whether new objects are stored with a flipped bit.
+    is_corrupting: bool,
 }
 
 impl Content {
@@ -60,7 +62,9 @@ impl Content {
             "POST" => {
                 let parts = self.parts.take().unwrap();
                 assert_eq!(String::from_utf8(body).unwrap().matches("<ETag>").count(), parts.len());
-                self.objects.insert(key.to_owned(), parts.concat());
+                let mut object = parts.concat();
+                *object.last_mut().unwrap() ^= u8::from(self.is_corrupting);
+                self.objects.insert(key.to_owned(), object);
                 "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n  <CompleteMultipartUploadResult/>".to_owned()
             }
             _ if parameter("uploadId=").is_some() => self.parts.take().map(|_| String::new()).unwrap(),
@@ -188,4 +192,8 @@ async fn a_bucket_keeps_the_last_backups_and_everything_else() {
     let after = bucket.keys();
     assert_eq!(Vec::from_iter(before.into_iter().filter(|key| !after.contains(key))), [day(3), day(4)]);
     assert_eq!(after.len(), 6);
+
+    bucket.content().is_corrupting = true;
+    assert!(bucket.run(&node, &["backup", "--keep", "1", PREFIX], 1).await.contains("failed verification"));
+    assert_eq!(bucket.keys(), after);
 }

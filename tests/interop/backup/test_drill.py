@@ -1,0 +1,125 @@
+"""Follows docs/operators/recovery.md with a real S3 server (SeaweedFS) and the real age: `make test-backup`.
+
+The test runs the page's code blocks. It replaces only paths, ports, keys, the certificate and systemd.
+"""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import tomllib
+
+import pytest
+
+from harness.api import Api
+from harness.backups import fetch, runs, soon, until_backed_up, upload
+from harness.endpoint import DOMAIN, Account
+from harness.health import until_condition
+from harness.node import ROOT, Node, binary, free_address, to_toml
+from harness.sources import available
+from harness.wait import TIMEOUT_S, until
+
+BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (ROOT / "docs/operators/recovery.md").read_text(), re.DOTALL | re.MULTILINE)
+ADMIN, ROOM = Account(f"admin@{DOMAIN}", "a long password"), f"team@conference.{DOMAIN}"
+PORTS = {
+    "LISTEN__C2S": 5222,
+    "LISTEN__C2S_TLS": 5223,
+    "LISTEN__HTTP": 5280,
+    "LISTEN__WEB_TLS": 5281,
+    "LISTEN__API": 5285,
+    "FEDERATION__LISTEN": 5269,
+    "FEDERATION__LISTEN_TLS": 5270,
+}
+
+
+@pytest.fixture
+def s3_url(tmp_path_factory):
+    folder, address = tmp_path_factory.mktemp("s3"), free_address()
+    credentials = [{"accessKey": "YOUR_KEY_ID", "secretKey": "YOUR_SECRET"}]
+    identity = {"name": "althing", "credentials": credentials, "actions": ["Read", "Write", "List"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    options = [f"-ip={address}", f"-dir={folder}", f"-s3.config={folder}/s3.json", "-master.telemetry=false"]
+    options += ["-master.volumeSizeLimitMB=64", "-volume.max=32"]
+
+    def is_listening():
+        with socket.socket() as probe:
+            return probe.connect_ex((address, 8333)) == 0
+
+    with subprocess.Popen(["weed", "server", "-s3", *options], cwd=folder) as server:
+        try:
+            until(is_listening, "the S3 server starts")
+            command = ["weed", "shell", f"-master={address}:9333", f"-filer={address}:8888"]
+            subprocess.run(command, input=b"s3.bucket.create -name backups\n", check=True, timeout=TIMEOUT_S)
+            yield f"http://{address}:8333"
+        finally:
+            server.kill()
+
+
+def empty_machine(directory, address):
+    node = Node(directory, address=address)
+    node.config_file.unlink()
+    return node
+
+
+def shell(node, folder, commands):
+    prelude = f"""
+        export ALTHING_CONFIG={node.config_file}
+        althing() {{
+            if [[ $1 == init ]]; then
+                set -- "$@" --data-dir {node.directory}/data --certificate {node.certificate} --key {node.key}
+            fi
+            {os.path.abspath(binary())} "$@"
+        }}
+        systemctl() {{ :; }}
+        """
+    command = ["bash", "-euo", "pipefail", "-c", prelude + commands.replace("/etc/althing", str(node.directory))]
+    return subprocess.check_output(command, cwd=folder, text=True, timeout=3 * TIMEOUT_S)
+
+
+def test_an_empty_machine_serves_the_data_of_a_lost_one(tmp_path, s3_url, monkeypatch):
+    create_key, credentials, install, section, first_backup, recover = BLOCKS
+    address, film = free_address(), os.urandom(9 << 20)
+    for key, port in PORTS.items():
+        monkeypatch.setenv(f"ALTHING__{key}", f"{address}:{port}")
+    monkeypatch.setenv("ALTHING__UPLOAD__URL", f"https://{address}:5281")
+    old = empty_machine(tmp_path / "old", address)
+    shell(old, tmp_path, f"echo '{ADMIN.password}' | althing init {DOMAIN} --password-stdin")
+
+    with old:
+        until_condition(old, "backup", "notice")
+        shell(old, tmp_path, create_key)
+        recipient = shell(old, tmp_path, "age-keygen -y backup.key").strip()
+        assert "AWS_ENDPOINT_URL=https://s3.example.org\n" in credentials
+        (tmp_path / "backup.env").write_text(credentials.replace("https://s3.example.org", s3_url))
+        shell(old, tmp_path, install)
+        section = section.replace("age1...", recipient).replace("/etc/althing", str(old.directory))
+        config = tomllib.loads(old.config_file.read_text()) | tomllib.loads(section)
+        old.config_file.write_text(to_toml(config))
+        shell(old, tmp_path, first_backup)
+        until_condition(old, "backup", None)
+
+        api, ann = Api(old), old.add_user("ann")
+        old.run("room", "create", ROOM, "--owner", ann.jid)
+        for to in (ADMIN.jid, ROOM):
+            api.post("/v1/messages", {"from": ann.jid, "to": to, "body": "kept"})
+        url, earlier = upload(available(old, *ann), film), runs(old)
+        config["backup"] |= {"time": soon(), "keep": 1}
+        old.config_file.write_text(to_toml(config))
+        old.run("reload")
+        until_backed_up(old, earlier)
+        old.until_logged("deleted " + earlier[0]["location"])
+
+        # Each implementation decrypts the other's files.
+        shell(old, tmp_path, f"althing backup - --recipient {recipient} | age -d -i backup.key > plain")
+        shell(old, tmp_path, f"age -r {recipient} plain | althing restore --check --identity backup.key -")
+    shutil.rmtree(old.directory)
+
+    new = empty_machine(tmp_path / "new", address)
+    shell(new, tmp_path, recover)
+    with new:
+        assert available(new, *ADMIN).body() == "kept"
+        available(new, *ann)
+        assert "kept" in [message.get("body") for message in Api(new, api.key).items(f"/v1/rooms/{ROOM}/messages")]
+        assert fetch(url) == film

@@ -640,6 +640,9 @@ cluster_tasks! {
     /// Requests the node's recent samples for the charts of the console. The reply is in the server's own encoding.
     180 ReadHistory {} -> Bytes, since 5, Aside;
 
+    /// Requests the node's disk use and a day of history for the console. The reply is in the server's own encoding.
+    182 ReadUsage {} -> Bytes, since 6, Aside;
+
     /// Requests the node's health conditions, in the server's own encoding. Neither node needs a lease.
     250 ExchangeHealth {
         /// The sender's claim to send the notifications, and its record of them. `None` if it only reads.

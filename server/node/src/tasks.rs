@@ -267,6 +267,10 @@ impl NodeExecutor {
                     samples.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )
             }
+            ClusterTask::ReadUsage(_) => {
+                let usage = wire::encode(&althing_services::history::usage(node));
+                TaskReply::ReadUsage(usage.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into())
+            }
             ClusterTask::ExchangeHealth(task) => {
                 let reply = althing_admin::health::respond(node, &task);
                 TaskReply::ExchangeHealth(reply.map_err(|error| TaskRefusal::Failed(error.to_string()))?)

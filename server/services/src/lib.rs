@@ -16,6 +16,7 @@ pub mod identity;
 pub mod isolation;
 pub mod missing_keys;
 pub mod retention;
+pub mod state_file;
 pub mod values;
 pub mod vcard_fields;
 pub mod webhooks;

@@ -1,17 +1,14 @@
 //! The background task that watches the conditions and records their changes.
 
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use althing_base::config::Backend;
 use althing_engine::core::context::NodeContext;
+use althing_services::state_file;
 
 use super::debounce::{Debounce, POLL_INTERVAL};
 use super::exchange::{self, state};
@@ -84,8 +81,7 @@ async fn persist(node: &NodeContext) {
         return;
     }
     let file = node.config().node.data_dir.join(LEDGER_FILE);
-    let path = file.clone();
-    let loaded = spawn_blocking(move || load(&path)).await.unwrap_or_else(|error| Err(error.into()));
+    let loaded = state_file::load::<Ledger>(&file).await;
     let mut saved = loaded.unwrap_or_else(|error| {
         warn!(path = %file.display(), %error, "sent notifications cannot be read, and may be repeated");
         Ledger::default()
@@ -98,8 +94,8 @@ async fn persist(node: &NodeContext) {
         if ledger == saved {
             continue;
         }
-        let (path, copy) = (file.clone(), ledger.clone());
-        match spawn_blocking(move || save(&path, &copy)).await.unwrap_or_else(|error| Err(error.into())) {
+        let result = state_file::save(&file, &ledger).await;
+        match result {
             Ok(()) => (saved, has_warned) = (ledger, false),
             Err(_) if has_warned => {}
             Err(error) => {
@@ -108,17 +104,4 @@ async fn persist(node: &NodeContext) {
             }
         }
     }
-}
-
-fn load(path: &Path) -> io::Result<Ledger> {
-    match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Ledger::default()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
-}
-
-fn save(path: &Path, ledger: &Ledger) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, serde_json::to_vec(ledger)?)?;
-    fs::rename(temporary, path)
 }

@@ -15,6 +15,12 @@ impl NodeMetrics {
         self.storage_size.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
+    /// The size of the store in bytes, as last measured.
+    #[must_use]
+    pub fn storage_size_bytes(&self) -> u64 {
+        self.storage_size.get().unsigned_abs()
+    }
+
     /// Sets the free space on the store's disk in bytes, and whether it is too low.
     pub fn storage_free_space(&self, free: u64, is_low: bool) {
         self.storage_free.set(i64::try_from(free).unwrap_or(i64::MAX));

@@ -23,33 +23,52 @@
     }
   }
 
+  // A value between two gaps has no line, so it gets a point.
+  function isolatedPoints({ data: [, values] }) {
+    const has = (index) => typeof values[index] === "number";
+    return [...values.keys()].filter((index) => has(index) && !has(index - 1) && !has(index + 1));
+  }
+
   function drawChart(place) {
     const data = JSON.parse(document.getElementById(place.dataset.chart).dataset.series);
     if (charts.has(place)) return charts.get(place).setData(data);
     const axis = { stroke: () => getComputedStyle(place).color, grid: { stroke: "#8882", width: 1 }, ticks: { show: false } };
     const size = () => ({ width: place.clientWidth, height: CHART_HEIGHT });
+    const points = { show: false, size: 5, fill: "#4a7df0", filter: isolatedPoints };
     const options = {
       ...size(),
       axes: [{ ...axis, space: 80 }, axis],
-      scales: { y: { range: (_chart, _min, max) => [0, Math.max(1, (max ?? 0) * 1.1)] } },
-      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2, spanGaps: true }],
+      scales: { y: { range: (_chart, _min, max) => [0, max > 0 ? max * 1.1 : 1] } },
+      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2, points }],
     };
     const chart = new uPlot(options, data, place);
     new ResizeObserver(() => chart.setSize(size())).observe(place);
     charts.set(place, chart);
   }
 
-  function prepare() {
-    for (const time of all("time[datetime]")) {
+  function format(page) {
+    for (const time of all("time[datetime]", page)) {
       time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
     }
     // On a phone, each cell stands beside the name of its column.
-    for (const cell of all(".table td")) {
+    for (const cell of all(".table td", page)) {
       const head = cell.closest("table").tHead.rows[0].cells[cell.cellIndex];
       if (!head.firstElementChild) cell.dataset.column = head.textContent;
     }
+  }
+
+  function prepare() {
+    format(document);
     all("form").forEach(showCommand);
     all("[data-chart]").forEach(drawChart);
+  }
+
+  function update(part, fresh) {
+    // Leaving an unchanged part alone keeps the selection of a command that is being copied.
+    if (!fresh || part.isEqualNode(fresh) || part.querySelector("dialog[open], button:focus-visible")) return;
+    const focused = all("a, .table", part).indexOf(document.activeElement);
+    part.replaceWith(fresh);
+    all("a, .table", fresh)[focused]?.focus({ preventScroll: true });
   }
 
   async function refresh() {
@@ -59,11 +78,8 @@
       const text = response?.ok ? await response.text().catch(() => null) : null;
       document.getElementById("stale").hidden = text !== null;
       const page = parse(text ?? "");
-      for (const part of all("[data-live]")) {
-        const fresh = page.getElementById(part.id);
-        // A part that is in use keeps its dialog and the focus of the keyboard.
-        if (fresh && !part.querySelector("dialog[open], :focus-visible")) part.replaceWith(fresh);
-      }
+      format(page);
+      for (const part of all("[data-live]")) update(part, page.getElementById(part.id));
       prepare();
     }
     setTimeout(refresh, REFRESH_MS);

@@ -9,7 +9,7 @@ use crate::visit::Visit;
 pub(crate) struct Form {
     action: &'static str,
     label: String,
-    hidden: Vec<(&'static str, String)>,
+    hidden: Vec<(String, String)>,
     fields: Markup,
     command: String,
     options: Vec<&'static str>,
@@ -22,8 +22,8 @@ impl Form {
         Form { action, label: label.as_ref().to_owned(), ..Form::default() }
     }
 
-    pub(crate) fn hidden(mut self, name: &'static str, value: impl AsRef<str>) -> Self {
-        self.hidden.push((name, value.as_ref().to_owned()));
+    pub(crate) fn hidden(mut self, name: &str, value: impl AsRef<str>) -> Self {
+        self.hidden.push((name.to_owned(), value.as_ref().to_owned()));
         self
     }
 
@@ -85,8 +85,9 @@ impl Form {
     }
 
     fn render(&self, visit: &Visit, is_dialog: bool) -> Markup {
+        // A browser that restored earlier input into a reloaded form would make it look like an edit.
         html! {
-            form method="post" action=(self.action) {
+            form method="post" action=(self.action) autocomplete="off" {
                 @if let Some(question) = &self.question { p { (question) } }
                 (self.hidden_fields(visit))
                 (self.fields)
@@ -113,7 +114,7 @@ impl Form {
             (first)
             @for part in parts {
                 @if let Some((name, rest)) = part.split_once('}').filter(|(name, _)| is_name(name)) {
-                    @if let Some((_, value)) = self.hidden.iter().find(|(own, _)| *own == name) {
+                    @if let Some((_, value)) = self.hidden.iter().find(|(own, _)| own == name) {
                         (quote(value))
                     } @else {
                         var data-field=(name) { (name.to_uppercase()) }

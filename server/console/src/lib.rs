@@ -4,6 +4,7 @@
 //! navigation with its routes.
 
 mod assets;
+mod confirmation;
 mod form;
 mod layout;
 mod login;

@@ -9,7 +9,7 @@ pub(crate) const SECURE_COOKIE_NAME: &str = "__Secure-althing-console";
 
 /// The fields of a query or a form.
 #[derive(Clone)]
-pub(crate) struct Fields(Vec<(String, String)>);
+pub(crate) struct Fields(pub(crate) Vec<(String, String)>);
 
 impl Fields {
     pub(crate) fn parse(text: &[u8]) -> Self {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use althing_admin::operations::Error;
 use althing_proto::time::Timestamp;
 
-use crate::visit::Visit;
+use crate::visit::{ORIGINAL_PREFIX, Visit};
 
 /// The meaning of a colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +99,11 @@ pub(crate) fn secret(text: impl AsRef<str>) -> Markup {
 /// A field that may stay empty.
 pub(crate) fn input(label: &str, name: &str, kind: &str, value: impl AsRef<str>) -> Markup {
     html! { label { (label) input name=(name) type=(kind) value=(value.as_ref()) autocomplete=(completion(kind)); } }
+}
+
+/// Records the initial value of the field `name`, for [`Visit::edited`].
+pub(crate) fn original(name: &str, value: &str) -> Markup {
+    html! { input type="hidden" name={ (ORIGINAL_PREFIX) (name) } value=(value); }
 }
 
 pub(crate) fn required(label: &str, name: &str, kind: &str) -> Markup {

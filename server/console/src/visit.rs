@@ -19,6 +19,9 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a form waits for its change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The prefix of the hidden field that holds another field's value from when the page was loaded.
+pub(crate) const ORIGINAL_PREFIX: &str = "original_";
+
 /// A request of someone who is logged in.
 #[derive(Clone)]
 pub(crate) struct Visit {
@@ -48,6 +51,14 @@ impl Visit {
 
     pub(crate) fn optional(&self, name: &str) -> Option<String> {
         Some(self.field(name)).filter(|value| !value.is_empty())
+    }
+
+    /// The value of a field if the operator has edited it. The form must include its `ui::original`.
+    pub(crate) fn edited(&self, name: &str) -> Result<Option<String>, Error> {
+        let original = self.all(&format!("{ORIGINAL_PREFIX}{name}")).pop();
+        let original =
+            original.ok_or_else(|| Error::conflict("this form is out of date: reload the page"))?;
+        Ok((original != self.fields.get(name)).then(|| self.field(name)))
     }
 
     /// Whether a checkbox is checked.

@@ -1,10 +1,11 @@
-"""The web console at the level of HTTP, on three nodes: logins, what each route refuses, and a frozen node."""
+"""The web console at the level of HTTP, on three nodes: logins, access checks, forms, health and history."""
 
 import html
 import json
 import re
 import signal
 import time
+import uuid
 
 import pytest
 
@@ -12,9 +13,10 @@ from harness.api import API, Api, create_key
 from harness.client import session
 from harness.console import Console, Visitor, create_link
 from harness.endpoint import Account
+from harness.health import until_condition
 from harness.node import ROOT, SECRET, Cluster, Node
 from harness.postgres import store_config
-from harness.wait import until
+from harness.wait import eventually, until
 from harness.xmpp import bind2
 
 ADMIN = Account.unique("admin")
@@ -182,10 +184,125 @@ def test_the_check_logs_in(node):
     assert "<td>login</td>" in Console(node).post("/console/check", part="login").text
 
 
-def test_the_charts_get_samples(node):
-    console = Console(node)
-    series = lambda: re.search(r'data-series="([^"]+)"', console.get("/console").text)[1]  # noqa: E731
-    until(lambda: json.loads(html.unescape(series()))[0], "there is a sample")
+@pytest.fixture(scope="module")
+def api(cluster):
+    return Api(cluster.nodes[0])
+
+
+class Room:
+    """A new room, as the API and the console show it."""
+
+    def __init__(self, node, api):
+        self.api, self.console, self.jid = api, Console(node), f"{uuid.uuid4().hex}@conference.localhost"
+        self.path = f"/v1/rooms/{self.jid}"
+        self.configure(max_history=1)
+
+    def configure(self, **options):
+        self.api.put(self.path, {"options": options})
+
+    def options(self):
+        return self.api.get(self.path)["options"]
+
+    def affiliations(self):
+        return [member["affiliation"] for member in self.api.items(f"{self.path}/members")]
+
+    def form(self, task):
+        return self.console.get("/console/room", room=self.jid).form(task=task)
+
+
+@pytest.fixture
+def room(node, api):
+    return Room(node, api)
+
+
+def test_an_outdated_form_changes_only_the_edited_options(room):
+    room.configure(members_only=False, public=True, members_can_invite=True, description=f" Two\nlines {MARKUP} ")
+    form = room.form("options")
+    room.configure(members_only=True, public=False, private_messages="nobody", password="secret")
+    before = room.options()
+    assert room.console.submit(form).status == 303 and room.options() == before
+    assert room.console.submit(form, name="Team", moderated="on", members_can_invite=None).status == 303
+    assert room.options() == before | {"name": "Team", "moderated": True, "members_can_invite": False}
+    # A page from 0.4.0 does not say which fields were edited.
+    assert room.console.post("/console/room", task="options", room=room.jid, private_messages="anyone").status == 409
+
+
+def test_an_archive_is_deleted_only_after_a_confirmation(room, api):
+    for body in "abc":
+        api.post("/v1/messages", {"from": room.jid, "to": room.jid, "body": body})
+    question = room.console.submit(room.form("options"), archived=None, name=MARKUP)
+    assert "permanently deleted. Stored messages: 3." in question.text and "<script>" not in question.text
+    assert (api.get(room.path)["messages"], room.options()["name"]) == (3, "")
+    room.configure(moderated=True)
+    assert room.console.submit(question.form(task="options")).status == 303
+    until(lambda: api.get(room.path)["messages"] == 1, "only the history is left")
+    assert room.options().items() >= {"archived": False, "name": MARKUP, "moderated": True}.items()
+
+
+def test_each_loss_or_disclosure_needs_its_own_confirmation(room):
+    for option, was_on, warning in [
+        ("persistent", True, "when the last occupant leaves"),
+        ("members_only", True, "read the earlier messages"),
+        ("members_only", False, "If no member is left"),
+        ("shows_addresses", False, "real addresses"),
+    ]:
+        room.configure(**{option: was_on})
+        question = room.console.submit(room.form("options"), confirmed="archive", **{option: None if was_on else "on"})
+        assert warning in question.text and room.options()[option] == was_on, option
+
+
+def test_a_ban_is_neither_imposed_nor_lifted_by_accident(room, api):
+    api.put(f"{room.path}/members/{ADMIN.jid}", {})
+    console, remove, affiliate = room.console, room.form("remove"), room.form("affiliate")
+    question = console.submit(affiliate, user=ADMIN.jid.upper(), affiliation="outcast")
+    assert "If no member is left" in question.text and room.affiliations() == ["member"]
+    assert console.submit(question.form(task="affiliate")).status == 303
+    assert console.submit(remove).status == 409
+    assert "will be lifted" in console.submit(affiliate, user=ADMIN.jid, affiliation="member").text
+    assert room.affiliations() == ["outcast"]
+    assert console.submit(room.form("remove")).status == 303 and room.affiliations() == []
+
+
+def test_the_overview_leads_with_another_nodes_problem_and_its_fix(cluster, node):
+    reader, other = Console(node, read_only=True), cluster.nodes[2]
+    top = lambda: html.unescape(re.sub("</?code>", "`", reader.get("/console").text.partition('id="health"')[0]))
+    other.configure("limits.no_such_key = 1")
+    other.run("reload", fails=True)
+    other.configure()
+    found = until_condition(node, "reload", "warning")
+    shown = eventually(top, lambda text: found["summary"] in text, "the problem is shown")
+    assert found["fix"] in shown and "Nothing needs attention" not in shown
+    other.run("reload")
+    until(lambda: found["summary"] not in top(), "the problem has cleared")
+
+
+def test_the_overview_has_the_sessions_and_disks_of_all_nodes(cluster, node):
+    console, user = Console(node), node.add_user()
+    clients = [session(member, user, bind2()) for member in cluster.nodes]
+    until(lambda: 3 in console.get("/console").chart("sessions").values(), "all sessions are counted")
+    until(lambda: console.get("/console").text.count("Disk use of node-") == 3, "all disks are listed")
+    until(lambda: console.get("/console", range="24h").chart("free"), "the free space is recorded")
+    for client in clients:
+        client.drop()
+
+
+def test_a_day_of_history_survives_a_crash_and_a_damaged_file_is_replaced(tmp_path):
+    file = tmp_path / "data/history.json"
+    with Node(tmp_path, API) as own:
+        console = Console(own)
+        until(file.exists, "the history is saved")
+        own.end()
+        saved = json.loads(file.read_text())[0]
+        aged = lambda hours: saved | {"start_s": saved["start_s"] - hours * 3600, "samples": 60, "sessions": 60 * hours}
+        file.write_text(json.dumps([aged(25), aged(23), saved]))
+        own.start()
+        shown = until(lambda: console.get("/console").chart("sessions"), "the history is loaded")
+        assert set(shown.values()) == {23, 0} and saved["start_s"] in shown
+        assert 23 not in console.get("/console", range="30m").chart("sessions").values()
+        own.end()
+        file.write_text("[{")
+        own.start()
+        until(lambda: "start_s" in file.read_text(), "the history starts again")
 
 
 def test_no_page_waits_for_a_frozen_node_and_another_node_can_be_drained(tmp_path):

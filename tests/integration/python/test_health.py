@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from harness.api import API, Api
+from harness.console import Console
 from harness.directory_story import configuration, populate, sync
 from harness.endpoint import DOMAIN, Account
 from harness.health import report, until_condition, until_level
@@ -123,7 +124,7 @@ def test_lost_replicas_and_another_nodes_problem(cluster):
 def test_an_administrator_is_notified_while_the_store_rejects_writes(tmp_path):
     if shutil.disk_usage(tmp_path).free >> 20 >= MAX_RESERVE_MIB:
         pytest.skip("the disk has more free space than the largest reserve")
-    with Node(tmp_path, f"xmpp.admins = ['{ADMIN.jid}']") as node:
+    with Node(tmp_path, API + f"xmpp.admins = ['{ADMIN.jid}']") as node:
         node.add_user(ADMIN)
         node.end()
         # The store stays above the eighth of the reserve at which it rejects all writes.
@@ -132,4 +133,7 @@ def test_an_administrator_is_notified_while_the_store_rejects_writes(tmp_path):
         node.start()
         assert "new messages are being rejected" in available(node, *ADMIN).body()
         assert report(node)["status"] == "critical" and node.is_ready()
+        overview = Console(node).get("/console").text
+        assert "new messages are being rejected" in overview and "Enlarge the disk" in overview
+        assert "Users are affected" in overview and "Serving users" not in overview
         assert "FAILED   condition   The disk of node-0" in node.execute("check", code=1).stdout

@@ -4,9 +4,9 @@
 // SCREENSHOTS names a folder that keeps the pictures.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -103,7 +103,7 @@ async function submit(button, fields = {}, scope = main) {
   const form = hasDialog ? page.locator("dialog[open] form") : first.locator("xpath=ancestor::form");
   for (const [field, value] of Object.entries(fields)) {
     const input = form.locator(`[name="${field}"], [type=checkbox][value="${field}"]`);
-    await (value === true ? input.check() : value.index ? input.selectOption(value) : input.fill(value));
+    await (typeof value === "boolean" ? input.setChecked(value) : value.index ? input.selectOption(value) : input.fill(value));
   }
   await form.getByRole("button", name).click();
 }
@@ -203,6 +203,12 @@ async function rooms(ann, friend) {
   await see("Options saved.");
   assert.equal(await main.locator("[name=description]").inputValue(), MARKUP);
   assert.ok(await main.locator("[name=moderated]").isChecked());
+  await submit("Save options", { archived: false });
+  await see("The archive will be permanently deleted.");
+  await inspect("confirmation");
+  await submit("Apply the change");
+  await see("Options saved.");
+  assert.ok(!(await main.locator("[name=archived]").isChecked()));
   await go("Rooms");
   await see(MARKUP);
   await inspect("rooms");
@@ -241,6 +247,23 @@ async function moderation(friend) {
   await see("No networks are banned.");
 }
 
+/** A problem appears and clears without a reload of the page. */
+async function overview() {
+  await go("Overview");
+  await main.getByRole("link", { name: "24 hours" }).click();
+  await page.waitForURL(/range=24h/);
+  const { config } = nodes[2];
+  const [valid, reload] = [readFileSync(config, "utf8"), () => spawnSync(althing, ["reload", "--config", config])];
+  writeFileSync(config, `${valid}[no_such_section]\n`);
+  reload();
+  writeFileSync(config, valid);
+  const problem = main.locator(".condition.warning").filter({ hasText: "reload" });
+  await problem.waitFor();
+  await inspect("overview-problem");
+  reload();
+  await problem.waitFor({ state: "detached" });
+}
+
 async function farewell(ann) {
   await open(`/user?user=${ANN}`);
   const ended = [];
@@ -271,10 +294,11 @@ try {
   await rooms(ann, friend);
   await invitations();
   await moderation(friend);
-  for (const name of ["Overview", "Cluster", "Federation", "Check", "Configuration", "API reference"]) {
+  for (const name of ["Overview", "Domains", "Cluster", "Federation", "Check", "Configuration", "API reference"]) {
     await go(name);
     await inspect(name.toLowerCase().replace(" ", "-"));
   }
+  await overview();
   await farewell(ann);
   await friend.leave();
 } catch (error) {

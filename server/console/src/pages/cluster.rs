@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use althing_admin::control::status::{ClusterStatus, MemberState, MemberStatus, Role};
-use althing_admin::operations::server::{GetCluster, RemoveNode, SetReplicas, drain_member};
+use althing_admin::operations::server::{GetCluster, GetHealth, RemoveNode, SetReplicas, drain_member};
 use althing_admin::operations::values::Progress;
 
+use crate::confirmation::{self, Consequence};
 use crate::prelude::*;
 
 pub(super) const SECTION: Section = Section {
@@ -28,6 +29,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn show(visit: Visit) -> Answer {
     let status = visit.read(GetCluster {}).await?;
+    let report = visit.read(GetHealth {}).await?;
     let groups = status.groups.iter().map(|group| {
         html! { td { (group.name) } td { (group.leader.as_deref().unwrap_or("none")) } td { (group.voters.join(", ")) } td { (group.term) } }
     });
@@ -35,7 +37,7 @@ async fn show(visit: Visit) -> Answer {
         ui::empty("This is a single server", "To add nodes, see docs/operators/cluster.md in the manual.");
     let body = html! {
         div id="cluster" data-live {
-            div.tiles { (super::overview::redundancy(&status)) }
+            div.tiles { (super::overview::redundancy(&status, &report)) }
             div.nodes { @for member in &status.members { (node(&visit, &status, member)) } }
             (ui::card("Raft groups", ui::table(&["Group", "Leader", "Voters", "Term"], groups, single)))
             @if let Some(database) = &status.database {
@@ -137,5 +139,14 @@ async fn remove(visit: Visit) -> Answer {
 
 async fn set_replicas(visit: Visit) -> Answer {
     let replicas = visit.number::<u8>("replicas")?.ok_or_else(|| Error::invalid("choose 3 or 5 replicas"))?;
+    if replicas == 3 && visit.read(GetCluster {}).await?.replicas == Some(5) {
+        let loss = Consequence::new(
+            "replicas",
+            "With 3 replicas instead of 5, the cluster will tolerate only one failure.",
+        );
+        if let Some(question) = confirmation::ask(&visit, "Cluster", &[loss], "/console/cluster") {
+            return Ok(question);
+        }
+    }
     advance("The number of replicas is set.", || visit.run(SetReplicas { replicas })).await
 }

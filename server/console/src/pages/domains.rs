@@ -54,7 +54,8 @@ fn isolation_form(Domain { domain, isolated, .. }: &Domain) -> Form {
     } else {
         post_form(PATH, "isolate", "Isolate")
             .confirm(format!(
-                "Isolate {domain}? Its subscriptions with all other domains will end permanently."
+                "Isolate {domain}? Its subscriptions with all other domains will end permanently, and its users \
+                 will be removed from other domains' rooms and from groups that span domains."
             ))
             .command("althing domain change --isolated {domain}")
     };

@@ -77,7 +77,10 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
     };
     let group = GroupName { domain: found.domain.as_deref(), name: group };
     let rows = found.members.iter().map(|member| {
-        let remove = form(group, "remove", "Remove").hidden("user", &member.user);
+        let remove = form(group, "remove", "Remove").hidden("user", &member.user).confirm(format!(
+            "Remove {} from {group}? They will lose the contacts they gained through it.",
+            member.user
+        ));
         html! {
             td { (user_link(visit, &member.user)) }
             td { (member.state) }

@@ -1,17 +1,17 @@
-//! The overview: whether users are served, what needs attention, and charts of the last half hour.
+//! The overview: problems and their fixes first, then the state of the service, its history and its disks.
 
-use std::collections::BTreeMap;
-
-use serde_json::json;
 use tokio::time::timeout;
 
 use althing_admin::control::certificates::{self, CertificatesReport};
 use althing_admin::control::status::{ClusterStatus, MemberState};
-use althing_admin::operations::server::GetCluster;
+use althing_admin::health::{HealthReport, HealthStatus};
+use althing_admin::operations::server::{GetCluster, GetHealth};
 use althing_proto::time::Timestamp;
-use althing_services::history::{self, INTERVAL_S, Sample};
+use althing_services::conditions::{Severity, Topic};
+use althing_services::history;
 use althing_storage::GetLastBackup;
 
+use super::{health, usage};
 use crate::prelude::*;
 use crate::visit::READ_TIMEOUT;
 
@@ -20,147 +20,128 @@ pub(super) const SECTION: Section =
 
 const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;
-/// A certificate with fewer days left, or an older backup, gets a warning.
-const CERTIFICATE_WARNING_DAYS: u64 = 14;
-const BACKUP_WARNING_HOURS: u64 = 48;
 
 async fn show(visit: Visit) -> Answer {
     let (node, status) = (&visit.node, visit.read(GetCluster {}).await?);
-    let (certificates, last_backup, samples) = tokio::join!(
+    let (report, certificates, last_backup, nodes) = tokio::join!(
+        visit.read(GetHealth {}),
         timeout(READ_TIMEOUT / 2, Box::pin(certificates::report(node))),
         timeout(READ_TIMEOUT / 2, Box::pin(node.storage.ask(GetLastBackup))),
-        Box::pin(history::of_all_nodes(node))
+        Box::pin(history::usage_of_all_nodes(node))
     );
-    let warnings: Vec<String> = node.config().warnings().iter().map(ToString::to_string).collect();
-    let silent = samples.iter().filter(|samples| samples.is_none()).count();
-    let sums = add_up(samples.into_iter().flatten().collect());
-    let delay = |sum: &Sample| (sum.measured > 0).then(|| 1_000.0 * sum.delay_s / sum.measured as f64);
+    let report = report?;
+    let problems =
+        health::card(&visit, "Needs attention", &report, |found| found.severity > Severity::Notice);
+    let notices = health::card(&visit, "Notices", &report, |found| found.severity == Severity::Notice);
+    let members = status.members.iter().map(|member| member.name.as_str());
+    let missing: Vec<&str> = members.filter(|name| nodes.iter().all(|usage| usage.name != *name)).collect();
     let body = html! {
-        div id="health" data-live {
-            div.tiles {
-                (service(&status)) (redundancy(&status))
-                (certificate(certificates.ok().as_ref(), node.now()))
-                @if let Ok(Ok(time)) = last_backup { (backup(time, node.now())) }
-                @else { (tile(Tone::Plain, "Last backup", "Unknown", "The store is not responding.")) }
-            }
-            @for warning in &warnings { (ui::notice(Tone::Warning, warning)) }
-            @if silent > 0 {
-                (ui::notice(Tone::Warning, format!("These nodes are not responding and are missing from the charts: {silent}.")))
-            }
+        div id="problems" data-live { (problems) (coverage(&report)) }
+        div.tiles id="health" data-live {
+            (service(&status, &report)) (redundancy(&status, &report))
+            (certificate(certificates.ok().as_ref(), &report, node.now()))
+            @if let Ok(Ok(time)) = last_backup { (backup(time, &report, node.now())) }
+            @else { (tile(Tone::Plain, "Last backup", "Unknown", "The store is not responding.")) }
         }
-        div.charts {
-            (chart("sessions", "Sessions", &sums, |sum| Some(sum.sessions as f64)))
-            (chart("messages", "Messages per second", &sums, |sum| Some(sum.messages as f64 / INTERVAL_S as f64)))
-            (chart("delay", "Mean commit latency, ms", &sums, delay))
+        div id="notices" data-live { (notices) }
+        (usage::charts(&visit, &nodes))
+        div id="disks" data-live {
+            @if !missing.is_empty() { p.muted { "Not responding, and missing from the charts: " (missing.join(", ")) "." } }
+            (usage::disks(&visit, &nodes, &report))
         }
     };
     Ok(Reply::page("Overview", body))
+}
+
+/// Gives the all-clear only if every node has reported.
+fn coverage(report: &HealthReport) -> Markup {
+    if !report.silent_nodes.is_empty() {
+        let names = report.silent_nodes.join(", ");
+        ui::notice(
+            Tone::Plain,
+            format!("No health report from {names}: not responding, or running an older release."),
+        )
+    } else if report.status == HealthStatus::Ok {
+        ui::notice(Tone::Good, "Nothing needs attention.")
+    } else {
+        Markup::default()
+    }
 }
 
 fn tile(tone: Tone, label: &str, value: &str, detail: &str) -> Markup {
     html! { section class={ "card tile " (tone.class()) } { h2 { (label) } strong { (value) } p.muted { (ui::prose(detail)) } } }
 }
 
-fn service(status: &ClusterStatus) -> Markup {
-    if status.settled() {
-        return tile(
-            Tone::Good,
-            "Service",
-            "Serving users",
-            &format!("Sessions on all nodes: {}", status.sessions),
-        );
-    }
-    let problem = status.database.as_ref().and_then(|database| database.problem.clone());
-    let waiting = || format!("Waiting for {}.", status.waiting_for.as_deref().unwrap_or("a leader"));
-    tile(Tone::Bad, "Service", "This node is not serving users", &problem.unwrap_or_else(waiting))
+fn service(status: &ClusterStatus, report: &HealthReport) -> Markup {
+    let (tone, value) = match report.status {
+        HealthStatus::Ok => (Tone::Good, "Serving users"),
+        HealthStatus::Warning => (Tone::Warning, "Serving users"),
+        HealthStatus::Critical => (Tone::Bad, "Users are affected"),
+    };
+    let detail = match status.settled() {
+        true => format!("Sessions on all nodes: {}", status.sessions),
+        false => "This node is not serving users.".to_owned(),
+    };
+    tile(tone, "Service", value, &detail)
 }
 
-pub(super) fn redundancy(status: &ClusterStatus) -> Markup {
+pub(super) fn redundancy(status: &ClusterStatus, report: &HealthReport) -> Markup {
     let up =
         status.members.iter().filter(|member| member.state == MemberState::Up && member.connected).count();
     let detail = format!("{up} of {} nodes are up", status.members.len());
-    let tone = if up == status.members.len() { Tone::Good } else { Tone::Warning };
-    match status.may_fail {
+    let (usual, value) = match status.may_fail {
         None => {
-            tile(Tone::Plain, "Nodes", "Single server", "A cluster of three survives the loss of a node.")
+            return tile(
+                Tone::Plain,
+                "Nodes",
+                "Single server",
+                "A cluster of three survives the loss of a node.",
+            );
         }
-        Some(..0) => tile(Tone::Bad, "Nodes", "No quorum", &detail),
-        Some(0) => tile(Tone::Warning, "Nodes", "No replica may fail", &detail),
-        Some(1) => tile(tone, "Nodes", "1 replica may fail", &detail),
-        Some(count) => tile(tone, "Nodes", &format!("{count} replicas may fail"), &detail),
-    }
-}
-
-fn certificate(report: Option<&CertificatesReport>, now: Timestamp) -> Markup {
-    let Some(report) = report else {
-        return tile(Tone::Plain, "Certificates", "Unknown", "The store is not responding.");
+        Some(..0) => (Tone::Plain, "No quorum".to_owned()),
+        Some(0) => (Tone::Plain, "No replica may fail".to_owned()),
+        Some(1) => (Tone::Good, "1 replica may fail".to_owned()),
+        Some(count) => (Tone::Good, format!("{count} replicas may fail")),
     };
-    if let Some(name) = report.names.iter().find(|name| !name.valid) {
-        return tile(
-            Tone::Bad,
-            "Certificates",
-            "Not valid",
-            &format!("For {}. See `althing cert status`.", name.name),
-        );
-    }
-    let ends = report
-        .names
-        .iter()
-        .filter_map(|name| Some((Timestamp::from_xep0082(name.until.as_ref()?)?, &name.name)));
-    let Some((end, name)) = ends.min() else { return tile(Tone::Plain, "Certificates", "None", "") };
-    let days = end.since(now).as_secs() / DAY_S;
-    let tone = if days < CERTIFICATE_WARNING_DAYS { Tone::Warning } else { Tone::Good };
-    tile(
-        tone,
-        "Certificates",
-        &format!("{days} days left"),
-        &format!("The certificate for {name} expires next."),
-    )
+    let tone = health::tone(report, &[Topic::Quorum, Topic::Replicas, Topic::Node]);
+    tile(tone.unwrap_or(usual), "Nodes", &value, &detail)
 }
 
-fn backup(time: Option<Timestamp>, now: Timestamp) -> Markup {
-    let Some(time) = time else {
-        return tile(Tone::Warning, "Last backup", "None yet", "Run `althing backup FILE` each day.");
+fn certificate(certificates: Option<&CertificatesReport>, report: &HealthReport, now: Timestamp) -> Markup {
+    let tone = health::tone(report, &[Topic::Certificate]);
+    let show =
+        |usual: Tone, value: &str, detail: &str| tile(tone.unwrap_or(usual), "Certificates", value, detail);
+    let Some(CertificatesReport { names, .. }) = certificates else {
+        return show(Tone::Plain, "Unknown", "The store is not responding.");
     };
-    let hours = now.since(time).as_secs() / HOUR_S;
-    let (tone, age) = match hours {
-        0 => (Tone::Good, "Within the hour".to_owned()),
-        1..BACKUP_WARNING_HOURS => (Tone::Good, format!("{hours} h ago")),
-        _ => (Tone::Warning, format!("{} days ago", hours / 24)),
-    };
-    tile(tone, "Last backup", &age, "Created with `althing backup`.")
-}
-
-/// PURE: the sums of all nodes. The newest interval is left out while some nodes have not finished it.
-fn add_up(nodes: Vec<Vec<Sample>>) -> Vec<Sample> {
-    let end = nodes
-        .iter()
-        .filter_map(|samples| samples.last())
-        .map(|sample| sample.time_s)
-        .min()
-        .unwrap_or_default();
-    let mut sums = BTreeMap::new();
-    for sample in nodes.into_iter().flatten().filter(|sample| sample.time_s <= end) {
-        let sum = sums.entry(sample.time_s).or_insert(Sample { time_s: sample.time_s, ..Sample::default() });
-        sum.sessions += sample.sessions;
-        sum.messages += sample.messages;
-        sum.measured += sample.measured;
-        sum.delay_s += sample.delay_s;
+    if let Some(name) = names.iter().find(|name| !name.valid) {
+        return show(Tone::Plain, "Not valid", &format!("For {}. See `althing cert status`.", name.name));
     }
-    sums.into_values().collect()
+    let ends =
+        names.iter().filter_map(|name| Some((Timestamp::from_xep0082(name.until.as_ref()?)?, &name.name)));
+    let Some((end, name)) = ends.min() else { return show(Tone::Plain, "None", "") };
+    let left = describe_duration(end.since(now).as_secs());
+    show(Tone::Good, &format!("{left} left"), &format!("The certificate for {name} expires next."))
 }
 
-fn chart(id: &str, title: &str, sums: &[Sample], value: impl Fn(&Sample) -> Option<f64>) -> Markup {
-    let times: Vec<u64> = sums.iter().map(|sum| sum.time_s).collect();
-    let values: Vec<Option<f64>> =
-        sums.iter().map(|sum| value(sum).map(|value| (value * 10.0).round() / 10.0)).collect();
-    let latest = values.last().copied().flatten().map_or_else(|| "–".to_owned(), |value| value.to_string());
-    let series = json!([times, values]).to_string();
-    html! {
-        section.card {
-            h2 { (title) }
-            strong.figure id=(id) data-live data-series=(series) { (latest) }
-            div.chart data-chart=(id) role="img" aria-label={ "Chart of the last half hour: " (title) } {}
+fn backup(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Markup {
+    let (usual, value, detail) = match time {
+        None => (Tone::Plain, "None yet".to_owned(), "The Backups page shows the schedule."),
+        Some(time) if time.is_future(now) => {
+            (Tone::Plain, "Unknown".to_owned(), "Its date is in the future.")
         }
+        Some(time) => {
+            let age = describe_duration(now.since(time).as_secs());
+            (Tone::Good, format!("{age} ago"), "The Backups page shows each run.")
+        }
+    };
+    tile(health::tone(report, &[Topic::Backup]).unwrap_or(usual), "Last backup", &value, detail)
+}
+
+fn describe_duration(seconds: u64) -> String {
+    match seconds / HOUR_S {
+        0 => format!("{} min", seconds / 60),
+        hours @ 1..48 => format!("{hours} h"),
+        _ => format!("{} days", seconds / DAY_S),
     }
 }

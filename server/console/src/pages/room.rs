@@ -2,13 +2,18 @@
 
 use althing_admin::operations::rooms::{
     DestroyRoom, GetRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, PurgeRoomMessages, PutRoom,
-    PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember, RoomOptionChanges, RoomOptions,
+    PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember,
 };
+use althing_proto::jid;
 
 use super::parts::{choice, hint, listing, more, post_form, shown_once, unknown_action, user_link, word};
+use super::room_options;
+use crate::confirmation::{self, CONFIRMED, Consequence};
 use crate::prelude::*;
 
 const LIMIT: Limit = Limit(50);
+/// The name of the consequence of a ban.
+const BAN: &str = "ban";
 
 fn form(room: &str, action: &'static str, label: &str) -> Form {
     post_form("/console/room", action, label).hidden("room", room)
@@ -23,7 +28,10 @@ pub(super) async fn show(visit: Visit) -> Answer {
         visit.read(ListRoomMembers { room: room.to_owned(), after: visit.optional("members"), limit: LIMIT }),
     )?;
     let destroy = form(room, "destroy", "Destroy")
-        .confirm(format!("Destroy {room} with its members and its archive? This cannot be undone."))
+        .confirm(format!(
+            "Destroy {room} with its members ({}) and messages ({})? This cannot be undone.",
+            found.members, found.messages
+        ))
         .command("althing room destroy {room}");
     let add = form(room, "affiliate", "Set affiliation")
         .fields(html! {
@@ -40,6 +48,9 @@ pub(super) async fn show(visit: Visit) -> Answer {
         .command("althing room purge {room} {user}")
         .options(&["--reason {reason}"]);
     let options = &found.options;
+    let configure = form(room, "options", "Save options")
+        .fields(room_options::fields(options))
+        .command("althing room set {room} OPTION=VALUE");
     Ok(Reply::page(
         room,
         html! {
@@ -64,7 +75,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
             }))
             @if visit.may_change() { (ui::card("Add a member or a ban", add.inline(visit))) }
             (ui::card("Options", html! {
-                @if visit.may_change() { (options_form(room, options).inline(visit)) } @else { (options_list(options)) }
+                @if visit.may_change() { (configure.inline(visit)) } @else { (room_options::list(options)) }
             }))
             @if visit.may_change() { (ui::card("Remove a user's messages", purge.inline(visit))) }
         },
@@ -80,7 +91,8 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Markup {
         form(room, "affiliate", "Ban")
             .hidden("user", user)
             .hidden("affiliation", "outcast")
-            .confirm(format!("Ban {user} from the room?"))
+            .hidden(CONFIRMED, BAN)
+            .confirm(describe_ban(user))
             .command("althing room affiliate {room} {user} outcast")
     });
     html! {
@@ -93,64 +105,78 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Markup {
 
 fn member_row(visit: &Visit, room: &str, member: &RoomMember) -> Markup {
     let is_banned = member.affiliation == RoomAffiliation::Outcast;
+    let (user, affiliation) = (&member.user, word(&member.affiliation));
+    let question = match is_banned {
+        true => format!("Lift the ban of {user}?"),
+        false => format!(
+            "Remove {user} as {affiliation}? They will lose any reserved nickname, and their access if the room is members-only."
+        ),
+    };
     let remove = form(room, "remove", if is_banned { "Lift ban" } else { "Remove" })
-        .hidden("user", &member.user)
+        .hidden("user", user)
+        .hidden("shown", &affiliation)
+        .confirm(question)
         .command("althing room affiliate {room} {user} none");
     html! {
         td { (user_link(visit, &member.user)) }
-        td { @if is_banned { "banned" } @else { (word(&member.affiliation)) } }
+        td { @if is_banned { "banned" } @else { (affiliation) } }
         td { (member.nick.as_deref().unwrap_or_default()) }
         td { (member.reason.as_deref().unwrap_or_default()) }
         td { (remove.dialog(visit)) }
     }
 }
 
-fn options_form(room: &str, options: &RoomOptions) -> Form {
-    let senders = [
-        ("anyone", "Everybody"),
-        ("participants", "Participants"),
-        ("moderators", "Moderators"),
-        ("nobody", "Nobody"),
-    ];
-    form(room, "options", "Save options")
-        .fields(html! {
-            (ui::input("Name", "name", "text", &options.name))
-            (ui::input("Description", "description", "text", &options.description))
-            (ui::checkbox("Public: listed in the room directory", "public", "on", options.public))
-            (ui::checkbox("Only members can join", "members_only", "on", options.members_only))
-            (ui::checkbox("Moderated: non-members need permission to post", "moderated", "on", options.moderated))
-            (ui::checkbox("Messages are archived", "archived", "on", options.archived))
-            (ui::checkbox("Members can invite", "members_can_invite", "on", options.members_can_invite))
-            (ui::checkbox("Participants can change the subject", "subject", "on", options.participants_can_change_subject))
-            (ui::checkbox("Everyone can see real addresses", "shows_addresses", "on", options.shows_addresses))
-            (ui::checkbox("Persistent: otherwise the room and its archive are deleted when it is empty", "persistent", "on", options.persistent))
-            (ui::select("Who can send private messages", "private_messages", &senders, &word(&options.private_messages)))
-        })
-        .command("althing room set {room} OPTION=VALUE")
+/// The current affiliation of `user`, if any.
+async fn affiliation_of(visit: &Visit, room: &str, user: &str) -> Result<Option<RoomAffiliation>, Error> {
+    // The operation that follows explains an invalid address.
+    let Ok(user) = jid::parse(user) else { return Ok(None) };
+    let (user, mut after) = (user.into_bare(), None);
+    loop {
+        let page =
+            visit.read(ListRoomMembers { room: room.to_owned(), after, limit: Limit(Limit::MAX) }).await?;
+        let found =
+            page.items.iter().find(|member| member.user == user.as_str()).map(|member| member.affiliation);
+        if found.is_some() || page.next.is_none() {
+            return Ok(found);
+        }
+        after = page.next;
+    }
 }
 
-fn options_list(options: &RoomOptions) -> Markup {
-    let options = serde_json::to_value(options).unwrap_or_default();
-    let options = options.as_object().into_iter().flatten();
-    ui::facts(options.map(|(name, value)| (name.as_str(), html! { code { (value.to_string()) } })).collect())
+/// Checks a change of the user's affiliation to `new`, and returns a question if it needs confirmation.
+async fn review_affiliation(
+    visit: &Visit,
+    new: Option<RoomAffiliation>,
+    back: &str,
+) -> Result<Option<Reply>, Error> {
+    use RoomAffiliation::{Admin, Member, Outcast, Owner};
+
+    let (room, user) = (visit.read(GetRoom { room: visit.field("room") }).await?, visit.field("user"));
+    let old = affiliation_of(visit, &room.room, &user).await?;
+    // On an outdated page, "Remove" would lift a newer ban, and "Lift ban" would remove a member.
+    if old.is_some() && visit.optional("shown").is_some_and(|shown| shown != word(&old)) {
+        return Err(Error::conflict(format!("the affiliation of {user} has changed: reload the page")));
+    }
+    let mut found = Vec::from_iter(match (old, new) {
+        (_, Some(Outcast)) => Some(Consequence::new(BAN, describe_ban(&user))),
+        (Some(Outcast), Some(_)) => {
+            Some(Consequence::new("unban", format!("The ban of {user} will be lifted.")))
+        }
+        (Some(Owner), Some(Admin | Member)) | (Some(Admin), Some(Member)) => {
+            Some(Consequence::new("demote", format!("{user} will no longer be an {}.", word(&old))))
+        }
+        _ => None,
+    });
+    let is_leaving = matches!((old, new), (Some(Admin | Member), None | Some(Outcast)));
+    // Only a room that needs no members can lose its last owner.
+    if is_leaving && room.members == 1 && room.options.members_only {
+        found.push(room_options::abandonment(&room));
+    }
+    Ok(confirmation::ask(visit, &room.room, &found, back))
 }
 
-fn changed_options(visit: &Visit) -> Result<RoomOptionChanges, Error> {
-    let (text, flag) = (|name| Some(visit.field(name)), |name| Some(visit.flag(name)));
-    Ok(RoomOptionChanges {
-        name: text("name"),
-        description: text("description"),
-        public: flag("public"),
-        members_only: flag("members_only"),
-        moderated: flag("moderated"),
-        archived: flag("archived"),
-        members_can_invite: flag("members_can_invite"),
-        participants_can_change_subject: flag("subject"),
-        shows_addresses: flag("shows_addresses"),
-        persistent: flag("persistent"),
-        private_messages: Some(choice(visit, "private_messages")?),
-        ..RoomOptionChanges::default()
-    })
+fn describe_ban(user: &str) -> String {
+    format!("{user} will be removed from the room, lose any membership, and be unable to return.")
 }
 
 pub(super) async fn act(visit: Visit) -> Answer {
@@ -168,17 +194,28 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         "affiliate" => {
             let affiliation = choice(visit, "affiliation")?;
+            if let Some(question) = review_affiliation(visit, Some(affiliation), &here).await? {
+                return Ok(question);
+            }
             visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite: true }).await?;
             "Affiliation updated."
         }
         "remove" => {
+            if let Some(question) = review_affiliation(visit, None, &here).await? {
+                return Ok(question);
+            }
             visit.run(RemoveRoomMember { room, user, reason }).await?;
             "Entry removed."
         }
         "options" => {
             // `PutRoom` would create a room that was destroyed since the form was shown.
-            visit.read(GetRoom { room: room.clone() }).await?;
-            let options = changed_options(visit)?;
+            let found = visit.read(GetRoom { room: room.clone() }).await?;
+            let options = room_options::edits(visit)?;
+            let consequences =
+                room_options::consequences(&found, &options, visit.node.config().rooms.history);
+            if let Some(question) = confirmation::ask(visit, &room, &consequences, &here) {
+                return Ok(question);
+            }
             visit
                 .run(PutRoom { room, options, members: Vec::new(), invite: false, only_create: false })
                 .await?;

@@ -51,7 +51,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let device_rows = devices.iter().flat_map(|devices| &devices.items).map(|device| {
         let revoke = form(user, "revoke", "Revoke")
             .hidden("device", &device.id)
-            .confirm("Revoke this device? It will need the password again.")
+            .confirm("Revoke this device? Its sessions and push notifications will end, and it will need the password again.")
             .command("althing user revoke {user} {device}");
         html! {
             td { (device.name.as_deref().unwrap_or(&device.id)) }
@@ -118,7 +118,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
             .command("althing user disable {user}"),
     };
     let delete = form(user, "delete", "Delete")
-        .confirm(format!("Delete {user} and their contacts and archive? This cannot be undone. Recipients keep this user's messages unless you run althing user erase."))
+        .confirm(format!("Delete {user} with their contacts, archive, pending messages, uploaded files and memberships? This cannot be undone. Recipients keep this user's messages unless you run althing user erase."))
         .command("althing user delete {user}");
     html! {
         (ui::facts(vec![

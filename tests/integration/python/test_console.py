@@ -305,6 +305,28 @@ def test_a_day_of_history_survives_a_crash_and_a_damaged_file_is_replaced(tmp_pa
         until(lambda: "start_s" in file.read_text(), "the history starts again")
 
 
+def test_the_backups_page_starts_a_backup_and_explains_a_failure(tmp_path):
+    folder = tmp_path / "backups"
+    with store_config() as store, Node(tmp_path, store + API) as own:
+        console = Console(own)
+        page = lambda: console.get("/console/backups")
+        assert "no backup schedule" in page().text and "Back up now" not in page().text
+        own.configure(f"backup = {{ destination = '{folder}', keep = 2 }}")
+        own.run("reload")
+        folder.touch()
+        until(lambda: "Next backup" in page().text, "the schedule is active")
+        assert "all but the newest 2 will be deleted" in page().text
+        assert console.post("/console/backups").status == 303
+        until(lambda: ">failed<" in page().text, "the backup fails")
+        assert "cannot be created" in page().text
+        until(lambda: "View the backups" in console.get("/console").text.partition('id="health"')[0], "a warning")
+        folder.unlink()
+        assert console.post("/console/backups").status == 303
+        until(lambda: ">complete<" in page().text, "the backup succeeds")
+        shown = Console(own, read_only=True).get("/console/backups").text
+        assert any(str(file) in shown for file in folder.iterdir()) and "Back up now" not in shown
+
+
 def test_no_page_waits_for_a_frozen_node_and_another_node_can_be_drained(tmp_path):
     with Cluster(tmp_path, API) as own:
         # A frozen leader would hold up all reads until the election.

@@ -247,6 +247,14 @@ async function moderation(friend) {
   await see("No networks are banned.");
 }
 
+async function backups() {
+  await go("Backups");
+  await submit("Back up now");
+  await see("Backup requested.");
+  await row("complete").first().waitFor();
+  await inspect("backups");
+}
+
 /** A problem appears and clears without a reload of the page. */
 async function overview() {
   await go("Overview");
@@ -298,6 +306,7 @@ try {
     await go(name);
     await inspect(name.toLowerCase().replace(" ", "-"));
   }
+  await backups();
   await overview();
   await farewell(ann);
   await friend.leave();

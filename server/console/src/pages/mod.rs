@@ -1,6 +1,7 @@
 //! The pages. Each file has one section of the navigation.
 
 mod audit;
+mod backups;
 mod check;
 mod cluster;
 mod configuration;
@@ -37,6 +38,7 @@ pub(crate) const SECTIONS: &[Section] = &[
     webhooks::SECTION,
     audit::SECTION,
     reference::SECTION,
+    backups::SECTION,
     cluster::SECTION,
     servers::SECTION,
     check::SECTION,

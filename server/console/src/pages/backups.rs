@@ -1,0 +1,94 @@
+//! The backup schedule, the recent runs, and a button that starts one.
+
+use althing_admin::operations::server::{
+    BackupSchedule, BackupStatus, Backups, GetBackups, GetHealth, ListedBackup, StartBackup,
+};
+use althing_services::conditions::Topic;
+
+use super::health;
+use super::parts::{hint, listing, size, time};
+use crate::prelude::*;
+
+const PATH: &str = "/console/backups";
+
+pub(super) const SECTION: Section = Section {
+    title: "Backups",
+    path: PATH,
+    needs_all: false,
+    routes: &[get!("/console/backups", show), post!("/console/backups", start)],
+};
+
+async fn show(visit: Visit) -> Answer {
+    let (backups, report) = tokio::join!(visit.read(GetBackups {}), visit.read(GetHealth {}));
+    let problems = health::card(&visit, "Health", &report?, |found| found.is(Topic::Backup));
+    // The restore instructions matter most while the store is unavailable.
+    let (details, schedule) = match &backups {
+        Ok(backups) => (describe(backups), backups.schedule.as_ref()),
+        Err(error) => (ui::notice(Tone::Warning, &error.detail), None),
+    };
+    let restore = "On an empty machine, run `althing init --restore LOCATION`. An encrypted backup also needs \
+                   `--identity KEY_FILE`. See docs/operators/recovery.md in the manual.";
+    let body = html! {
+        div id="problems" data-live { (problems) }
+        div id="backups" data-live { (details) }
+        (ui::card("Restore", hint(restore)))
+    };
+    let button = schedule.map(|schedule| start_form(schedule).dialog(&visit));
+    Ok(Reply::page(SECTION.title, body).actions(button.unwrap_or_default()))
+}
+
+fn start_form(BackupSchedule { destination, keep, .. }: &BackupSchedule) -> Form {
+    Form::new(PATH, "Back up now").command("althing backup").confirm(format!(
+        "Back up to {destination} now? Once the new backup is verified, all but the newest {keep} will be deleted."
+    ))
+}
+
+fn describe(backups: &Backups) -> Markup {
+    let mut facts = vec![("Last success", time(backups.last_success))];
+    if let Some(schedule) = &backups.schedule {
+        facts.extend(schedule.next.map(|next| ("Next backup", time(Some(next)))));
+        facts.extend([
+            ("Destination", html! { (schedule.destination) }),
+            ("Interval", html! { (schedule.interval_hours) " h" }),
+            ("Backups kept", html! { (schedule.keep) }),
+            ("Encrypted", html! { @if schedule.is_encrypted { "yes" } @else { "no" } }),
+        ]);
+    }
+    let advice = match backups.schedule {
+        Some(_) => "To change the schedule, edit `[backup]` in the configuration file.",
+        None => "The server has no backup schedule. Set `backup.destination` to a folder or an S3 bucket.",
+    };
+    let columns = ["Started", "Result", "Node", "Contents", "Location"];
+    html! {
+        (ui::card("Schedule", html! { (ui::facts(facts)) (hint(advice)) }))
+        (ui::card("Recent runs", html! {
+            @if !backups.runs.is_empty() { (hint("Older backups in this list may have been deleted since.")) }
+            (listing(&columns, backups.runs.iter().map(row), "No runs have been recorded. `althing backup FILE` makes a single backup."))
+        }))
+    }
+}
+
+fn row(run: &ListedBackup) -> Markup {
+    let (tone, result) = match run.status {
+        BackupStatus::Running => (Tone::Plain, "running"),
+        BackupStatus::Complete => (Tone::Good, "complete"),
+        BackupStatus::Warning => (Tone::Warning, "warning"),
+        BackupStatus::Failed => (Tone::Bad, "failed"),
+    };
+    let is_written = matches!(run.status, BackupStatus::Complete | BackupStatus::Warning);
+    html! {
+        td { (time(Some(run.began))) }
+        td.value { (ui::badge(tone, result)) @if let Some(problem) = &run.problem { " " (ui::prose(problem)) } }
+        td { (run.node) }
+        td { @if is_written {
+            (size(run.bytes)) @if run.is_encrypted { ", encrypted" }
+            div.muted { "Accounts: " (run.accounts) ", files: " (run.files) }
+        } }
+        td.value { (run.location) }
+    }
+}
+
+async fn start(visit: Visit) -> Answer {
+    visit.run(StartBackup {}).await?;
+    Ok(Reply::done(PATH, "Backup requested. Its result will appear under Recent runs."))
+}

@@ -26,6 +26,9 @@ pub(super) fn essence(media_type: &str) -> &str {
 /// The media type as downloads name it: with those parameters whose values are tokens. Browsers read the header as a list and
 /// take its last type (Fetch, "extract a MIME type"), so a comma in a parameter could name another one.
 pub(super) fn served(media_type: &str) -> String {
+    if is_code(media_type) {
+        return UNKNOWN.to_owned();
+    }
     let is_plain = |parameter: &&str| {
         parameter.trim().split_once('=').is_some_and(|(name, value)| {
             let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
@@ -34,6 +37,14 @@ pub(super) fn served(media_type: &str) -> String {
     };
     let parameters = media_type.split(';').skip(1).filter(is_plain);
     std::iter::once(essence(media_type)).chain(parameters).collect::<Vec<_>>().join(";")
+}
+
+/// Whether a page could load a file of this type as a script (MIME Sniffing §4.6), a worker or a style sheet. Uploads share their
+/// origin with the web chat, and `Content-Disposition` does not apply to such loads.
+fn is_code(media_type: &str) -> bool {
+    let media_type = essence(media_type).to_ascii_lowercase();
+    ["javascript", "ecmascript", "jscript", "livescript"].iter().any(|name| media_type.contains(name))
+        || matches!(media_type.as_str(), "text/css" | "application/wasm")
 }
 
 /// Whether a browser can show a file of this type without running anything. Every subtype that ends in `+xml` is an XML document
@@ -49,6 +60,16 @@ pub(super) fn is_shown(media_type: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn code_is_served_as_plain_data() {
+        for code in
+            ["text/javascript; charset=utf-8", "Application/X-ECMAScript", "text/javascript1.5", "text/css"]
+        {
+            assert_eq!(served(code), UNKNOWN, "{code}");
+        }
+        assert_eq!(served("application/postscript"), "application/postscript");
+    }
 
     #[test]
     fn no_parameter_names_a_second_type() {

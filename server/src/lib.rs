@@ -2,6 +2,7 @@
 
 pub mod cli;
 mod paths;
+mod web_files;
 
 pub use althing_base::{config, metrics, rules, runtime};
 pub use althing_engine::{auth, routing, session};

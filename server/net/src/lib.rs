@@ -29,6 +29,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(acme::ChallengeReader::default());
     context.add_state(servers::resolve::Dns::default());
     context.add_state(web::proxy_hints::ProxyHints::default());
+    context.add_state(web::chat::ChatFiles::default());
     context.add_state(web::ApiConnections::default());
     context.add_state(bosh::dispatch::Bosh::default());
     context.add_state(relay::Relays::default());

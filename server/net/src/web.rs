@@ -3,6 +3,7 @@
 //! The port for the operator (`listen.http`) is separate, and its pages must not be reachable here. A WebSocket gets the socket
 //! back, so nothing of the HTTP server stays in memory while it is open.
 
+pub mod chat;
 pub mod host_meta;
 mod progress;
 pub mod proxy_hints;
@@ -41,6 +42,7 @@ use althing_modules::{invitations, upload};
 
 use super::bosh;
 use super::socket::close;
+use chat::ChatFiles;
 use progress::{Progress, Tracked, TrackedBody};
 use proxy_hints::{ProxyHints, ProxyMisconfiguration};
 use request::{Answer, Client};
@@ -249,6 +251,13 @@ impl Exchange {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;
                 self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
             }
+            Some("chat") => match self.node.state::<ChatFiles>().respond(&self.node.config(), &request) {
+                Some(response) => {
+                    self.count(WebAnswer::Chat, client);
+                    response.map(web_body::whole)
+                }
+                None => self.finish(Answer::not_found(), client),
+            },
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
         let response = if is_head { without_content(response) } else { response };
@@ -263,15 +272,18 @@ impl Exchange {
         let _held = self.progress.hold();
         let budget = self.bosh_budget.get_or_init(|| bosh::http::connection_budget(&self.node));
         let (kind, response) = bosh::http::answer(&self.node, client, budget, request).await;
-        self.node.metrics.web_answer(kind);
-        debug!(peer = %client.address, answer = kind.name(), "request answered");
+        self.count(kind, client);
         response.map(web_body::whole)
     }
 
     /// Counts and logs an answer.
+    fn count(&self, kind: WebAnswer, client: Client) {
+        self.node.metrics.web_answer(kind);
+        debug!(peer = %client.address, answer = kind.name(), "request answered");
+    }
+
     fn finish(&self, answer: Answer, client: Client) -> Response<WebBody> {
-        self.node.metrics.web_answer(answer.kind);
-        debug!(peer = %client.address, answer = answer.kind.name(), "request answered");
+        self.count(answer.kind, client);
         answer.response.map(web_body::whole)
     }
 

@@ -96,6 +96,7 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
     };
     let node = Node::start_from(config, Some(source)).await.context("the node did not start")?;
     althing_console::serve(node.context());
+    crate::web_files::serve(node.context());
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         warn!(%error, "systemd cannot be told that the node has started");
     }

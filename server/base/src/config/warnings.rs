@@ -65,6 +65,7 @@ impl Config {
         if listen.web.is_empty() && listen.web_tls.is_empty() {
             for (key, is_set) in [
                 ("upload.url", upload.enabled && upload.url.is_some()),
+                ("web.chat", web.chat),
                 ("web.websocket_url", web.websocket_url.is_some()),
                 ("web.bosh_url", web.bosh_url.is_some()),
                 ("web.allowed_origins", !web.allowed_origins.is_empty()),

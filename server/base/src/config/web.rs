@@ -10,6 +10,8 @@ section! {
     /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, BOSH
     /// (XEP-0206) at `/http-bind` or `/bosh`, and `/.well-known/host-meta`, which contains their URLs (XEP-0156).
     Web = "web" {
+        /// Whether to serve the web chat at `/chat/`, and its JavaScript library at `/chat/althing.js`.
+        chat: bool = false;
         /// Origins of web pages that can open a stream, such as `https://chat.example.org`. Pages on the hosts of
         /// `xmpp.domains`, `websocket_url` and `bosh_url` can always do so. `*` allows all pages. Clients that are not
         /// browsers send no origin, and are always allowed.

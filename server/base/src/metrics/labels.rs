@@ -162,6 +162,8 @@ Refused = "refused",
         HostMeta = "host_meta",
         /// An invitation page was served.
         Invitation = "invitation",
+        /// A file of the web chat or its library was served.
+        Chat = "chat",
         /// An ACME challenge response was served.
         AcmeChallenge = "acme_challenge",
         /// Refused, because `web.allowed_origins` does not contain the origin of the web page.

@@ -6,7 +6,7 @@ use althing_base::config::Config;
 use althing_base::tls::a_label;
 use althing_proto::xml::writer::write_attribute;
 
-use super::request::{BOSH_PATH, WEBSOCKET_PATH, is_same_host};
+use super::request::{BOSH_PATH, WEBSOCKET_PATH, requested_domain};
 
 /// XEP-0156 §2.1.
 const WEBSOCKET: &str = "urn:xmpp:alt-connections:websocket";
@@ -38,8 +38,7 @@ pub fn bosh_url(config: &Config, host: &str) -> Option<String> {
 /// The host and the port of `listen.web_tls`.
 fn authority(config: &Config, host: &str) -> Option<String> {
     let port = config.listen.web_tls.first()?.port();
-    let domains = &config.xmpp.domains;
-    let domain = domains.iter().find(|domain| is_same_host(domain, host)).or(domains.first())?;
+    let domain = requested_domain(config, host)?;
     // In the form that browsers use.
     Some(format!("{}:{port}", a_label(domain)))
 }

@@ -75,15 +75,27 @@ pub(crate) fn answer<B>(config: &Config, request: &Request<B>) -> Answer {
     if request.headers().len() > MAX_FIELDS {
         return refusal(WebAnswer::Refused, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &[]);
     }
-    let host = Fields(request.headers()).one(&header::HOST);
-    let host = request.uri().authority().map_or(host.unwrap_or_default(), |authority| authority.as_str());
     match request.uri().path() {
         WEBSOCKET_PATH if request.version() >= Version::HTTP_11 => {
             websocket(config, request).map_or_else(|refused| refused, accept)
         }
-        path @ (HOST_META | HOST_META_JSON) => host_meta(config, request.method(), path, host_of(host)),
+        path @ (HOST_META | HOST_META_JSON) => {
+            host_meta(config, request.method(), path, requested_host(request))
+        }
         _ => Answer::not_found(),
     }
+}
+
+/// The host that a request names, without the port.
+pub(crate) fn requested_host<B>(request: &Request<B>) -> &str {
+    let host = Fields(request.headers()).one(&header::HOST);
+    host_of(request.uri().authority().map_or(host.unwrap_or_default(), |authority| authority.as_str()))
+}
+
+/// The served domain that is named `host`, or else the first one.
+pub(crate) fn requested_domain<'a>(config: &'a Config, host: &str) -> Option<&'a str> {
+    let domains = &config.xmpp.domains;
+    domains.iter().find(|domain| is_same_host(domain, host)).or(domains.first()).map(String::as_str)
 }
 
 /// Determines the client of a request from `peer`, which is a trusted proxy if `proxied` is true.

@@ -1,0 +1,211 @@
+//! PURE. Responses below `/chat/`: the web chat, its settings, and the JavaScript library.
+//!
+//! Users' uploads share this origin, so the content security policy does not trust the origin as a whole.
+
+use std::sync::OnceLock;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+use ring::digest;
+use serde_json::json;
+
+use althing_base::config::Config;
+
+use super::request::{WEBSOCKET_PATH, requested_domain, requested_host};
+
+/// The policy of the pages, without the directives that depend on the configuration.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; worker-src 'none'; base-uri 'none'; \
+                      form-action 'none'; frame-ancestors 'none'";
+
+/// A resource must satisfy every policy (CSP 3 §8.1), so this one narrows `'self'` to a path. Naming the host instead would
+/// fail behind a reverse proxy that rewrites it.
+const PATH_POLICY: &str = "script-src *:*/chat/; style-src *:*/chat/";
+
+/// A file that is compiled into the binary.
+#[derive(Debug)]
+pub struct File {
+    /// The path below `/chat/`.
+    pub path: &'static str,
+    /// The file's text.
+    pub content: &'static str,
+}
+
+/// The files that a node serves. The binary provides them, so that editing one does not recompile the crates in between.
+#[derive(Default)]
+pub struct ChatFiles(OnceLock<Provided>);
+
+struct Provided {
+    files: &'static [File],
+    /// One entity tag for all files.
+    etag: String,
+}
+
+impl ChatFiles {
+    /// Sets the files. Later calls have no effect.
+    pub fn provide(&self, files: &'static [File]) {
+        self.0.get_or_init(|| {
+            let mut hash = digest::Context::new(&digest::SHA256);
+            for file in files {
+                hash.update(file.content.as_bytes());
+            }
+            Provided { files, etag: format!("\"{}\"", URL_SAFE_NO_PAD.encode(hash.finish())) }
+        });
+    }
+
+    /// Responds to a request below `/chat`. `None` if the web chat is off, or the path is unknown.
+    pub(super) fn respond<B>(&self, config: &Config, request: &Request<B>) -> Option<Response<Bytes>> {
+        let provided = self.0.get().filter(|_| config.web.chat)?;
+        if !matches!(*request.method(), Method::GET | Method::HEAD) {
+            return Some(empty(StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "GET, HEAD"));
+        }
+        let Some(path) = request.uri().path().strip_prefix("/chat/") else {
+            return Some(empty(StatusCode::FOUND, header::LOCATION, "/chat/"));
+        };
+        let settings = Settings::new(config, requested_domain(config, requested_host(request))?);
+        let mut response = match path {
+            "" => provided.page("page/index.html", &settings)?,
+            "demo" if !settings.demo_nodes.is_empty() => provided.page("page/demo.html", &settings)?,
+            "settings.json" => content("application/json", settings.to_json().into()),
+            _ => provided.asset(path, request.headers().get(header::IF_NONE_MATCH))?,
+        };
+        add(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        add(&mut response, header::CACHE_CONTROL, "no-cache");
+        Some(response)
+    }
+}
+
+impl Provided {
+    fn find(&self, path: &str) -> Option<Bytes> {
+        let file = self.files.iter().find(|file| file.path == path)?;
+        Some(Bytes::from_static(file.content.as_bytes()))
+    }
+
+    fn page(&self, path: &str, settings: &Settings<'_>) -> Option<Response<Bytes>> {
+        let mut response = content("text/html; charset=utf-8", self.find(path)?);
+        add(&mut response, header::CONTENT_SECURITY_POLICY, &settings.policy());
+        add(&mut response, header::CONTENT_SECURITY_POLICY, PATH_POLICY);
+        add(&mut response, header::REFERRER_POLICY, "no-referrer");
+        add(&mut response, header::X_DNS_PREFETCH_CONTROL, "off");
+        add(&mut response, HeaderName::from_static("cross-origin-opener-policy"), "same-origin");
+        Some(response)
+    }
+
+    fn asset(&self, path: &str, cached: Option<&HeaderValue>) -> Option<Response<Bytes>> {
+        let media_type = match path.rsplit_once('.')?.1 {
+            "js" => "text/javascript; charset=utf-8",
+            "css" => "text/css; charset=utf-8",
+            "svg" => "image/svg+xml",
+            _ => return None,
+        };
+        let mut response = content(media_type, self.find(path)?);
+        // A compressing proxy prefixes the tag with `W/`.
+        if cached.and_then(|tags| tags.to_str().ok()).is_some_and(|tags| tags.contains(self.etag.as_str())) {
+            response = Response::default();
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+        }
+        add(&mut response, header::ETAG, &self.etag);
+        // Applications on other origins import the library.
+        add(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+        Some(response)
+    }
+}
+
+/// The part of the configuration that the page needs. Anyone can read it, so it names only the requested domain.
+struct Settings<'a> {
+    domain: &'a str,
+    /// `None` if the WebSocket is at the page's own origin.
+    websocket_url: Option<&'a str>,
+    upload_url: Option<String>,
+    bucket_url: Option<&'a str>,
+    /// The WebSocket URLs of a development cluster. `althing dev --browser` lists its nodes as allowed origins.
+    demo_nodes: Vec<String>,
+}
+
+impl<'a> Settings<'a> {
+    fn new(config: &'a Config, domain: &'a str) -> Self {
+        let origins = config.web.allowed_origins.iter().filter(|_| config.auth.allow_plaintext);
+        let on_loopback = origins.filter_map(|origin| origin.strip_prefix("http://127."));
+        Settings {
+            domain,
+            websocket_url: config.web.websocket_url.as_deref(),
+            upload_url: config.upload_url(domain),
+            bucket_url: config.upload.bucket_url.as_deref(),
+            demo_nodes: on_loopback.map(|rest| format!("ws://127.{rest}{WEBSOCKET_PATH}")).collect(),
+        }
+    }
+
+    fn to_json(&self) -> String {
+        json!({
+            "domain": self.domain,
+            "websocketUrl": self.websocket_url,
+            "uploadUrl": self.upload_url,
+            "demoNodes": self.demo_nodes,
+        })
+        .to_string()
+    }
+
+    fn policy(&self) -> String {
+        let files = sources(self.upload_url.as_deref().into_iter().chain(self.bucket_url));
+        let sockets = sources(self.demo_nodes.iter().map(String::as_str).chain(self.websocket_url));
+        format!("{POLICY}; img-src 'self'{files}; connect-src 'self'{files}{sockets}")
+    }
+}
+
+/// The origins of `urls`, each after a space. Omits any that would change the syntax of the policy or make its header invalid.
+fn sources<'a>(urls: impl Iterator<Item = &'a str>) -> String {
+    urls.filter_map(|url| {
+        let (scheme, rest) = url.split_once("://")?;
+        let origin = format!("{scheme}://{}", rest.split(['/', '?']).next()?);
+        origin.chars().all(|c| c.is_ascii_alphanumeric() || "-._:/".contains(c)).then(|| format!(" {origin}"))
+    })
+    .collect()
+}
+
+fn content(media_type: &str, body: Bytes) -> Response<Bytes> {
+    let mut response = Response::new(body);
+    add(&mut response, header::CONTENT_TYPE, media_type);
+    response
+}
+
+fn empty(status: StatusCode, name: HeaderName, value: &str) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = status;
+    add(&mut response, name, value);
+    response
+}
+
+/// All values in this file are printable ASCII, which is always valid.
+fn add(response: &mut Response<Bytes>, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().append(name, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_allows_only_the_configured_hosts() {
+        let mut config = Config::default();
+        config.web.websocket_url = Some("wss://chat.example:8443/ws?a=b".into());
+        config.upload.url = Some("https://files.example/".into());
+        config.upload.bucket_url = Some("https://s3.example/bucket".into());
+        let policy = Settings::new(&config, "a.example").policy();
+        let expected = "connect-src 'self' https://files.example https://s3.example wss://chat.example:8443";
+        assert!(policy.ends_with(expected), "{policy}");
+        assert_eq!(sources(["wss://a;script-src *", "wss://a\n"].into_iter()), "");
+    }
+
+    #[test]
+    fn only_a_development_server_has_the_demo() {
+        let mut config = Config::default();
+        config.web.allowed_origins = vec!["http://127.0.0.2:5282".into(), "https://shop.example".into()];
+        assert!(Settings::new(&config, "localhost").demo_nodes.is_empty());
+        config.auth.allow_plaintext = true;
+        assert_eq!(Settings::new(&config, "localhost").demo_nodes, ["ws://127.0.0.2:5282/xmpp-websocket"]);
+    }
+}

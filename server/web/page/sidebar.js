@@ -1,0 +1,149 @@
+// The conversation list, with search and contact requests.
+
+import { startChat, startGroup } from "./dialogs.js";
+import { arrange, avatar, button, fill, h, iconButton, spoken, update, useArrowKeys } from "./dom.js";
+import { explain, shortTime, summary, toConversation } from "./text.js";
+
+/** @import { Conversation } from "../althing.js" */
+/** @import { App } from "./element.js" */
+
+/** The next page is loaded within this distance of the end. */
+const PRELOAD_PX = 300;
+/** A directory can have thousands of contacts; searching finds the rest. */
+const MAX_CONTACTS = 50;
+/** More requests would push the conversations out of view. */
+const MAX_REQUESTS = 3;
+
+export class Sidebar {
+  #app;
+  /** @type {Set<Conversation>} */
+  #conversations = new Set();
+  /** @type {WeakMap<Conversation, { item: HTMLElement, row: HTMLElement }>} */
+  #rows = new WeakMap();
+  #search = h("input", { type: "search", placeholder: "Search", "aria-label": "Search chats and contacts", input: () => this.render() });
+  #requests = h("div", { tabindex: "-1" });
+  #list = h("ul", { "aria-label": "Chats" });
+  #empty = h("p", { class: "note" });
+  #end = h("div", { class: "note" });
+  #scroller = h("div", { class: "chats", scroll: () => this.#loadIfNeeded() }, this.#requests, this.#list, this.#empty, this.#end);
+  /** @type {string | null} The cursor of the next page; null while one is loading. */
+  #next = null;
+  #isComplete = false;
+  /** @type {Conversation | null} */
+  current = null;
+
+  /** @param {App} app */
+  constructor(app) {
+    this.#app = app;
+    const { user, features } = app.chat;
+    this.element = h("nav", { "aria-label": `Chats of ${user}` },
+      h("div", { class: "bar" },
+        h("h2", { class: "grow" }, "Chats"),
+        features.groups && !app.isManaged && iconButton("group", "New group", () => startGroup(app)),
+        iconButton("plus", "New chat", () => startChat(app)),
+      ),
+      this.#search,
+      this.#scroller,
+      h("div", { class: "account" }, avatar({ id: user, title: user }), h("small", { class: "line grow" }, user), h("slot")),
+    );
+    useArrowKeys(this.#list, "button");
+    void this.#load(null);
+  }
+
+  /** The number of unread messages in the loaded conversations. */
+  get unread() {
+    return [...this.#conversations].reduce((sum, { unread }) => sum + unread, 0);
+  }
+
+  /** @param {Conversation} conversation */
+  track(conversation) {
+    if (conversation.hasLeft) this.#conversations.delete(conversation);
+    else if (conversation.lastMessage || conversation.isGroup) this.#conversations.add(conversation);
+  }
+
+  /** @param {Conversation | undefined} conversation */
+  focus(conversation) {
+    const row = conversation && this.#rows.get(conversation)?.row;
+    (row?.isConnected ? row : this.#requests).focus();
+  }
+
+  render() {
+    const { chat, isManaged } = this.#app;
+    const query = this.#search.value.trim().toLowerCase();
+    const matches = (/** @type {string[]} */ ...texts) => texts.some((text) => text.toLowerCase().includes(query));
+    const timeOf = (/** @type {Conversation} */ { lastMessage }) => lastMessage?.time.getTime() ?? 0;
+    const contacts = this.#isComplete || query ? chat.contacts.filter(({ id, name }) => matches(id, name)) : [];
+    const shown = new Set([
+      ...[...this.#conversations].filter(({ id, title }) => matches(id, title)).sort((a, b) => timeOf(b) - timeOf(a)),
+      ...contacts.slice(0, MAX_CONTACTS).flatMap(({ id }) => toConversation(chat, id) ?? []),
+    ]);
+    const presences = new Map(chat.contacts.map(({ id, presence }) => [id, presence]));
+    const items = [...shown].map((conversation, index) => this.#renderRow(conversation, presences.get(conversation.id), index === 0));
+    arrange(this.#list, items);
+    fill(this.#empty, this.#isComplete && shown.size === 0 && (query ? "No matches." : "No chats yet."));
+    const requests = isManaged ? [] : chat.requests.slice(0, MAX_REQUESTS);
+    update(this.#requests, requests, () => requests.map((id) => this.#renderRequest(id)));
+    this.#loadIfNeeded();
+  }
+
+  /**
+   * @param {Conversation} conversation
+   * @param {string | undefined} presence
+   * @param {boolean} isFirst
+   */
+  #renderRow(conversation, presence, isFirst) {
+    const { id, title, unread, lastMessage: last, typing, isGroup } = conversation;
+    const known = this.#rows.get(conversation);
+    const row = known?.row ?? h("button", { type: "button", class: "row", title: id, click: () => this.#app.open(id) });
+    const item = known?.item ?? h("li", {}, row);
+    this.#rows.set(conversation, { item, row });
+    row.setAttribute("aria-current", String(conversation === this.current));
+    // The arrow keys reach the other rows, so that Tab can leave a long list.
+    row.tabIndex = isFirst ? 0 : -1;
+    let preview = isGroup ? "No messages yet" : id;
+    if (typing.length > 0) preview = "typing…";
+    else if (last?.isOwn) preview = `You: ${summary(last)}`;
+    else if (last) preview = isGroup ? `${last.name}: ${summary(last)}` : summary(last);
+    const time = last && shortTime(last.time);
+    update(row, [title, unread, preview, time, presence], () => [
+      avatar(conversation, presence),
+      h("b", { class: "line" }, title),
+      h("small", {}, time),
+      h("span", { class: "line preview" }, preview),
+      unread > 0 && h("span", { class: "badge" }, unread > 99 ? "99+" : String(unread), spoken(" unread")),
+    ]);
+    return item;
+  }
+
+  /** @param {string} id */
+  #renderRequest(id) {
+    const { chat, report } = this.#app;
+    return h("div", { class: "request", role: "group", "aria-label": `Contact request from ${id}` },
+      h("p", {}, h("b", {}, h("bdi", {}, id)), " wants to add you as a contact."),
+      button("Accept", () => chat.addContact(id).catch(report), "primary"),
+      button("Decline", () => chat.removeContact(id).catch(report)),
+      button("Block", () => chat.removeContact(id).then(() => chat.block(id)).catch(report)),
+    );
+  }
+
+  #loadIfNeeded() {
+    const { scrollTop, scrollHeight, clientHeight } = this.#scroller;
+    if (this.#next && clientHeight > 0 && scrollHeight - scrollTop - clientHeight < PRELOAD_PX) void this.#load(this.#next);
+  }
+
+  /** @param {string | null} after */
+  async #load(after) {
+    this.#next = null;
+    fill(this.#end, "Loading…");
+    try {
+      const { items, next } = await this.#app.chat.conversations({ after });
+      for (const conversation of items) this.track(conversation);
+      this.#next = next;
+      this.#isComplete = !next;
+      fill(this.#end);
+    } catch (error) {
+      fill(this.#end, explain(error), button("Retry", () => this.#load(after)));
+    }
+    this.#app.refresh();
+  }
+}

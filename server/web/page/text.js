@@ -1,0 +1,103 @@
+// Wording of times, previews and errors, and the rules for addresses and links.
+
+/** @import { Chat, Message } from "../althing.js" */
+
+export const APPS_URL = "https://xmpp.org/software/";
+
+/** @type {Record<string, string>} */
+const ERRORS = {
+  "account-disabled": "This account is disabled.",
+  disconnected: "The server cannot be reached. Check your connection and try again.",
+  forbidden: "You do not have permission to do this.",
+  "item-not-found": "This conversation or message no longer exists.",
+  "jid-malformed": "Enter a user name, or an address such as ben@example.org.",
+  "registration-required": "Only members can join this group.",
+  "remote-server-not-found": "The recipient's server cannot be reached.",
+  "service-unavailable": "This address does not exist or does not accept your messages.",
+  timeout: "The server did not respond. Try again.",
+};
+
+const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
+const SHORT_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "short" });
+const LONG_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
+
+/** @param {unknown} error */
+export const codeOf = (error) => String(error instanceof Error && "code" in error ? error.code : error);
+
+/** @param {unknown} error */
+export function explain(error) {
+  const code = codeOf(error);
+  return (Object.hasOwn(ERRORS, code) && ERRORS[code]) || (error instanceof Error ? error.message : code);
+}
+
+/**
+ * Completes a bare user name with the domain of `home`, which is an address or a domain.
+ * @param {string} typed
+ * @param {string} home
+ */
+export const toAddress = (typed, home) => (typed.includes("@") ? typed.trim() : `${typed.trim()}@${home.split("@").pop()}`);
+
+/**
+ * The conversation with an address from a link or another client, or null if the address is malformed.
+ * @param {Chat} chat
+ * @param {string} address
+ */
+export function toConversation(chat, address) {
+  try {
+    return chat.conversation(address);
+  } catch {
+    return null;
+  }
+}
+
+/** @param {Date} time */
+export const clock = (time) => CLOCK.format(time);
+
+/** @param {Date} time */
+export function day(time, format = LONG_DATE) {
+  const date = new Date();
+  if (time.toDateString() === date.toDateString()) return "Today";
+  date.setDate(date.getDate() - 1);
+  return time.toDateString() === date.toDateString() ? "Yesterday" : format.format(time);
+}
+
+/** @param {Date} time */
+export const shortTime = (time) => (time.toDateString() === new Date().toDateString() ? clock(time) : day(time, SHORT_DATE));
+
+/**
+ * Removes direction overrides, which can disguise the extension of a file.
+ * @param {string} name
+ */
+export const fileName = (name) => name.replace(/\p{Bidi_Control}/gu, "");
+
+/**
+ * A one-line description of a message.
+ * @param {Message} message
+ */
+export function summary({ isRetracted, unsupported, invitation, file, body }) {
+  if (isRetracted) return "Message deleted";
+  if (unsupported) return unsupported === "call" ? "Call" : "Encrypted message";
+  if (invitation) return "Group invitation";
+  if (file) return file.isImage ? "Picture" : fileName(file.name);
+  return body.slice(0, 200);
+}
+
+/**
+ * Splits text into plain parts (even indexes) and URLs (odd indexes). A URL includes balanced parentheses, but no final
+ * punctuation or invisible characters.
+ * @param {string} text
+ */
+export const splitLinks = (text) =>
+  text.split(/(https?:\/\/(?:[^\s<>"()\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'\]]))/iu);
+
+/**
+ * Whether `url` is a file of the upload service at `base`. Loading any other URL could reveal the reader to the sender.
+ * @param {string} url
+ * @param {string} base
+ */
+export function isOwnUpload(url, base) {
+  if (!URL.canParse(url) || !URL.canParse(base)) return false;
+  const { origin, pathname } = new URL(url);
+  // A reverse proxy may resolve an encoded slash, and so leave the folder.
+  return origin === new URL(base).origin && /^\/(upload|file_share)\//.test(pathname) && !/%2f|%5c/i.test(pathname);
+}

@@ -148,7 +148,10 @@ proxyProtocol:
   # The networks of a load balancer that sends a PROXY header. Every connection from there must begin with one.
   trustedNetworks: []
 
-# WebSocket, BOSH, host-meta and uploads on port 443.
+# Serve the web chat and its library at /chat/: docs/operators/web-chat.md.
+webChat: false
+
+# WebSocket, BOSH, host-meta, uploads and the web chat on port 443.
 ingress:
   enabled: false
   className: ""

@@ -55,11 +55,16 @@ storage:
   cache_mib: 512
 {{- end }}
 {{- end }}
-{{- if .Values.ingress.enabled }}
+{{- if or .Values.ingress.enabled .Values.webChat }}
 web:
+  {{- if .Values.webChat }}
+  chat: true
+  {{- end }}
+  {{- if .Values.ingress.enabled }}
   websocket_url: wss://{{ include "althing.webHost" . }}/xmpp-websocket
   bosh_url: https://{{ include "althing.webHost" . }}/http-bind
   trusted_proxies: {{ toJson .Values.ingress.trustedProxies }}
+  {{- end }}
 {{- end }}
 {{- if or .Values.ingress.enabled .Values.upload.bucket.url }}
 upload:

@@ -35,7 +35,9 @@ spec:
     - host: {{ include "althing.webHost" . | quote }}
       http:
         paths:
-          {{- range list "/xmpp-websocket" "/http-bind" "/upload" "/invite" "/.well-known/host-meta" "/.well-known/host-meta.json" }}
+          {{- $paths := list "/xmpp-websocket" "/http-bind" "/upload" "/invite" "/.well-known/host-meta" "/.well-known/host-meta.json" }}
+          {{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = append $paths "/chat" }}{{ end }}
+          {{- range $paths }}
           - path: {{ . }}
             {{- /* ingress-nginx refuses a dot in paths of the other types. */}}
             pathType: {{ ternary "ImplementationSpecific" "Prefix" (contains "." .) }}

@@ -460,6 +460,16 @@ def test_the_port_without_tls_is_for_the_ingress_only(everything):
     assert [port["port"] for port in everything["Service", NAME]["spec"]["ports"]] == [5222, 5223, 5281, 5269, 5270]
 
 
+def test_the_web_chat_is_opt_in(default, everything):
+    def paths(objects):
+        return {path["path"] for path in objects["Ingress", NAME]["spec"]["rules"][0]["http"]["paths"]}
+
+    assert "web" not in configuration(default) and "/chat" not in paths(everything)
+    assert configuration(render({"webChat": True}))["web"] == {"chat": True}
+    with_ingress = render({"webChat": True, "ingress": {"enabled": True}})
+    assert configuration(with_ingress)["web"]["chat"] and "/chat" in paths(with_ingress)
+
+
 def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default, everything):
     assert ("Service", f"{NAME}-api") not in default and not {"api", "api_tls"} & set(configuration(default)["listen"])
     # `helm upgrade --reuse-values` from a chart without these values.

@@ -95,7 +95,8 @@ async fn respond(
     match &permit {
         Permit::Invitation(invitation) => {
             let links = Links::new(&node.config(), invitation, &token);
-            let page = LandingPage { frame, invitation, links: &links, platform };
+            let has_web_chat = node.config().web.chat;
+            let page = LandingPage { frame, invitation, links: &links, platform, has_web_chat };
             match form {
                 Some(form) => create_account(node, peer, preauth, &page, &form).await,
                 None => Ok(opened(page.page(), Some(&links.uri))),

@@ -206,6 +206,7 @@ pub(super) struct LandingPage<'a> {
     pub(super) invitation: &'a Invitation,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
+    pub(super) has_web_chat: bool,
 }
 
 impl LandingPage<'_> {
@@ -248,6 +249,9 @@ impl LandingPage<'_> {
             } @else {
                 (self.install_step())
                 (self.accept_step())
+                @if let Some(inviter) = inviter.filter(|_| *purpose == InvitationPurpose::Contact) {
+                    (self.web_chat_offer("with", inviter))
+                }
             }
             (frame.footer(*expires))
         };
@@ -266,6 +270,7 @@ impl LandingPage<'_> {
     pub(super) fn account_created(&self, user: &BareJid) -> Markup {
         let frame = self.frame;
         let content = html! {
+            (self.web_chat_offer("user", user))
             (self.install_step())
             section {
                 h2 { span class="step" { "2" } (frame.text(Text::LogIn)) }
@@ -276,8 +281,23 @@ impl LandingPage<'_> {
         frame.document(&frame.text(Text::AccountReady), &frame.text(Text::WriteDown), &content)
     }
 
+    /// Links to the web chat, if it is on. `parameter` tells the chat whose address this is.
+    fn web_chat_offer(&self, parameter: &str, address: &BareJid) -> Markup {
+        let address: String = form_urlencoded::byte_serialize(address.as_str().as_bytes()).collect();
+        let link = format!("/chat/#{parameter}={address}");
+        html! {
+            @if self.has_web_chat {
+                section {
+                    a class="button main" href=(link) { (self.frame.text(Text::ChatInBrowser)) }
+                    p class="hint" { (self.frame.text(Text::AppsDoMore)) }
+                }
+            }
+        }
+    }
+
     fn accept_step(&self) -> Markup {
         let frame = self.frame;
+        let sign_up = if self.has_web_chat { Text::SignUpForBrowser } else { Text::SignUpHere };
         html! {
             section {
                 h2 { span class="step" { "2" } (frame.text(Text::ComeBack)) }
@@ -286,7 +306,7 @@ impl LandingPage<'_> {
                     p class="hint" { (frame.text(Text::AddByHand)) }
                 } @else {
                     details {
-                        summary { (frame.text(Text::SignUpHere)) }
+                        summary { (frame.text(sign_up)) }
                         (self.form(""))
                     }
                 }
@@ -297,11 +317,12 @@ impl LandingPage<'_> {
     /// The page that follows the form recommends a client.
     fn sign_up_step(&self) -> Markup {
         let frame = self.frame;
+        let next = if self.has_web_chat { Text::BrowserComesNext } else { Text::AppComesNext };
         html! {
             section {
                 h2 { (frame.text(Text::CreateYourAccount)) }
                 (self.form(""))
-                p class="hint" { (frame.text(Text::AppComesNext)) " " (frame.app_hint(&self.links.uri)) }
+                p class="hint" { (frame.text(next)) " " (frame.app_hint(&self.links.uri)) }
             }
         }
     }

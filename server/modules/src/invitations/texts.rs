@@ -174,6 +174,30 @@ texts! {
         fr: "La page suivante vous aide à installer une application.",
         es: "La página siguiente te ayuda a instalar una aplicación.",
     }
+    BrowserComesNext {
+        en: "You can then chat in your browser, or install an app.",
+        de: "Danach können Sie im Browser chatten oder eine App installieren.",
+        fr: "Vous pourrez ensuite discuter dans votre navigateur ou installer une application.",
+        es: "Después podrás chatear en el navegador o instalar una aplicación.",
+    }
+    SignUpForBrowser {
+        en: "No app? Sign up here and chat in your browser",
+        de: "Keine App? Hier registrieren und im Browser chatten",
+        fr: "Pas d’application\u{a0}? Inscrivez-vous ici et discutez dans votre navigateur",
+        es: "¿No tienes aplicación? Regístrate aquí y chatea en el navegador",
+    }
+    ChatInBrowser {
+        en: "Chat in your browser",
+        de: "Im Browser chatten",
+        fr: "Discuter dans le navigateur",
+        es: "Chatear en el navegador",
+    }
+    AppsDoMore {
+        en: "For calls and end-to-end encryption, you need an app.",
+        de: "Für Anrufe und Ende-zu-Ende-Verschlüsselung brauchen Sie eine App.",
+        fr: "Les appels et le chiffrement de bout en bout nécessitent une application.",
+        es: "Para las llamadas y el cifrado de extremo a extremo necesitas una aplicación.",
+    }
     IfAppAccepts {
         en: "If your app accepts invitations, you can also {link}.",
         de: "Wenn Ihre App Einladungen annimmt, können Sie auch {link}.",

@@ -20,7 +20,8 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool)
     format!(
         "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
          2. Open these TCP ports in the firewall:\n\n{}\n\
-         3. Start the server, check it, and invite somebody:\n\n     {}\n\n\
+         3. Start the server, check it, and invite somebody:\n\n     {}\n\n   \
+         Users can then chat at https://{name}/chat/ or with any XMPP app.\n\n\
          4. `althing console` prints a link into the web console. To open it on another computer, run there first:\n\n     \
          ssh -L 5285:127.0.0.1:5285 {name}",
         columns(&address_records(name, &addresses)),

@@ -120,7 +120,7 @@ domains = {domains}
 admins = {admins}
 
 [listen]
-web_tls = ["[::]:443"]     # pictures and files, invitations, WebSocket
+web_tls = ["[::]:443"]     # pictures and files, invitations, web chat
 http = "127.0.0.1:5280"    # metrics and health checks, which have no login
 api = ["127.0.0.1:5285"]   # the web console and the HTTP API, for this machine only
 
@@ -138,6 +138,10 @@ keep = 3
 {archive}# Pictures and files.
 [upload]
 enabled = true
+
+# Chat in the browser, at /chat/.
+[web]
+chat = true
 
 # Group chats.
 [rooms]

@@ -1,0 +1,77 @@
+"""Serving the web chat. tests/interop/clients/page.mjs uses it in a browser."""
+
+import contextlib
+import http.client
+import json
+import re
+import urllib.parse
+
+import pytest
+
+from harness.endpoint import DOMAIN
+from harness.node import ROOT, Node
+from harness.wait import until
+
+WEB = ROOT / "server/web"
+
+
+def fetch(node, path, method="GET", body=None, **headers):
+    """The response has the attribute `text`."""
+    with contextlib.closing(http.client.HTTPConnection(DOMAIN)) as connection:
+        connection.sock = node.secure(node.connect(node.web_tls))
+        connection.request(method, path, body, headers)
+        response = connection.getresponse()
+        response.text = response.read().decode()
+        return response
+
+
+def sign_up(node, name):
+    """The page that a new user sees after accepting an invitation."""
+    path = re.search(r"/invite/\w+", node.run("invite"))[0]
+    response = fetch(node, path, "POST", urllib.parse.urlencode({"username": name, "password": "a long password"}))
+    assert response.status == 200
+    return response.text
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """A server that has opted in by a reload."""
+    config = f'invitations.enabled = true\nxmpp.domains = ["{DOMAIN}", "customer.test"]'
+    with Node(tmp_path_factory.mktemp("web-chat"), config) as started:
+        assert [fetch(started, path).status for path in ("/chat/", "/chat/althing.js")] == [404, 404]
+        assert "/chat/" not in sign_up(started, "early")
+        started.configure("web.chat = true")
+        started.run("reload")
+        until(lambda: fetch(started, "/chat/").status == 200, "the web chat is on")
+        yield started
+
+
+def test_every_script_is_served_to_other_origins(node):
+    for file in [WEB / "althing.js", *WEB.glob("lib/*.js"), *WEB.glob("page/*.js")]:
+        response = fetch(node, f"/chat/{file.relative_to(WEB)}")
+        assert response.text == file.read_text(), f"is {file.name} in server/src/web_files.rs?"
+        assert response.getheader("Content-Type").startswith("text/javascript")
+        assert response.getheader("Access-Control-Allow-Origin") == "*"
+    tag = response.getheader("ETag")
+    for cached, status in [(tag, 304), (f"W/{tag}", 304), ('"older"', 200)]:
+        assert fetch(node, "/chat/althing.js", **{"If-None-Match": cached}).status == status
+
+
+def test_the_page_is_served_only_with_its_policy(node):
+    policy = fetch(node, "/chat/").getheader("Content-Security-Policy")
+    assert "default-src 'none'" in policy and "frame-ancestors 'none'" in policy and "unsafe" not in policy
+    for path in ("page/index.html", "page/demo.html", "demo", "package.json", "../chat/althing.js"):
+        assert fetch(node, f"/chat/{path}").status == 404, path
+    assert fetch(node, "/chat").getheader("Location") == "/chat/"
+    assert fetch(node, "/chat/", "POST").status == 405
+
+
+def test_the_settings_name_only_the_requested_domain(node):
+    for host, domain in [("customer.test:5281", "customer.test"), ("unknown.test", DOMAIN)]:
+        settings = json.loads(fetch(node, "/chat/settings.json", Host=host).text)
+        upload = f"https://{domain}:5281"
+        assert settings == {"domain": domain, "websocketUrl": None, "uploadUrl": upload, "demoNodes": []}
+
+
+def test_an_invited_user_is_offered_the_web_chat(node):
+    assert f'href="/chat/#user=ann%2B1%40{DOMAIN}"' in sign_up(node, "ann+1")

@@ -48,8 +48,8 @@ help: ## list these commands
 
 build: first-build $(ALTHING) ## build target/debug/althing
 
-run: build ## run a development cluster with the accounts alice and bob
-	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
+run: build ## run a development cluster and print a link to chat as alice and bob
+	$(ALTHING) dev --nodes 3 --demo --browser --data .dev/cluster
 
 test: build $(VENV)/.installed ## run the usual tests: Rust, wire scripts and Python; ONLY selects Rust tests by name
 	@tests/steps $(if $(ONLY),,$(OTHER_TESTS)) rust='nice $(CARGO) test --workspace --no-run && $(RUST_TESTS)'

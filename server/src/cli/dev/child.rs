@@ -30,8 +30,8 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts the node with the executable of this process.
-    pub(super) fn start(node: &NodeFiles) -> anyhow::Result<Self> {
+    /// Starts the node with the executable of this process. The log of a quiet node goes only to its file.
+    pub(super) fn start(node: &NodeFiles, is_quiet: bool) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("this program's own path is unknown")?;
         let mut process = Command::new(program)
             .args(["run", "--exit-with-parent", "--config"])
@@ -49,12 +49,18 @@ impl Child {
                 let (file, last) = (node.log.clone(), last_lines.clone());
                 let label =
                     if node.config.cluster.enabled { format!("{} ", node.name) } else { String::new() };
-                Some(std::thread::spawn(move || copy_log(log, &label, &file, &last)))
+                let label = (!is_quiet).then_some(label);
+                Some(std::thread::spawn(move || copy_log(log, label.as_deref(), &file, &last)))
             }
             None => None,
         };
         let (name, started) = (node.name.clone(), Instant::now());
         Ok(Child { name, started, stdin: process.stdin.take(), process, last_lines, log })
+    }
+
+    /// The process id, as text for the user.
+    pub(super) fn pid(&self) -> String {
+        self.process.id().map_or_else(|| "unknown".to_owned(), |pid| pid.to_string())
     }
 
     /// The time since the node was started.
@@ -93,14 +99,16 @@ impl Child {
     }
 }
 
-/// Copies the log of a node to its file and to standard error, with `label` before each line, until the node closes it.
-fn copy_log(log: File, label: &str, file: &Path, last: &Mutex<VecDeque<String>>) {
+/// Copies the log of a node to its file until the node closes it. With a `label` for its lines, it also goes to standard error.
+fn copy_log(log: File, label: Option<&str>, file: &Path, last: &Mutex<VecDeque<String>>) {
     let mut copy = OpenOptions::new().create(true).append(true).open(file).ok();
     let mut lines = BufReader::new(log);
     let mut line = Vec::new();
     while matches!(lines.read_until(b'\n', &mut line), Ok(read) if read > 0) {
         // Errors are ignored: a full disk or a closed console must not stop the node, which waits for this pipe.
-        let _ = std::io::stderr().write_all(&[label.as_bytes(), &line].concat());
+        if let Some(label) = label {
+            let _ = std::io::stderr().write_all(&[label.as_bytes(), &line].concat());
+        }
         if let Some(copy) = &mut copy {
             let _ = copy.write_all(&line);
         }

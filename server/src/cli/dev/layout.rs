@@ -20,6 +20,8 @@ const SINGLE: &str = "node-0";
 const INITIAL_FILE: &str = "initial-nodes";
 /// Port for the links between nodes.
 const LINKS: u16 = 5275;
+/// Port for browsers without TLS.
+const WEB: u16 = 5282;
 
 /// The files of one node, which is ready to start.
 #[derive(Debug)]
@@ -153,6 +155,8 @@ fn configuration(
     name: &str,
     certificates: &DevCertificates,
 ) -> anyhow::Result<Table> {
+    let origin = |index: usize| address(index, WEB).map(|address| format!("http://{address}"));
+    let allows_plaintext = args.plaintext || args.browser;
     let address = |port: u16| address(index, port).map(Value::String);
     let mut sections = vec![
         ("node", section(vec![("name", name.into()), ("data_dir", "data".into())])),
@@ -164,7 +168,7 @@ fn configuration(
                 ("c2s_tls", Value::Array(vec![address(5223)?])),
                 ("http", address(5280)?),
                 ("web_tls", Value::Array(vec![address(5281)?])),
-                ("web", Value::Array(if args.plaintext { vec![address(5282)?] } else { Vec::new() })),
+                ("web", Value::Array(if allows_plaintext { vec![address(WEB)?] } else { Vec::new() })),
             ]),
         ),
         (
@@ -179,7 +183,14 @@ fn configuration(
         sections
             .push(("storage", section(vec![("backend", "postgres".into()), ("url", url.expose().into())])));
     }
-    if args.plaintext {
+    let mut web = vec![("chat", Value::Boolean(true))];
+    if args.browser {
+        let origins = (0..args.nodes).map(origin).collect::<anyhow::Result<Vec<String>>>()?;
+        web.push(("allowed_origins", origins.into()));
+        sections.push(("upload", section(vec![("url", origin(0)?.into())])));
+    }
+    sections.push(("web", section(web)));
+    if allows_plaintext {
         sections.push(("auth", section(vec![("allow_plaintext", true.into())])));
     }
     if !args.components.is_empty() {
@@ -372,6 +383,15 @@ mod tests {
         assert_eq!(config.listen.c2s[0].port(), 6222);
         assert_eq!(config.listen.c2s_tls[0].port(), 5223);
         assert_eq!(config.limits.login_timeout_s, 2);
+    }
+
+    #[test]
+    fn browsers_reach_every_node_without_tls() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = &prepare_with(dir.path(), &["--nodes", "2", "--browser"]).unwrap()[1].config;
+        assert!(config.web.chat && config.auth.allow_plaintext && config.warnings().is_empty());
+        assert_eq!(config.web.allowed_origins, ["http://127.0.0.1:5282", "http://127.0.0.2:5282"]);
+        assert_eq!(config.upload_url("localhost").unwrap(), "http://127.0.0.1:5282");
     }
 
     #[test]

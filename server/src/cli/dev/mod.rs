@@ -16,6 +16,7 @@ use clap::Args;
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::console::CreateConsoleLink;
+use althing_admin::operations::contacts::PutContact;
 use althing_base::config::Hidden;
 use althing_proto::sasl::Secret;
 
@@ -63,6 +64,9 @@ pub(super) struct DevArgs {
     /// Let clients log in without TLS
     #[arg(long)]
     plaintext: bool,
+    /// Serve the web chat and uploaded files without TLS, so that browsers need no certificate; implies --plaintext
+    #[arg(long)]
+    browser: bool,
     /// Accept an external component (XEP-0114) on port 5347; can be repeated
     #[arg(long = "component", value_name = "DOMAIN=SECRET")]
     components: Vec<String>,
@@ -72,7 +76,7 @@ pub(super) struct DevArgs {
     /// Keep the data in this PostgreSQL database, such as postgresql://USER@localhost/DATABASE
     #[arg(long, value_name = "URL")]
     postgres: Option<Hidden>,
-    /// Create the accounts alice and bob, password "althing-demo"
+    /// Create the accounts alice and bob, password "althing-demo", and print a summary instead of the logs
     #[arg(long)]
     demo: bool,
     /// Configuration file that overrides the generated settings
@@ -123,7 +127,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
     }
     let mut children = Vec::new();
     for node in nodes {
-        children.push(Child::start(node)?);
+        children.push(Child::start(node, args.demo)?);
     }
     let outcome = tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),
@@ -153,9 +157,10 @@ fn has_own_store(nodes: &[NodeFiles]) -> bool {
 
 /// Waits until all nodes are ready and reports this. Then restarts nodes that end, until one ends that cannot be restarted.
 async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> anyhow::Result<ExitCode> {
+    let pids: Vec<String> = children.iter().map(Child::pid).collect();
     tokio::select! {
         (error, _) = one_ended(children) => return Err(error),
-        begun = begin(args, nodes) => begun?,
+        begun = begin(args, nodes, &pids) => begun?,
     }
     loop {
         let (error, index) = one_ended(children).await;
@@ -168,7 +173,8 @@ async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> a
         }
         print_line(format_args!("{} exited: restarting it in {} s", node.name, RESTART_DELAY.as_secs()))?;
         tokio::time::sleep(RESTART_DELAY).await;
-        *child = Child::start(node)?;
+        *child = Child::start(node, args.demo)?;
+        print_line(format_args!("{} restarted: pid {}", node.name, child.pid()))?;
     }
 }
 
@@ -179,7 +185,7 @@ async fn one_ended(children: &mut [Child]) -> (anyhow::Error, usize) {
     (error, index)
 }
 
-async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
+async fn begin(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::Result<()> {
     tokio::select! {
         ready = ready::wait(nodes, START_TIMEOUT) => ready?,
         never = init_cluster(nodes) => match never {},
@@ -187,14 +193,20 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
     if args.demo && !has_own_store(nodes) {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be created")?;
     }
-    introduce(args, nodes)?;
-    if let Some(link) = console_link(nodes).await {
-        print_line(format_args!("console: {link}"))?;
+    if args.demo && args.browser {
+        make_demo_contacts(args, nodes).await.context("the demo accounts cannot be made contacts")?;
     }
+    introduce(args, nodes, pids)?;
     if nodes.len() > 1 {
         print_line(format_args!("leaders: {}", leaders(nodes).await?))?;
     }
     print_line("Ctrl-C stops it.")?;
+    if let Some(link) = console_link(nodes).await {
+        print_line(format_args!("console: {link}"))?;
+    }
+    if let Some(link) = nodes.first().and_then(|first| chat_link(args, first)) {
+        print_line(format_args!("chat:    {link}"))?;
+    }
     Ok(print_line("ready")?)
 }
 
@@ -219,6 +231,17 @@ async fn console_link(nodes: &[NodeFiles]) -> Option<String> {
     let first = nodes.first().filter(|first| !first.config.listen.api.is_empty())?;
     let mut client = AdminClient::connect(&first.config.node.data_dir).await.ok()??;
     client.run::<CreateConsoleLink>(serde_json::json!({})).await.ok().map(|link| link.url)
+}
+
+/// A link to the web chat, or to the page that shows both demo accounts. `None` if an overlay has turned it off.
+fn chat_link(args: &DevArgs, node: &NodeFiles) -> Option<String> {
+    let listen = &node.config.listen;
+    let link = if args.browser {
+        format!("http://{}/chat/{}", listen.web.first()?, if args.demo { "demo" } else { "" })
+    } else {
+        format!("https://{}:{}/chat/", args.domain, listen.web_tls.first()?.port())
+    };
+    node.config.web.chat.then_some(link)
 }
 
 /// The leaders of the Raft groups, as the first node sees them.
@@ -264,12 +287,30 @@ async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Resu
     made
 }
 
+/// Lets the demo accounts see each other's names and presence.
+async fn make_demo_contacts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
+    let Some(first) = nodes.first() else { return Ok(()) };
+    let client = AdminClient::connect(&first.config.node.data_dir).await?;
+    let mut client = client.with_context(|| format!("{} has no admin socket", first.name))?;
+    let [alice, bob] = DEMO_USERS.map(|user| format!("{user}@{}", args.domain));
+    for (user, contact, name) in [(&alice, &bob, "Bob"), (&bob, &alice, "Alice")] {
+        let input = serde_json::json!({ "user": user, "contact": contact, "name": name });
+        client.run::<PutContact>(input).await?;
+    }
+    Ok(())
+}
+
 /// Prints how to log in, and where to find configuration, log, metrics and health checks.
-fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
+fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::Result<()> {
     let list =
         |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
-    for node in nodes {
+    for (node, pid) in nodes.iter().zip(pids) {
         let listen = &node.config.listen;
+        if args.demo {
+            let (xmpp, log) = (list(&listen.c2s), node.log.display());
+            print_line(format_args!("{}  pid {pid}  XMPP {xmpp}  log {log}", node.name))?;
+            continue;
+        }
         print_line(format_args!("{}", node.name))?;
         print_line(format_args!(
             "  XMPP     {} (STARTTLS), {} (direct TLS)",

@@ -12,8 +12,8 @@ use crate::cli::console::print_line;
 
 /// Interval between two checks of the starting nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Minimum interval between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two reports. A normal start ends before the first.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

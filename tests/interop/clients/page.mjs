@@ -1,0 +1,274 @@
+// The web chat in Chromium, on the cluster that `make run` starts: everyday use, hostile content, accessibility, a killed node.
+// Usage: node page.mjs ALTHING DATA   (NODE_EXTRA_CA_CERTS is DATA/certs/ca.pem, and the ports of `althing dev` are free)
+// SCREENSHOTS names a folder that keeps the pictures.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { join } from "node:path";
+import { xml } from "@xmpp/client";
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+import { XmppJs, until } from "./person.mjs";
+
+const [althing, data] = process.argv.slice(2);
+const ORIGIN = "http://127.0.0.1:5282";
+const [ALICE, EVE, PASSWORD] = ["alice@localhost", "eve@localhost", "althing-demo"];
+const MARKUP = "<img class=markup src=x onerror=alert(1)>";
+const [WIDE, PHONE] = [{ width: 1440, height: 720 }, { width: 340, height: 680 }];
+const HISTORY = 130;
+const problems = [];
+const fail = (error) => problems.push(String(error.stack ?? error));
+
+let output = "";
+const server = spawn(althing, ["dev", "--nodes", "3", "--demo", "--browser", "--data", data]);
+process.on("exit", () => server.kill());
+await new Promise((resolve, reject) => {
+  server.on("exit", () => reject(new Error(output)));
+  for (const stream of [server.stdout, server.stderr]) stream.on("data", (text) => /^ready$/m.test((output += text)) && resolve());
+});
+const run = (...words) => execFileSync(althing, [...words, "--config", join(data, "dev-2/althing.toml")], { input: PASSWORD });
+
+const tracker = createServer((request, response) => {
+  fail(`the page has loaded ${request.url} from another host`);
+  response.end();
+});
+await once(tracker.listen(0, "127.0.0.1"), "listening");
+
+const browser = await chromium.launch({
+  executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
+  args: ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update"],
+});
+const context = await browser.newContext({ viewport: WIDE });
+context.setDefaultTimeout(60_000);
+context.on("weberror", (error) => fail(error.error()));
+context.on("dialog", (dialog) => {
+  fail(`a script has opened a dialog (${dialog.type()})`);
+  return dialog.accept();
+});
+const page = await context.newPage();
+const watchPolicy = (line) => line.text().includes("Content Security") && fail(line.text());
+page.on("console", watchPolicy);
+
+const button = (scope, name) => scope.getByRole("button", { name, exact: true });
+const input = (scope) => scope.getByRole("textbox", { name: "Message", exact: true });
+const message = (scope, text) => scope.locator(".messages li").filter({ hasText: text }).last();
+const chatRow = (scope, text) => scope.locator("nav .row").filter({ hasText: text });
+const dialog = page.getByRole("dialog");
+
+async function say(scope, text) {
+  await input(scope).fill(text);
+  await input(scope).press("Enter");
+}
+
+async function act(row, action) {
+  await row.focus();
+  await button(row, action).click();
+}
+
+/** Checks the page as a light desktop and as a dark phone. */
+async function inspect(name) {
+  assert.equal(await page.locator(".markup").count(), 0, `${name} has the markup of a user`);
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  for (const [viewport, colorScheme] of [[PHONE, "dark"], [WIDE, "light"]]) {
+    await page.setViewportSize(viewport);
+    await page.emulateMedia({ colorScheme });
+    const where = `${name}-${colorScheme}`;
+    const overflows = (boxes) => boxes.some((box) => box.scrollWidth > box.clientWidth);
+    if (await page.locator("html, .panes, .messages, .chats, dialog").evaluateAll(overflows)) fail(`${where} is too wide`);
+    if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `chat-${where}.png`), caret: "initial" });
+    const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ["violations"], preload: false }));
+    for (const { id, nodes } of violations.filter(({ impact }) => ["serious", "critical"].includes(impact))) {
+      fail(`${where}: ${id}: ${nodes[0].html.slice(0, 200)}`);
+    }
+  }
+}
+
+async function logIn() {
+  await page.goto(`${ORIGIN}/chat/#user=${encodeURIComponent(ALICE)}`);
+  await page.getByLabel("Password").fill("wrong");
+  await page.keyboard.press("Enter");
+  await page.getByText("Wrong user name or password.").waitFor();
+  await inspect("login");
+  await page.getByLabel("Password").fill(PASSWORD);
+  await page.keyboard.press("Enter");
+  await chatRow(page, "Bob").waitFor();
+  assert.ok(!(await page.evaluate(() => JSON.stringify([localStorage, sessionStorage]))).includes(PASSWORD));
+}
+
+async function requestAndHistory(eve) {
+  await eve.send("presence", { to: ALICE, type: "subscribe" }, { status: MARKUP });
+  await eve.send("message", { to: ALICE, type: "chat" }, { body: MARKUP });
+  await chatRow(page, "1 unread").waitFor();
+  assert.match(await page.title(), /^\(1\)/);
+  await inspect("list");
+  await button(page, "Accept").click();
+  await eve.presence(ALICE, "subscribed");
+  await chatRow(page, MARKUP).click();
+  const texts = Array.from({ length: HISTORY }, (_, number) => `number ${number}.`);
+  for (const body of texts) await eve.send("message", { to: ALICE, type: "chat" }, { body });
+  await message(page, texts.at(-1)).waitFor();
+  await chatRow(page, "unread").waitFor({ state: "detached" });
+
+  // The login and the open conversation survive a reload.
+  await page.reload();
+  await message(page, texts.at(-2)).waitFor();
+  const shown = () => page.locator(".messages .text").allTextContents();
+  assert.ok((await shown()).length < HISTORY);
+  while ((await shown())[0] !== MARKUP) {
+    const [first, top] = await page.locator(".messages").evaluate((box) => {
+      box.scrollTop = 0;
+      const text = box.querySelector(".text");
+      return [text.textContent, text.getBoundingClientRect().y];
+    });
+    await until("older messages", async () => (await shown())[0] !== first);
+    const { y } = await message(page, first).locator(".text").boundingBox();
+    assert.ok(Math.abs(y - top) < 3, `older messages have moved the view by ${y - top} px`);
+  }
+  assert.deepEqual(await shown(), [MARKUP, ...texts]);
+  await eve.send("message", { to: ALICE, type: "chat" }, { body: "out of view" });
+  await chatRow(page, "1 unread").waitFor();
+  await button(page, "Go to the newest message").click();
+  await chatRow(page, "unread").waitFor({ state: "detached" });
+}
+
+async function keyboard(eve) {
+  await input(page).fill("にほん");
+  // Confirming an IME candidate, in Chromium and in Safari.
+  for (const event of [{ isComposing: true }, { keyCode: 229 }]) await input(page).dispatchEvent("keydown", { key: "Enter", ...event });
+  await chatRow(page, "Bob").click();
+  await page.goBack();
+  await message(page, "out of view").waitFor();
+  assert.equal(await input(page).inputValue(), "にほん");
+  await page.locator(".messages").focus();
+  for (const key of ["ArrowUp", "Tab", "Tab", "Enter", "Enter"]) await page.keyboard.press(key);
+  await message(page, "にほん").locator("blockquote", { hasText: "out of view" }).waitFor();
+  assert.match((await eve.message()).body, /にほん$/);
+}
+
+async function hostileContent(eve) {
+  const send = (body, ...more) => eve.xmpp.send(xml("message", { to: ALICE, type: "chat" }, xml("body", {}, body), ...more));
+  const foreign = `http://127.0.0.1:${tracker.address().port}/upload`;
+  const urls = [
+    "javascript:alert(1)//a.png",
+    "data:text/html,<script>alert(1)</script>",
+    `${foreign}/pixel.png`,
+    `${foreign}/photo%E2%80%AEgnp.exe`,
+    `${ORIGIN}/upload/..%2Flogout.png`,
+  ];
+  for (const url of urls) await send(url, xml("x", "jabber:x:oob", xml("url", {}, url)));
+  await send("OMEMO", xml("encrypted", "eu.siacs.conversations.axolotl", xml("payload", {}, "AA==")));
+  await send(`${"W".repeat(300)} (${foreign}/a_(b)). ${foreign}/"onfocus="alert(1)`);
+  const links = (scope) => scope.locator("a").evaluateAll((all) => all.map(({ href }) => href));
+  await message(page, "WWW").waitFor();
+  assert.deepEqual(await links(message(page, "WWW")), [`${foreign}/a_(b)`, `${foreign}/`]);
+  assert.deepEqual((await links(page)).filter((url) => !url.startsWith("http")), []);
+  assert.equal(await page.locator(".messages img").count(), 0);
+  await message(page, "photognp.exe").waitFor();
+  await message(page, "Encrypted message").getByRole("link").waitFor();
+
+  const files = [
+    { name: "code.js", mimeType: "text/javascript", buffer: Buffer.from("alert(1)") },
+    { name: "page.html", mimeType: "text/html", buffer: Buffer.from("<script>alert(1)</script>") },
+    { name: "drawing.svg", mimeType: "image/svg+xml", buffer: Buffer.from('<svg xmlns="http://www.w3.org/2000/svg" onload="alert(1)"/>') },
+  ];
+  await page.locator("input[type=file]").setInputFiles(files);
+  const urlOf = (name) => message(page, name).getByRole("link").getAttribute("href");
+  const tab = await context.newPage();
+  for (const { name } of files) await assert.rejects(tab.goto(await urlOf(name)), /Download is starting|ERR_ABORTED/);
+  await tab.close();
+  await inspect("hostile");
+
+  // Each defence must hold alone: the media type, and the policy.
+  const script = await urlOf("code.js");
+  assert.equal((await fetch(script)).headers.get("content-type"), "application/octet-stream");
+  page.off("console", watchPolicy);
+  await page.route(script, (route) => route.fulfill({ contentType: "text/javascript", body: "alert(1)" }));
+  await assert.rejects(page.addScriptTag({ url: script }));
+  await page.unroute(script);
+}
+
+async function blockAndLogOut() {
+  await button(page, "Details").click();
+  await button(dialog, "Block").click();
+  await button(page.getByRole("dialog", { name: "Block all messages" }), "Block").click();
+  await button(page, "Unblock").click();
+  await input(page).waitFor();
+  await button(page, "Log out").click();
+  await button(page, "Log in").waitFor();
+  await page.reload();
+  await button(page, "Log in").waitFor();
+  page.on("console", watchPolicy);
+}
+
+async function sideBySide(alice, bob) {
+  await alice.getByText("on dev-0").waitFor();
+  await bob.getByText("on dev-1").waitFor();
+  await input(alice).fill("Lunch");
+  await bob.locator(".thread").getByText("typing…").waitFor();
+  await say(alice, "Lunch at one?");
+  await message(alice, "Lunch").getByRole("img", { name: "read" }).waitFor();
+  await input(alice).press("ArrowUp");
+  await say(alice, "Lunch at two?");
+  await act(message(bob, "Lunch at two?"), "React");
+  await button(dialog, "👍").click();
+  await button(alice, "👍 1").waitFor();
+  await alice.locator("input[type=file]").setInputFiles(join(import.meta.dirname, "../../../docs/images/console.png"));
+  await until("the picture", () => bob.getByAltText("console.png").evaluate((picture) => picture.naturalWidth > 0));
+  await inspect("demo");
+  await act(message(alice, "Lunch"), "Delete");
+  await button(dialog, "Delete").click();
+  await message(bob, "Message deleted").waitFor();
+}
+
+async function group(alice, bob) {
+  await button(alice, "New group").click();
+  await dialog.getByLabel("Group name").fill(MARKUP);
+  await dialog.getByLabel("Bob").check();
+  await button(dialog, "Create group").click();
+  await button(bob, "Join group").click();
+  await bob.getByRole("heading", { name: MARKUP }).waitFor();
+  await say(bob, "Hello, group");
+  await message(alice, "Hello, group").waitFor();
+  await button(alice, "Details").click();
+  await button(dialog, "Remove bob@localhost").waitFor();
+  await inspect("group");
+  await page.keyboard.press("Escape");
+}
+
+async function killedNode(alice, bob) {
+  await alice.getByTitle("bob@localhost").first().click();
+  await bob.getByTitle(ALICE).first().click();
+  process.kill(Number(/^dev-0 +pid (\d+)/m.exec(output)[1]), "SIGKILL");
+  await say(alice, "Still there?");
+  await say(bob, "Still here.");
+  await message(bob, "Still there?").waitFor();
+  await message(alice, "Still here.").waitFor();
+  for (const pane of [alice, bob]) assert.equal(await pane.locator(".text", { hasText: "Still" }).count(), 2);
+}
+
+try {
+  const lines = output.trim().split("\n").filter((line) => !line.startsWith("waiting"));
+  assert.ok(lines.length <= 10, output);
+  run("user", "add", EVE, "--password-stdin");
+  const eve = new XmppJs("xmpp://127.0.0.3:5222", "eve", PASSWORD, fail);
+  await eve.arrive();
+  await logIn();
+  for (const step of [requestAndHistory, keyboard, hostileContent, blockAndLogOut]) await step(eve);
+  await eve.leave();
+
+  await page.goto(/^chat: +(\S+)$/.exec(lines.at(-2))[1]);
+  const panes = ["Alice", "Bob"].map((name) => page.getByRole("region", { name, exact: true }));
+  for (const step of [sideBySide, group, killedNode]) await step(...panes);
+  server.kill();
+  await panes[0].getByText("Offline. Reconnecting").waitFor();
+} catch (error) {
+  fail(error);
+  const screenshot = join(import.meta.dirname, "page.png");
+  await page.screenshot({ path: screenshot }).then(() => fail(`the screen is in ${screenshot}`), fail);
+}
+await browser.close();
+if (server.kill()) await once(server, "exit");
+console.log(problems.length > 0 ? problems.join("\n") : "page: the web chat and the demo are fine");
+process.exit(problems.length > 0 ? 1 : 0);

@@ -11,7 +11,7 @@ export interface ConnectOptions {
   url: string | readonly string[];
   /** The user's address. */
   user: string;
-  /** Fetches a login token from your back end. It is called for each connection, and retried if it throws. */
+  /** Fetches a login token from your back end. It is called for each connection attempt. */
   token?: () => string | Promise<string>;
   password?: string;
   /**
@@ -54,6 +54,8 @@ export interface Page<Item> {
 export interface Chat {
   readonly user: string;
   readonly state: State;
+  /** The URL that is in use, or being tried. */
+  readonly url: string;
   /** Why the server has closed the chat, for example because the account is disabled. */
   readonly error: ChatError | null;
   /** The server's optional services. */

@@ -1,0 +1,220 @@
+// The chat that `connect` returns: starts each session, and dispatches its stanzas.
+
+import { Contacts } from "./contacts.js";
+import { Context } from "./context.js";
+import { List } from "./list.js";
+import { Stream } from "./stream.js";
+import { ChatError, bareOf, hasCode, parseAddress, randomId, retry } from "./util.js";
+import { NS, attr, child, stanza, xml } from "./xml.js";
+
+/** @import { Chat as Api } from "../althing.js" */
+
+const FEATURES = [
+  NS.caps, NS.correction, `${NS.displayed}+notify`, NS.info, NS.invitation, NS.markers, NS.oob, NS.reactions, NS.reply,
+  NS.retraction, NS.states,
+];
+/** The hash of the identity and `FEATURES` (XEP-0115). A unit test checks it. */
+const CAPS = xml`<c xmlns="${NS.caps}" hash="sha-1" node="urn:althing:web" ver="oWZbwSrqDpGK/wY/RdPAWCDInLc="/>`;
+const SHOW = { online: "", away: "away", busy: "dnd" };
+
+/** @param {string} node */
+const describe = (node) => xml`<query xmlns="${NS.info}"${node && xml` node="${node}"`}>
+  <identity category="client" type="web" name="Althing"/>${FEATURES.map((name) => xml`<feature var="${name}"/>`)}</query>`;
+
+/** The id of the account's last archived entry. @param {Stream} stream */
+async function readArchiveEnd(stream) {
+  try {
+    return attr(child(await stream.request("get", xml`<metadata xmlns="${NS.mam}"/>`), "end"), "id");
+  } catch (error) {
+    if (!hasCode(error, "service-unavailable")) throw error;
+    throw new ChatError("service-unavailable", "the server has no message archive: set archive.enabled = true");
+  }
+}
+
+/** @type {typeof import("../althing.js").connect} */
+export async function connect(options) {
+  /** @type {Chat | undefined} */
+  let chat;
+  const stream = new Stream(options, {
+    onSession: () => chat?.recover(),
+    onStanza: (element) => chat?.receive(element),
+    onState: () => context.emit("state", stream.state),
+    onError: (error) => context.report(error),
+  });
+  /** @type {Context} */
+  const context = new Context(stream);
+  try {
+    await stream.start();
+    // The session receives no messages before its presence, so everything after this id is new.
+    const [lastId] = await Promise.all([readArchiveEnd(stream), context.setClock(), context.discover()]);
+    chat = new Chat(context, lastId);
+    await chat.startSession();
+    return chat;
+  } catch (error) {
+    stream.close();
+    throw error;
+  }
+}
+
+/** @implements {Api} */
+class Chat {
+  #context;
+  #stream;
+  #contacts;
+  /** @type {List} */
+  #list;
+  #presence = stanza("presence", {}, CAPS);
+
+  /** @param {Context} context @param {string} lastId */
+  constructor(context, lastId) {
+    this.user = context.stream.user;
+    this.#context = context;
+    this.#stream = context.stream;
+    this.#contacts = new Contacts(context, (id) => this.#list.find(id)?.changed());
+    this.#list = new List(context, this.#contacts);
+    this.#list.feed.startAfter(lastId);
+  }
+
+  get state() {
+    return this.#stream.state;
+  }
+
+  get url() {
+    return this.#stream.url;
+  }
+
+  get error() {
+    return this.#stream.error;
+  }
+
+  get features() {
+    return { groups: Boolean(this.#context.roomService), files: Boolean(this.#context.uploadService) };
+  }
+
+  get contacts() {
+    return this.#contacts.all;
+  }
+
+  get requests() {
+    return [...this.#contacts.requests];
+  }
+
+  get blocked() {
+    return [...this.#contacts.blocked];
+  }
+
+  /** @type {Api["on"]} */
+  on(name, listener) {
+    return this.#context.on(name, listener);
+  }
+
+  /** @type {Api["conversations"]} */
+  async conversations({ after, limit = 50 } = {}) {
+    const { items, next } = await this.#list.page(after, limit);
+    return { items, next };
+  }
+
+  /** @param {string} id */
+  conversation(id) {
+    return this.#list.find(id) ?? this.#list.get(parseAddress(id));
+  }
+
+  /** @type {Api["createGroup"]} */
+  async createGroup({ title, members = [] }) {
+    if (!this.features.groups) throw new ChatError("service-unavailable", "this server has no groups");
+    const invited = new Set(members.map(parseAddress).filter((id) => id !== this.user));
+    const group = this.conversation(`${randomId()}@${this.#context.roomService}`);
+    await group.join(title);
+    await Promise.all(Array.from(invited, (id) => group.addMember(id)));
+    return group;
+  }
+
+  /** @param {string} id */
+  async joinGroup(id) {
+    const group = this.conversation(id);
+    await group.join();
+    return group;
+  }
+
+  /** @param {string} id */
+  async addContact(id) {
+    await this.#contacts.add(parseAddress(id));
+  }
+
+  /** @param {string} id */
+  async removeContact(id) {
+    await this.#contacts.remove(parseAddress(id));
+  }
+
+  /** @param {string} id */
+  async block(id) {
+    await this.#contacts.block(parseAddress(id), true);
+  }
+
+  /** @param {string} id */
+  async unblock(id) {
+    // Another client can have blocked a single device.
+    await this.#contacts.block(this.#contacts.blocked.has(id) ? id : parseAddress(id), false);
+  }
+
+  /** @type {Api["setPresence"]} */
+  setPresence(presence, status) {
+    const show = SHOW[presence];
+    const element = stanza("presence", {}, [show && xml`<show>${show}</show>`, status && xml`<status>${status}</status>`, CAPS]);
+    this.#stream.post(element);
+    this.#presence = element;
+  }
+
+  close() {
+    this.#stream.close();
+  }
+
+  async logout() {
+    this.close();
+    await this.#stream.revokeDevice().catch((error) => this.#context.report(error));
+  }
+
+  // The remaining methods are internal to the library.
+
+  async startSession() {
+    const carbons = retry(() => this.#stream.request("set", xml`<enable xmlns="${NS.carbons}"/>`));
+    const contacts = this.#contacts.load();
+    this.#stream.post(this.#presence);
+    await Promise.all([carbons, contacts, this.#list.startSession()]);
+  }
+
+  recover() {
+    this.#context.run(this.startSession());
+    // Room activity is not stored, so the list has to show which groups have news.
+    this.#list.refresh(null, this.#context.startTime);
+  }
+
+  /** @param {Element} element */
+  receive(element) {
+    try {
+      if (element.localName === "message") this.#list.receive(element);
+      if (element.localName === "iq") this.#respond(element);
+      if (element.localName === "presence") {
+        const conversation = this.#list.find(bareOf(attr(element, "from")));
+        (conversation?.isGroup ? conversation : this.#contacts).receivePresence(element);
+      }
+    } catch (error) {
+      this.#context.report(error);
+    }
+  }
+
+  /** @param {Element} iq */
+  #respond(iq) {
+    const [type, to, id] = ["type", "from", "id"].map((name) => attr(iq, name));
+    if (type !== "get" && type !== "set") return;
+    const info = child(iq, "query", NS.info);
+    // RFC 6121 §2.1.6: only the account itself sends pushes.
+    const isPush = type === "set" && (!to || to === this.user) && this.#contacts.receivePush(child(iq, "*", "*"));
+    const error = xml`<error type="cancel"><service-unavailable xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>`;
+    this.#stream.post(
+      isPush || info || child(iq, "ping", "urn:xmpp:ping")
+        ? stanza("iq", { type: "result", to, id }, info && describe(attr(info, "node")))
+        : stanza("iq", { type: "error", to, id }, error),
+    );
+  }
+}

@@ -1,0 +1,165 @@
+// The roster with presence and subscription requests (RFC 6121), and the block list (XEP-0191).
+
+import { bareOf, coalesce, domainOf, evict, nameOf, retry, sleep, tolerate } from "./util.js";
+import { NS, attr, child, children, stanza, text, xml } from "./xml.js";
+
+/** @import { Contact, Presence } from "../althing.js" */
+
+/** A contact with several devices has the first of these that any device reports. @type {Presence[]} */
+const PRECEDENCE = ["busy", "online", "away"];
+const MAX_DEVICES = 100;
+const MAX_ADDRESSES = 50_000;
+const ANNOUNCE_DELAY_MS = 50;
+
+export class Contacts {
+  /** @type {Set<string>} */
+  requests = new Set();
+  /** @type {Set<string>} */
+  blocked = new Set();
+  /** @type {Map<string, {name: string, isPending: boolean, isApproved: boolean}>} */
+  #roster = new Map();
+  /** By bare and full address. @type {Map<string, Map<string, {presence: Presence, status: string}>>} */
+  #devices = new Map();
+  /** @type {Contact[] | undefined} */
+  #all;
+  #context;
+  #onRename;
+
+  /** @param {import("./context.js").Context} context @param {(id: string) => void} onRename */
+  constructor(context, onRename) {
+    this.#context = context;
+    this.#onRename = onRename;
+  }
+
+  get all() {
+    return (this.#all ??= Array.from(this.#roster, ([id, { name, isPending }]) => {
+      const devices = [...(this.#devices.get(id)?.values() ?? [])];
+      const [best] = PRECEDENCE.flatMap((presence) => devices.filter((device) => device.presence === presence));
+      return { id, name: name || nameOf(id), isPending, presence: best?.presence ?? "offline", status: best?.status ?? "" };
+    }));
+  }
+
+  /** @param {string} id */
+  nameOf(id) {
+    return this.#roster.get(id)?.name;
+  }
+
+  /** Whether this is a user of the same domain, or a contact who may see the user's presence. @param {string} id */
+  isFamiliar(id) {
+    return domainOf(id) === domainOf(this.#context.stream.user) || Boolean(this.#roster.get(id)?.isApproved);
+  }
+
+  #announce = coalesce(async () => {
+    // A login brings one stanza per contact.
+    await sleep(ANNOUNCE_DELAY_MS);
+    this.#context.emit("contacts", this.all);
+  });
+
+  #changed() {
+    this.#all = undefined;
+    this.#announce();
+  }
+
+  /** Loads the lists for a new session. The server resends presence and requests after the initial presence. */
+  async load() {
+    const { stream } = this.#context;
+    this.#devices.clear();
+    this.requests.clear();
+    await Promise.all([
+      retry(() => stream.request("get", xml`<query xmlns="${NS.roster}"/>`)).then((roster) => {
+        this.#roster.clear();
+        this.receivePush(roster);
+      }),
+      retry(() => stream.request("get", xml`<blocklist xmlns="${NS.blocking}"/>`)).then((list) => {
+        this.blocked.clear();
+        this.receivePush(list);
+      }),
+    ]);
+  }
+
+  /** Applies a list or change from the user's own account, and returns whether it is one. @param {Element | undefined} payload */
+  receivePush(payload) {
+    const isRoster = payload?.namespaceURI === NS.roster;
+    if (!payload || !(isRoster || payload.namespaceURI === NS.blocking)) return false;
+    const items = children(payload, "item");
+    if (payload.localName === "unblock" && !items.length) this.blocked.clear();
+    for (const item of items) {
+      if (isRoster) this.#setItem(item);
+      else this.#setBlocked(attr(item, "jid"), payload.localName !== "unblock");
+    }
+    this.#changed();
+    return true;
+  }
+
+  /** @param {Element} item */
+  #setItem(item) {
+    const id = attr(item, "jid");
+    const subscription = attr(item, "subscription");
+    const isApproved = subscription === "from" || subscription === "both";
+    this.#roster.set(id, { name: attr(item, "name"), isPending: Boolean(attr(item, "ask")), isApproved });
+    if (isApproved) this.requests.delete(id);
+    if (subscription === "remove") {
+      this.#roster.delete(id);
+      this.#devices.delete(id);
+    }
+    this.#onRename(id);
+  }
+
+  /** @param {string} id @param {boolean} isBlocked */
+  #setBlocked(id, isBlocked) {
+    if (!isBlocked) return void this.blocked.delete(id);
+    this.blocked.add(id);
+    this.requests.delete(id);
+    this.#devices.delete(id);
+  }
+
+  /** @param {Element} presence */
+  receivePresence(presence) {
+    const from = attr(presence, "from");
+    const id = bareOf(from);
+    const type = attr(presence, "type");
+    if (type === "subscribe") this.requests.add(id);
+    else if (type === "unsubscribe") this.requests.delete(id);
+    else if (type === "unavailable" && from === id) this.#devices.delete(id);
+    else if (type === "unavailable") this.#devices.get(id)?.delete(from);
+    else if (!type) {
+      // Presence can arrive before the roster item.
+      const devices = this.#devices.get(id) ?? new Map();
+      const show = text(child(presence, "show"));
+      const availability = show === "dnd" ? "busy" : show === "away" || show === "xa" ? "away" : "online";
+      evict(devices.set(from, { presence: availability, status: text(child(presence, "status")) }), MAX_DEVICES);
+      evict(this.#devices.set(id, devices), MAX_ADDRESSES);
+    }
+    this.#changed();
+  }
+
+  /** @param {string} to @param {string[]} types */
+  async #sendSubscriptions(to, ...types) {
+    await retry(() => this.#context.stream.send(types.map((type) => stanza("presence", { to, type }))));
+    this.requests.delete(to);
+    this.#changed();
+  }
+
+  /** @param {string} id */
+  async add(id) {
+    // Unlike presence, the request reports a full roster or missing rights.
+    if (!this.#roster.has(id)) await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}"><item jid="${id}"/></query>`);
+    // §3.4: without a pending request, `subscribed` approves the contact's future one.
+    await this.#sendSubscriptions(id, "subscribed", "subscribe");
+  }
+
+  /** @param {string} id */
+  async remove(id) {
+    const removal = xml`<query xmlns="${NS.roster}"><item jid="${id}" subscription="remove"/></query>`;
+    await this.#context.stream.request("set", removal).catch(tolerate("item-not-found"));
+    if (this.requests.has(id)) await this.#sendSubscriptions(id, "unsubscribed");
+  }
+
+  /** @param {string} id @param {boolean} isBlocked */
+  async block(id, isBlocked) {
+    const name = isBlocked ? "block" : "unblock";
+    await this.#context.stream.request("set", xml`<${name} xmlns="${NS.blocking}"><item jid="${id}"/></${name}>`);
+    this.#setBlocked(id, isBlocked);
+    this.#changed();
+  }
+}

@@ -1,0 +1,155 @@
+// The user's conversations: lists them (XEP-0430), and routes messages to them.
+
+import { Conversation } from "./conversation.js";
+import { readEntry, readResult } from "./entry.js";
+import { Feed } from "./feed.js";
+import { bareOf, coalesce, domainOf, nameOf, retry, sleep } from "./util.js";
+import { NS, attr, child, children, readError, stanza, text, xml } from "./xml.js";
+
+/** @import { Entry } from "./entry.js" */
+
+const REFRESH_PAGE_SIZE = 50;
+const REFRESH_INTERVAL_MS = 500;
+/** The time of a live message is an estimate. */
+const CLOCK_SLACK_MS = 60_000;
+
+export class List {
+  /** @type {Set<import("./group.js").Group>} */
+  entered = new Set();
+  /** @type {Map<string, Conversation>} */
+  #conversations = new Map();
+  /** The room services of this server. Occupant ids and archive ids from any other are not trusted. @type {Set<string>} */
+  #services = new Set();
+  /** The conversations to look up, each with the time at which the search ends. Null stands for all. @type {Map<Conversation | null, number>} */
+  #stale = new Map();
+  /** The rows of the running request. @type {Element[]} */
+  #rows = [];
+  /** @type {Promise<unknown>} */
+  #listing = Promise.resolve();
+
+  /** @param {import("./context.js").Context} context @param {import("./contacts.js").Contacts} contacts */
+  constructor(context, contacts) {
+    this.context = context;
+    this.contacts = contacts;
+    this.feed = new Feed(context, context.stream.user, (entry) => this.#route(entry)?.add(entry));
+    if (context.roomService) this.#services.add(context.roomService);
+  }
+
+  /** @param {string} id */
+  find(id) {
+    return this.#conversations.get(id);
+  }
+
+  /** @param {string} id */
+  get(id) {
+    const isGroup = this.#services.has(domainOf(id));
+    let conversation = this.find(id);
+    if (conversation?.isGroup !== isGroup) this.#conversations.set(id, (conversation = new Conversation(id, isGroup, this)));
+    return conversation;
+  }
+
+  /** @param {Entry} entry @returns {Conversation | undefined} */
+  #route(entry) {
+    if (entry.isAside || entry.isGroup !== this.#services.has(domainOf(entry.conversation))) return undefined;
+    // A stranger's typing does not start a conversation.
+    return entry.id || entry.content ? this.get(entry.conversation) : this.find(entry.conversation);
+  }
+
+  /** @param {string} service */
+  #subscribe(service) {
+    this.#services.add(service);
+    this.context.stream.post(stanza("presence", { to: service }, xml`<rai xmlns="${NS.rai}"/>`));
+  }
+
+  /** Follows the initial presence of each session. */
+  startSession() {
+    for (const service of this.#services) this.#subscribe(service);
+    for (const conversation of this.#conversations.values()) conversation.recover();
+    return this.feed.sync();
+  }
+
+  /** @param {Element} message */
+  receive(message) {
+    const { user } = this.context.stream;
+    const from = attr(message, "from") || user;
+    // Only the account itself sends rows, read positions and carbon copies (XEP-0280 §11).
+    const own = from === user ? message : undefined;
+    const positions = child(child(own, "event", `${NS.pubsub}#event`), "items");
+    const carbon = child(child(child(own, "*", NS.carbons), "forwarded", NS.forward), "message", NS.client);
+    if (attr(carbon ?? message, "type") === "error") {
+      const error = carbon ?? message;
+      this.find(bareOf(attr(error, "from")))?.bounce(attr(error, "id"), readError(child(error, "error")));
+    } else if (child(own, "entry", NS.inbox)) {
+      this.#rows.push(message);
+    } else if (attr(positions, "node") === NS.displayed) {
+      for (const item of children(positions, "item")) {
+        this.find(attr(item, "id"))?.readUpTo(attr(child(child(item, "displayed", NS.displayed), "stanza-id", NS.ids), "id"));
+      }
+    } else if (this.#services.has(from)) {
+      for (const room of children(child(message, "rai", NS.rai), "activity")) this.get(text(room)).noticeActivity(attr(room, "id"));
+    } else {
+      const entry = readEntry(carbon ?? message, user, this.context.now());
+      // An invitation through a local room (XEP-0045 §7.8.2) appears in the chat with the inviter.
+      const inviter = bareOf(attr(child(child(carbon ?? message, "x", NS.mucUser), "invite"), "from"));
+      if (inviter && entry.sender === entry.conversation && this.#services.has(domainOf(entry.sender))) {
+        Object.assign(entry, { conversation: inviter, author: inviter, address: inviter, name: nameOf(inviter) });
+      }
+      this.#route(entry)?.receive(entry);
+    }
+  }
+
+  /** Rows do not name their request, so requests take turns. @param {string | null | undefined} after @param {number} limit */
+  page(after, limit) {
+    const page = this.#listing.then(() => this.#read(after, limit));
+    this.#listing = Promise.allSettled([page]);
+    return page;
+  }
+
+  /** @param {string | null | undefined} after @param {number} limit */
+  async #read(after, limit) {
+    const { stream } = this.context;
+    const query = xml`<inbox xmlns="${NS.inbox}">
+      <set xmlns="${NS.rsm}"><max>${limit}</max>${after && xml`<after>${after}</after>`}</set></inbox>`;
+    const { payload } = await stream.exchange(stream.user, (id) => {
+      this.#rows = [];
+      return stanza("iq", { type: "get", id }, query);
+    });
+    const rows = this.#rows.splice(0).map((message) => {
+      const row = child(message, "entry", NS.inbox);
+      const id = attr(row, "jid");
+      const last = readResult(message, stream.user);
+      // The user can be a member of groups in the server's other domains.
+      if (child(row, "room", NS.details) && !this.#services.has(domainOf(id))) this.#subscribe(domainOf(id));
+      if (last && child(row, "own", NS.details)) last.address = stream.user;
+      if (last && child(row, "edited", NS.details)) last.isEdited = true;
+      return { conversation: this.get(id), name: text(child(row, "name", NS.details)), unread: Number(attr(row, "unread")), last };
+    });
+    await Promise.all(rows.map((row) => row.conversation.summarize(row)));
+    return {
+      items: rows.map((row) => row.conversation),
+      next: child(payload, "more", NS.details) ? text(child(child(payload, "set", NS.rsm), "last")) : null,
+      oldestTime: Math.min(...rows.map((row) => row.last?.time ?? Infinity)),
+    };
+  }
+
+  /** Reads the list in the background, down to this conversation or time. @param {Conversation | null} conversation @param {number} time */
+  refresh(conversation, time) {
+    if (!this.#stale.size) this.context.run(this.#refresh());
+    this.#stale.set(conversation, Math.min(time, this.#stale.get(conversation) ?? time));
+  }
+
+  #refresh = coalesce(async () => {
+    const stale = this.#stale;
+    this.#stale = new Map();
+    /** @type {string | null} */
+    let after = "";
+    while (stale.size && after !== null) {
+      const { items, next, oldestTime } = await retry(() => this.page(after, REFRESH_PAGE_SIZE));
+      for (const [conversation, time] of stale) {
+        if ((conversation && items.includes(conversation)) || oldestTime < time - CLOCK_SLACK_MS) stale.delete(conversation);
+      }
+      after = next;
+    }
+    await sleep(REFRESH_INTERVAL_MS);
+  });
+}

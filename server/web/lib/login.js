@@ -1,0 +1,98 @@
+// Authentication with a login token, a password or a saved device token (XEP-0388, XEP-0484).
+
+import { ChatError, nameOf, randomId, utf8 } from "./util.js";
+import { NS, attr, child, children, readError, text, xml } from "./xml.js";
+
+const DEVICE_MECHANISM = "HT-SHA-256-NONE";
+
+/** A failure that a retry cannot fix. */
+export class LoginRefused extends ChatError {}
+
+/** @param {string} token */
+async function prove(token) {
+  const key = await crypto.subtle.importKey("raw", utf8(token), { name: "HMAC", hash: "SHA-256" }, false, ["sign"]);
+  return new Uint8Array(await crypto.subtle.sign("HMAC", key, utf8("Initiator")));
+}
+
+/** @param {Iterable<number>} bytes */
+const base64 = (bytes) => btoa(String.fromCharCode(...bytes));
+
+/** @param {Element | undefined} list @param {string} mechanism */
+const offers = (list, mechanism) => children(list, "mechanism").map(text).includes(mechanism);
+
+export class Login {
+  #name;
+  #token;
+  #password;
+  #storage;
+  #key;
+
+  /** @param {string} user @param {import("../althing.js").ConnectOptions} options */
+  constructor(user, { token, password, storage }) {
+    this.#name = nameOf(user);
+    this.#token = token;
+    this.#password = password;
+    // Pages without TLS have no `crypto.subtle`.
+    this.#storage = crypto.subtle && !token ? storage : undefined;
+    this.#key = `althing:${user}`;
+  }
+
+  /** The device's id and token. They are read for each login, since another tab can rotate the token. */
+  #load() {
+    const [id, token] = this.#storage?.getItem(this.#key)?.split(" ") ?? [];
+    return id && token ? { id, token } : undefined;
+  }
+
+  /** Removes the device token from the storage, and returns it. */
+  forget() {
+    const device = this.#load();
+    this.#storage?.removeItem(this.#key);
+    return device;
+  }
+
+  /**
+   * Authenticates a new connection, and returns the stream features that follow.
+   * @param {import("./socket.js").Socket} socket @param {{id: string, token: string}} [revoked] a token to invalidate
+   */
+  async authenticate(socket, revoked) {
+    const features = await socket.read();
+    const sasl2 = child(features, "authentication", NS.sasl2);
+    const hasDevices = this.#storage && offers(child(child(sasl2, "inline"), "fast", NS.fast), DEVICE_MECHANISM);
+    const secret = this.#token ? await this.#token() : this.#password;
+    const device = revoked ?? this.#load();
+    const id = device?.id ?? randomId();
+    /** @param {string} mechanism @param {string} data @param {import("./xml.js").Xml} request */
+    const asDevice = (mechanism, data, request) =>
+      xml`<authenticate xmlns="${NS.sasl2}" mechanism="${mechanism}"><initial-response>${data}</initial-response>
+        <user-agent id="${id}"><software>Web chat</software></user-agent>${request}</authenticate>`;
+
+    if (secret && !revoked) {
+      if (!offers(child(features, "mechanisms", NS.sasl), "PLAIN")) {
+        throw new LoginRefused("invalid-mechanism", "the server offers no PLAIN login: use wss://, and check auth.mechanisms");
+      }
+      const data = base64(utf8(`\0${this.#name}\0${secret}`));
+      const request = xml`<request-token xmlns="${NS.fast}" mechanism="${DEVICE_MECHANISM}"/>`;
+      socket.write(hasDevices ? asDevice("PLAIN", data, request) : xml`<auth xmlns="${NS.sasl}" mechanism="PLAIN">${data}</auth>`);
+    } else if (device && hasDevices) {
+      const data = base64([...utf8(`${this.#name}\0`), ...(await prove(device.token))]);
+      socket.write(asDevice(DEVICE_MECHANISM, data, xml`<fast xmlns="${NS.fast}" invalidate="${revoked ? 1 : 0}"/>`));
+    } else {
+      throw new LoginRefused("not-authorized", "a password or token is needed");
+    }
+
+    const response = await socket.read();
+    if (response.localName !== "success") {
+      const error = readError(response);
+      const hasNewer = this.#token ? error.code === "credentials-expired" : this.#load()?.token !== device?.token;
+      throw hasNewer || error.code === "temporary-auth-failure" ? error : new LoginRefused(error.code, error.message);
+    }
+    const issued = attr(child(response, "token", NS.fast), "token");
+    if (issued && !revoked) {
+      this.#storage?.setItem(this.#key, `${id} ${issued}`);
+      // Otherwise a revoked device would simply log in again.
+      this.#password = undefined;
+    }
+    if (!hasDevices) socket.openStream();
+    return socket.read();
+  }
+}

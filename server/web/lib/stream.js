@@ -1,0 +1,271 @@
+// The stream across connections: failover, resumption and acknowledgements (XEP-0198), and requests.
+
+import { Login, LoginRefused } from "./login.js";
+import { Socket } from "./socket.js";
+import { ChatError, Deferred, backOff, bareOf, domainOf, hasCode, parseAddress, randomId, toChatError, utf8, within } from "./util.js";
+import { NS, attr, child, readError, stanza, text, xml } from "./xml.js";
+
+/** @import { Xml } from "./xml.js" */
+/**
+ * @typedef {object} Handler
+ * @property {() => void} onSession A new session has begun. Stanzas that are posted now go first.
+ * @property {(stanza: Element) => void} onStanza
+ * @property {() => void} onState
+ * @property {(error: unknown) => void} onError The application's `token` function has failed.
+ */
+
+const LOGIN_TIMEOUT_MS = 30_000;
+const REQUEST_TIMEOUT_MS = 60_000;
+/** Longer than a leader election, during which the server may stop reading. */
+const PROBE_INTERVAL_MS = 30_000;
+/** A connection that lasts this long resets the backoff. */
+const STABLE_MS = 5_000;
+/** The server stores messages of up to 64 KiB, including its own additions. */
+const MAX_STANZA_BYTES = 60_000;
+const ACK_REQUEST = xml`<r xmlns="${NS.sm}"/>`;
+
+export class Stream {
+  /** @type {import("../althing.js").State} */
+  state = "reconnecting";
+  /** @type {ChatError | null} */
+  error = null;
+  #urls;
+  #login;
+  #handler;
+  /** @type {Socket | undefined} */
+  #socket;
+  #online = new Deferred();
+  #wake = new Deferred();
+  #listeners = new AbortController();
+  #maxBytes = MAX_STANZA_BYTES;
+  #session = { id: "", received: 0, acknowledged: 0 };
+  /** @type {{element: Xml, handled: Deferred}[]} */
+  #unacknowledged = [];
+  /** @type {Map<string, {to: string, results: Element[], response: Deferred<Element>}>} */
+  #requests = new Map();
+
+  /** @param {import("../althing.js").ConnectOptions} options @param {Handler} handler */
+  constructor(options, handler) {
+    this.user = parseAddress(options.user);
+    this.#urls = [options.url].flat();
+    this.#login = new Login(this.user, options);
+    this.#handler = handler;
+  }
+
+  get url() {
+    return this.#urls[0] ?? "";
+  }
+
+  get #isClosed() {
+    return this.state === "closed";
+  }
+
+  /** Resolves after the first login. */
+  start() {
+    const { signal } = this.#listeners;
+    globalThis.addEventListener?.("online", () => this.#wake.resolve(), { signal });
+    globalThis.addEventListener?.("offline", () => this.#socket?.drop(), { signal });
+    // A closed tab must not look online. A page that returns from the browser's cache starts a new session.
+    globalThis.addEventListener?.("pagehide", () => this.#endSession(), { signal });
+    this.#run();
+    return this.#online.promise.catch((closed) => Promise.reject(this.error ?? closed));
+  }
+
+  async #run() {
+    let hasConnected = false;
+    for (let failures = 0; !this.#isClosed; failures += 1) {
+      let connectedAt = Infinity;
+      try {
+        const socket = (this.#socket = new Socket(this.url, domainOf(this.user)));
+        const isResumed = await within(LOGIN_TIMEOUT_MS, this.#negotiate(socket));
+        if (this.#isClosed) return;
+        hasConnected = true;
+        connectedAt = performance.now();
+        await this.#serve(socket, isResumed);
+      } catch (error) {
+        // The first login tries each URL, and has a spare attempt for an expired token.
+        if (error instanceof LoginRefused || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
+        else if (hasConnected && !(error instanceof ChatError)) this.#handler.onError(error);
+      }
+      this.#socket?.drop();
+      if (this.#isClosed) return;
+      if (this.state === "online") {
+        this.state = "reconnecting";
+        this.#online = new Deferred();
+        this.#handler.onState();
+      } else {
+        this.#urls.push(...this.#urls.splice(0, 1));
+      }
+      if (performance.now() - connectedAt > STABLE_MS) failures = 0;
+      this.#wake = new Deferred();
+      await Promise.race([backOff(failures), this.#wake.promise]);
+    }
+  }
+
+  /** Logs in, and returns whether the session was resumed. @param {Socket} socket */
+  async #negotiate(socket) {
+    const features = await this.#login.authenticate(socket);
+    const limit = Number(text(child(child(features, "limits", "urn:xmpp:stream-limits:0"), "max-bytes")));
+    this.#maxBytes = Math.min(limit || Infinity, MAX_STANZA_BYTES);
+    if (this.#session.id) {
+      socket.write(xml`<resume xmlns="${NS.sm}" previd="${this.#session.id}" h="${this.#session.received}"/>`);
+      const response = await socket.read();
+      // The count in <failed/> is not used: it includes rejected messages, whose errors are lost. Senders check the archive.
+      if (response.localName === "resumed") {
+        this.#acknowledge(response);
+        return true;
+      }
+    }
+    socket.write(stanza("iq", { type: "set", id: "bind" }, xml`<bind xmlns="${NS.bind}"/>`));
+    let response = await socket.read();
+    if (attr(response, "type") !== "result") throw readError(child(response, "error"));
+    this.user = bareOf(text(child(child(response, "bind", NS.bind), "jid")));
+    socket.write(xml`<enable xmlns="${NS.sm}" resume="true"/>`);
+    while (response.namespaceURI !== NS.sm) response = await socket.read();
+    if (response.localName !== "enabled") throw readError(response);
+    this.#session = { id: attr(response, "id"), received: 0, acknowledged: 0 };
+    return false;
+  }
+
+  /** Reads until the connection fails. @param {Socket} socket @param {boolean} isResumed */
+  async #serve(socket, isResumed) {
+    this.state = "online";
+    if (isResumed) {
+      for (const { element } of this.#unacknowledged) socket.write(element);
+      socket.write(ACK_REQUEST);
+    } else {
+      this.#abandon(new ChatError("disconnected", "the session was lost"));
+      this.#handler.onSession();
+    }
+    this.#online.resolve();
+    this.#handler.onState();
+    let isAlive = true;
+    const probe = setInterval(() => {
+      if (isAlive) socket.write(ACK_REQUEST);
+      else socket.drop();
+      isAlive = false;
+    }, PROBE_INTERVAL_MS);
+    try {
+      while (!this.#isClosed) {
+        this.#receive(await socket.read());
+        isAlive = true;
+      }
+    } finally {
+      clearInterval(probe);
+    }
+  }
+
+  /** @param {Element} element */
+  #receive(element) {
+    if (element.namespaceURI === NS.sm) return element.localName === "a" ? this.#acknowledge(element) : this.#confirm();
+    // This also counts a stanza that the browser could not parse.
+    this.#session.received = (this.#session.received + 1) >>> 0;
+    const { localName } = element;
+    const type = attr(element, "type");
+    const from = attr(element, "from") || this.user;
+    if (localName === "message") {
+      // XEP-0313 §8: only the queried archive can send results. An occupant's address is not the room's.
+      const request = this.#requests.get(attr(child(element, "result", NS.mam), "queryid"));
+      if (request?.to === from) request.results.push(element);
+    } else if (type !== "get" && type !== "set") {
+      const request = this.#requests.get(attr(element, "id"));
+      if (request?.to === (localName === "presence" ? bareOf(from) : from)) request.response.resolve(element);
+    }
+    this.#handler.onStanza(element);
+  }
+
+  #confirm() {
+    this.#socket?.write(xml`<a xmlns="${NS.sm}" h="${this.#session.received}"/>`);
+  }
+
+  /** @param {Element} element */
+  #acknowledge(element) {
+    const count = Number(attr(element, "h"));
+    const added = (count - this.#session.acknowledged) | 0;
+    if (added <= 0) return;
+    this.#session.acknowledged = count;
+    for (const { handled } of this.#unacknowledged.splice(0, added)) handled.resolve();
+  }
+
+  /** @param {ChatError} error */
+  #abandon(error) {
+    for (const { handled } of this.#unacknowledged.splice(0)) handled.reject(error);
+    for (const { response } of this.#requests.values()) response.reject(error);
+  }
+
+  /** Throws if the stanza cannot be sent. The server would end the stream for an oversized one. @param {Xml} element */
+  check(element) {
+    if (this.#isClosed) throw new ChatError("closed", "the chat is closed");
+    if (utf8(element.text).length > this.#maxBytes) throw new ChatError("not-acceptable", "the text is too long");
+  }
+
+  /** Sends a stanza in the current session. Rejects with `disconnected` if the session is lost first. @param {Xml} element */
+  post(element) {
+    this.check(element);
+    const handled = new Deferred();
+    this.#unacknowledged.push({ element, handled });
+    if (this.state === "online") this.#socket?.write(element);
+    return handled.promise;
+  }
+
+  /** Posts stanzas, and waits for their acknowledgement. @param {Xml[]} elements */
+  async send(elements) {
+    const handled = elements.map((element) => this.post(element));
+    if (this.state === "online") this.#socket?.write(ACK_REQUEST);
+    await Promise.all(handled);
+  }
+
+  /**
+   * Sends an idempotent IQ or room presence, again if the session is lost. Returns the response and any archive results.
+   * @param {string} to a bare address @param {(id: string) => Xml} write
+   */
+  async exchange(to, write) {
+    for (;;) {
+      if (this.state === "reconnecting") await within(REQUEST_TIMEOUT_MS, this.#online.promise);
+      const id = randomId();
+      const request = { to, results: /** @type {Element[]} */ ([]), response: /** @type {Deferred<Element>} */ (new Deferred()) };
+      this.#requests.set(id, request);
+      try {
+        this.post(write(id));
+        const response = await within(REQUEST_TIMEOUT_MS, request.response.promise);
+        if (attr(response, "type") === "error") throw readError(child(response, "error"));
+        return { payload: child(response, "*", "*"), response, results: request.results };
+      } catch (error) {
+        if (!hasCode(error, "disconnected")) throw error;
+      } finally {
+        this.#requests.delete(id);
+      }
+    }
+  }
+
+  /** Returns the payload of the IQ's result. @param {"get" | "set"} type @param {Xml} payload */
+  async request(type, payload, to = this.user) {
+    return (await this.exchange(to, (id) => stanza("iq", { type, id, to: to !== this.user && to }, payload))).payload;
+  }
+
+  #endSession() {
+    if (this.state === "online") this.#confirm();
+    this.#socket?.close();
+  }
+
+  /** @param {ChatError | null} error */
+  close(error = null) {
+    if (this.#isClosed) return;
+    this.#endSession();
+    this.#listeners.abort();
+    this.state = "closed";
+    this.error = error;
+    const closed = new ChatError("closed", "the chat is closed", { cause: error });
+    this.#online.reject(closed);
+    this.#abandon(closed);
+    this.#handler.onState();
+  }
+
+  /** XEP-0484 §3.6: a device invalidates its token with a last login. */
+  async revokeDevice() {
+    const device = this.#login.forget();
+    if (!device) return;
+    const socket = new Socket(this.url, domainOf(this.user));
+    await within(LOGIN_TIMEOUT_MS, this.#login.authenticate(socket, device)).finally(() => socket.close());
+  }
+}

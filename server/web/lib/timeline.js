@@ -1,0 +1,294 @@
+// Folds the entries of a conversation into messages and an unread count. No I/O.
+//
+// The log is a gapless end of the archive. A follow-up to a message that is not loaded takes effect when older entries
+// are added, because the whole log is then folded again.
+
+import { evict } from "./util.js";
+
+/** @import { Message } from "../althing.js" */
+/** @import { Content, Entry } from "./entry.js" */
+/**
+ * @typedef {object} Item A message with its follow-ups applied.
+ * @property {Entry} entry
+ * @property {number} position
+ * @property {Content | null} content Null after a retraction.
+ * @property {boolean} isEdited
+ * @property {Map<string, Entry>} reactions Each author's latest.
+ * @property {Item} [parent] The message to which it replies.
+ */
+/** @typedef {{position: number, item?: Item}} Place */
+
+/** An open page keeps this many entries per conversation, in addition to the history that it has loaded. */
+const KEPT_ENTRIES = 5_000;
+const TRIMMED_ENTRIES = 1_000;
+const KEPT_READ_IDS = 20;
+
+export class Timeline {
+  /** @type {Item[]} */
+  items = [];
+  /** The start of the log. Replaced whenever it moves. */
+  start = { id: "", isComplete: false };
+  /** The last message from the conversation list, while the log does not reach back to it. @type {Entry | undefined} */
+  preview;
+  /** The server's unread count up to one message. @type {{key: string, unread: number} | undefined} */
+  summary;
+  /** @type {Entry[]} */
+  #log = [];
+  #capacity = KEPT_ENTRIES;
+  #length = 0;
+  /** By archive id or key, and by author and client-chosen id. A reused id means the latest entry. @type {Map<string, Place>} */
+  #places = new Map();
+  /** The real addresses of authors. @type {Map<string, string>} */
+  #addresses = new Map();
+  /** The user's published read positions, which can arrive early or out of order. @type {Set<string>} */
+  #readIds = new Set();
+  #readByUser = -1;
+  #readByOthers = -1;
+  /** @type {WeakMap<Entry, string>} */
+  #errors = new WeakMap();
+  /** @type {WeakMap<Entry, Message>} */
+  #views = new WeakMap();
+  #user;
+  #onUpdate;
+
+  /** @param {string} user @param {(message: Message) => void} onUpdate */
+  constructor(user, onUpdate) {
+    this.#user = user;
+    this.#onUpdate = onUpdate;
+  }
+
+  /** The archive id before which older entries are found. */
+  get oldestId() {
+    return this.start.id || (this.#log.find((entry) => entry.id)?.id ?? "");
+  }
+
+  /** @param {Entry} entry */
+  addressOf(entry) {
+    return entry.address || this.#addresses.get(entry.author);
+  }
+
+  /** @param {Entry} entry */
+  isOwn(entry) {
+    return this.addressOf(entry) === this.#user;
+  }
+
+  /** @param {string} id an archive id or key */
+  find(id) {
+    return this.#places.get(id);
+  }
+
+  /** The first of an entry's ids that does not mean a later entry by now. @param {Entry} entry @param {string[]} ids */
+  unambiguousId(entry, ...ids) {
+    return ids.find((id) => this.#places.get(`${entry.author} ${id}`)?.item?.entry === entry) ?? entry.id;
+  }
+
+  /** The entry that a reply, reaction or marker names. In a group, only archive ids are unique. @param {Entry} entry @param {string} id */
+  resolve(entry, id) {
+    const other = this.isOwn(entry) ? entry.conversation : this.#user;
+    const names = entry.isGroup ? [id] : [id, `${other} ${id}`, `${entry.author} ${id}`];
+    return names.map((name) => this.#places.get(name)).find(Boolean);
+  }
+
+  /** The author's own message with this id (XEP-0308 §4, XEP-0424 §5). @param {Entry} entry @param {string} id */
+  #findOwn({ author }, id) {
+    const item = (this.#places.get(id) ?? this.#places.get(`${author} ${id}`))?.item;
+    return item?.entry.author === author ? item : undefined;
+  }
+
+  /** Applies the next entry, and returns the earlier message that it changes. @param {Entry} entry */
+  #fold(entry) {
+    const position = this.#length++;
+    const { author, content } = entry;
+    /** @type {Item | undefined} */
+    let item;
+    /** @type {Item | undefined} */
+    let target;
+    if (entry.retracts) {
+      // XEP-0425 §5: only the room itself announces a moderation.
+      const isModeration = entry.isGroup && entry.sender === entry.conversation;
+      target = isModeration ? this.find(entry.retracts)?.item : this.#findOwn(entry, entry.retracts);
+      if (target) target.content = null;
+    } else if (entry.reactsTo) {
+      target = this.resolve(entry, entry.reactsTo)?.item;
+      target?.reactions.set(author, entry);
+    } else if (entry.replaces) {
+      item = target = this.#findOwn(entry, entry.replaces);
+      if (item?.content && content) Object.assign(item, { content, isEdited: true });
+    } else if (content || entry.tombstone) {
+      // A client's resend has the same origin-id. In a group, the corrections of a retracted message have the same tombstone.
+      const twin = this.#findOwn(entry, entry.tombstone || entry.originId);
+      if (twin?.entry.originId === entry.originId && twin.entry.content?.body === content?.body) {
+        item = target = twin;
+        twin.entry.id ||= entry.id;
+      } else {
+        item = this.draft(entry, position);
+        this.items.push(item);
+      }
+      if (this.isOwn(entry)) this.#readByUser = position;
+    }
+    const marked = this.resolve(entry, entry.marks)?.position ?? -1;
+    const names = [entry.clientId, entry.originId, entry.tombstone].map((id) => item && id && `${author} ${id}`);
+    for (const name of [entry.id, entry.key, ...names]) {
+      if (name) this.#places.set(name, { position, item });
+    }
+    if (this.isOwn(entry)) this.#readByUser = Math.max(this.#readByUser, marked);
+    else this.#readByOthers = Math.max(this.#readByOthers, marked);
+    return target;
+  }
+
+  #refold() {
+    this.items = [];
+    this.#places.clear();
+    this.#length = 0;
+    this.#readByUser = this.#readByOthers = -1;
+    if (this.#log.some((entry) => entry.id === this.preview?.id)) this.preview = undefined;
+    if (this.preview) this.#fold(this.preview);
+    for (const entry of this.#log) this.#fold(entry);
+    this.#refresh(this.items);
+  }
+
+  /** Adds the newest entry, and returns the message if it is a new one. @param {Entry} entry */
+  append(entry) {
+    if (this.find(entry.id)) return undefined;
+    if (this.#log.length >= this.#capacity + TRIMMED_ENTRIES) this.#trim();
+    this.learn(entry.author, entry.address);
+    const { summary } = this;
+    const counted = entry.retracts && summary?.unread ? this.#unreadIn(-1, this.#summaryPosition).slice(-summary.unread) : [];
+    const wasRead = this.#readByOthers;
+    this.#log.push(entry);
+    const target = this.#fold(entry);
+    if (summary && counted.some((item) => !item.content)) summary.unread -= 1;
+    if (target) this.#refresh(this.items.filter((item) => item === target || item.parent === target));
+    if (wasRead < this.#readByOthers) this.#refresh(this.items.filter((item) => item.position > wasRead));
+    const last = this.items.at(-1);
+    return last?.entry === entry ? this.view(last) : undefined;
+  }
+
+  /** Adds older entries. @param {Entry[]} entries @param {Timeline["start"]} start */
+  prepend(entries, start) {
+    const known = new Set(this.#log.map((entry) => entry.id));
+    this.#log.unshift(...entries.filter((entry) => !known.has(entry.id)));
+    this.#capacity += entries.length;
+    this.start = start;
+    for (const { author, address } of entries) {
+      if (address) this.#addresses.set(author, address);
+    }
+    this.#refold();
+  }
+
+  #trim() {
+    const last = this.items.at(-1);
+    this.summary = { key: last?.entry.key ?? "", unread: this.unread };
+    this.preview = last?.content ? { ...last.entry, content: last.content, isEdited: last.isEdited } : undefined;
+    this.#log.splice(0, TRIMMED_ENTRIES);
+    this.start = { id: "", isComplete: false };
+    this.#refold();
+  }
+
+  /** Takes a row of the conversation list, which the feed has reached. @param {Entry | undefined} last @param {number} unread */
+  summarize(last, unread) {
+    this.summary = { key: last?.key ?? "", unread };
+    if (!last) return;
+    this.learn(last.author, last.address);
+    if (this.find(last.id)) return;
+    this.preview = last;
+    this.#refold();
+  }
+
+  /** Records an author's real address. @param {string} author @param {string} address */
+  learn(author, address) {
+    if (!address || this.#addresses.has(author)) return;
+    this.#addresses.set(author, address);
+    if (address === this.#user) this.#refold();
+    else this.#refresh(this.items.filter((item) => item.entry.author === author));
+  }
+
+  /** @param {string} id */
+  readUpTo(id) {
+    evict(this.#readIds.add(id), KEPT_READ_IDS);
+  }
+
+  /** Records that one of the user's messages has bounced. @param {string} clientId @param {string} error */
+  fail(clientId, error) {
+    const item = this.#places.get(`${this.#user} ${clientId}`)?.item;
+    if (!item) return;
+    this.#errors.set(item.entry, error);
+    this.#refresh([item]);
+  }
+
+  get #summaryPosition() {
+    return this.find(this.summary?.key ?? "")?.position ?? -1;
+  }
+
+  /** The messages that count as unread between two positions, including the second. @param {number} after @param {number} until */
+  #unreadIn(after, until) {
+    const newer = this.items.slice(this.items.findLastIndex((item) => item.position <= after) + 1);
+    return newer.filter((item) => item.position <= until && item.content && !this.isOwn(item.entry));
+  }
+
+  get unread() {
+    const read = Math.max(this.#readByUser, ...Array.from(this.#readIds, (id) => this.find(id)?.position ?? -1));
+    const summarized = this.#summaryPosition;
+    const older = Math.min(this.summary?.unread ?? 0, read < 0 ? Infinity : this.#unreadIn(read, summarized).length);
+    return older + this.#unreadIn(Math.max(read, summarized), Infinity).length;
+  }
+
+  /** An item that is not among `items` yet. @param {Entry} entry @returns {Item} */
+  draft(entry, position = Infinity) {
+    const { content, isEdited } = entry;
+    const parent = this.resolve(entry, content?.repliesTo ?? "")?.item;
+    return { entry, position, content, isEdited, reactions: new Map(), parent };
+  }
+
+  /** @param {Item} item */
+  view(item) {
+    const message = this.#views.get(item.entry) ?? this.#describe(item);
+    this.#views.set(item.entry, message);
+    return message;
+  }
+
+  /** Replaces only the snapshots that differ, so that a page can compare by identity. @param {Item[]} items */
+  #refresh(items) {
+    for (const item of items) {
+      const [before, after] = [this.#views.get(item.entry), this.#describe(item)];
+      // `data` is compared by identity, because a deeply nested one would overflow the stack.
+      const isSame = before?.data === after.data && JSON.stringify({ ...before, data: 0 }) === JSON.stringify({ ...after, data: 0 });
+      if (isSame) continue;
+      this.#views.set(item.entry, after);
+      if (before) this.#onUpdate(after);
+    }
+  }
+
+  /** @param {Item} item @returns {Message} */
+  #describe({ entry, position, content, isEdited, reactions, parent }) {
+    const isOwn = this.isOwn(entry);
+    const error = this.#errors.get(entry) ?? null;
+    const votes = content ? [...reactions.values()] : [];
+    const replyTo = parent
+      ? { id: parent.entry.id || parent.entry.key, name: parent.entry.name, body: parent.content?.body ?? "" }
+      : { id: null, name: "", body: entry.content?.quotation ?? "" };
+    return {
+      id: entry.id || entry.key,
+      key: entry.key,
+      conversation: entry.conversation,
+      from: this.addressOf(entry) ?? entry.sender,
+      name: entry.name,
+      isOwn,
+      time: new Date(entry.time),
+      body: content?.body ?? "",
+      data: content?.data,
+      file: content?.file ?? null,
+      replyTo: content && entry.content?.repliesTo ? replyTo : null,
+      invitation: content?.invitation ?? null,
+      reactions: [...new Set(votes.flatMap((vote) => vote.emojis))].map((emoji) => {
+        const voters = votes.filter((vote) => vote.emojis.includes(emoji));
+        return { emoji, names: voters.map((vote) => vote.name), isOwn: voters.some((vote) => this.isOwn(vote)) };
+      }),
+      status: error ? "failed" : isOwn && position <= this.#readByOthers ? "read" : "sent",
+      error,
+      isEdited: isEdited && Boolean(content),
+      isRetracted: !content,
+      unsupported: content?.unsupported ?? null,
+    };
+  }
+}

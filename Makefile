@@ -86,7 +86,7 @@ test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow the d
 test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
 	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks
 
-ALL_TESTS := test test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients http-test ops
+ALL_TESTS := test test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients web web-test http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -293,6 +293,16 @@ bench-soak: $(VENV)/.installed ## check that memory, descriptors and latency do 
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/interop/clients/run
+
+.PHONY: web web-test
+web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)
+	cd server/web && npm run --silent lint && npm test --silent
+
+web-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the browser library and its tutorial in Chromium, with a failing node (root; installs it)
+	tests/interop/clients/run library
+
+server/web/node_modules/.package-lock.json: server/web/package-lock.json
+	cd server/web && npm ci --silent --ignore-scripts
 
 .PHONY: desktop-test
 desktop-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test with Gajim and Dino under Xvfb (root; installs them below target/)

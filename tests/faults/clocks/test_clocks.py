@@ -25,6 +25,7 @@ archive.retention_days = 10
 events.audit_retention_days = 10
 """
 LAST_EXPIRY = 'althing_job_last_success_timestamp_seconds{task="message_expiry"}'
+LAST_READING = 'althing_job_last_success_timestamp_seconds{task="clock"}'
 EXPIRY_TIMEOUT_S = 60 + TIMEOUT_S
 
 
@@ -132,6 +133,28 @@ def test_a_cluster_outvotes_one_clock_and_follows_a_majority(tmp_path, config):
         clocks[1].set(20 * DAY)
         until_problems(api, "node-2 outvoted")
         until(lambda: not stored(api).keys() & USERS, "pending messages expire", EXPIRY_TIMEOUT_S)
+
+
+def test_a_node_that_starts_before_time_synchronization_joins_afterwards(tmp_path):
+    cluster = Cluster(tmp_path, CONFIG)
+    node = cluster.nodes[0]
+    clock = give_clock(node)
+    # As in the Helm chart, the node issues its own certificate, which then has the wrong dates.
+    links = node.settings["cluster"]
+    del links["certificate"], links["key"]
+    links["ca_key"] = str(tmp_path / "peers/ca.key")
+    node.configure()
+    with cluster:
+        api = populate(node)
+        node.end()
+        clock.set(20 * DAY)
+        node.spawn()
+        until(lambda: node.get("/livez") and node.samples(LAST_READING), "the node runs")
+        clock.set(0)
+        cluster.start()
+        send(api, "after")
+        assert hours_ahead(api, "after") == {0}
+        until_problems(api)
 
 
 def test_a_single_server_expires_nothing_until_the_time_is_confirmed(single):

@@ -181,10 +181,13 @@ pub async fn run(node: Arc<NodeContext>, cluster: Option<Arc<Cluster>>) {
     let round = async || {
         match &cluster {
             None => update(&node, |state| state.keeper.observe_alone(system_offset())),
+            // The voters refuse the tasks of a node that is not up.
+            Some(_) if !node.lease.holds() => {
+                update(&node, |state| state.keeper.observe_offline(system_offset()));
+                next_vote = Instant::now();
+            }
             Some(cluster) => {
-                let is_due = Instant::now() >= next_vote || keeper_of(&node).needs_votes(system_offset());
-                // The voters refuse the tasks of a node that is not up.
-                if is_due && node.lease.holds() {
+                if Instant::now() >= next_vote || keeper_of(&node).needs_votes(system_offset()) {
                     compare(&node, cluster).await;
                     next_vote = Instant::now() + VOTE_INTERVAL;
                 }

@@ -50,6 +50,9 @@ enum Source {
     /// The node is a single server, or the only voter.
     Own,
     Cluster,
+    /// The node is a cluster member that has not reached the voters yet. It uses its system clock, however implausible: TLS checks
+    /// the links by that clock, so a certificate that is loaded or issued for another time would keep the node from joining.
+    Joining,
     /// The node is a cluster member whose time no other node has backed yet.
     Unsettled {
         is_disputed: bool,
@@ -92,13 +95,16 @@ impl Timekeeper {
         let times = saved.unwrap_or(Times::both(system));
         let mut keeper = Timekeeper {
             times,
-            source: if is_member { Source::Unsettled { is_disputed: false } } else { Source::Own },
+            source: if is_member { Source::Joining } else { Source::Own },
             system,
             floor: times.expiry,
             ignored_readings: IGNORED_READINGS,
             revision: 0,
             may_repair: false,
         };
+        if is_member {
+            return keeper;
+        }
         if keeper.is_far_behind() {
             // Bind indexes derive from the start time, so it must be later than any time that the previous process has used.
             keeper.times.now += SAVE_INTERVAL;
@@ -108,17 +114,24 @@ impl Timekeeper {
     }
 
     pub(super) fn now(&self) -> Offset {
-        self.times.now
+        if self.source == Source::Joining { self.system } else { self.times.now }
     }
 
     /// The times, once they are reliable enough to delete data by.
     pub(super) fn settled(&self) -> Option<Times> {
-        (!matches!(self.source, Source::Unsettled { .. })).then_some(self.times)
+        matches!(self.source, Source::Own | Source::Cluster).then_some(self.times)
     }
 
     /// Whether the voters should be asked ahead of schedule.
     pub(super) fn needs_votes(&self, system: Offset) -> bool {
-        self.settled().is_none() || (system - self.times.now).abs() > SECOND
+        // The previous reading counts too, so that a correction clears the problem immediately.
+        self.settled().is_none()
+            || [system, self.system].iter().any(|own| (own - self.times.now).abs() > SECOND)
+    }
+
+    /// Takes a reading on a member that cannot ask the voters.
+    pub(super) fn observe_offline(&mut self, system: Offset) {
+        self.system = system;
     }
 
     /// Takes a reading on a node that has no other voter to ask.
@@ -135,7 +148,7 @@ impl Timekeeper {
         match majority(votes, voters).map(Times::both).or(borrowed) {
             Some(target) => {
                 // Responses take varying time, so a local clock that agrees is steadier.
-                let now = [system, self.times.now].into_iter().find(|own| agree(*own, target.now));
+                let now = [system, self.now()].into_iter().find(|own| agree(*own, target.now));
                 let now = now.unwrap_or(target.now);
                 self.step(Times { now, expiry: if agree(target.expiry, now) { now } else { target.expiry } });
                 if !is_settled {
@@ -169,6 +182,7 @@ impl Timekeeper {
     pub(super) fn problem(&self) -> Option<Problem> {
         let Times { now, expiry } = self.times;
         match self.source {
+            Source::Joining => None,
             Source::Unsettled { is_disputed } => is_disputed.then_some(Problem::Disputed),
             Source::Cluster => (!agree(self.system, now)).then_some(Problem::Outvoted(self.system - now)),
             Source::Own if self.is_far_behind() => Some(Problem::Behind(now - self.system)),
@@ -194,7 +208,8 @@ impl Timekeeper {
     }
 
     fn step(&mut self, to: Times) {
-        if to.now < self.times.now - TOLERANCE {
+        // On a joining member, either this process or the previous one may have stored the latest times.
+        if to.now < self.now().max(self.times.now) - TOLERANCE {
             self.revision += 1;
             // Such a step only undoes an earlier jump forward.
             self.may_repair = to.now == to.expiry && to.now >= self.floor - TOLERANCE;
@@ -240,6 +255,7 @@ mod tests {
                 assert_eq!((keeper.settled(), keeper.problem()), (RIGHT, Some(Problem::Outvoted(wrong))));
             }
             assert!(!keeper.confirm(wrong));
+            assert!(keeper.needs_votes(0));
             vote(&mut keeper, &[0, wrong, 0], 5);
             assert_eq!(keeper.problem(), None);
         }
@@ -252,6 +268,36 @@ mod tests {
             keeper.observe_votes(FAR, &[Vote { system: -FAR, settled: RIGHT }], voters);
             assert_eq!(keeper.settled(), RIGHT);
         }
+    }
+
+    #[test]
+    fn a_joining_member_follows_its_corrected_clock() {
+        for (at_start, saved) in [(-FAR, None), (FAR, RIGHT), (0, Some(Times::both(FAR)))] {
+            let mut keeper = Timekeeper::new(at_start, saved, true);
+            keeper.observe_offline(0);
+            assert_eq!((keeper.now(), keeper.settled()), (0, None));
+            vote(&mut keeper, &[0, 0], 3);
+            keeper.observe_offline(FAR);
+            assert_eq!((keeper.now(), keeper.problem()), (0, Some(Problem::Outvoted(FAR))));
+        }
+    }
+
+    #[test]
+    fn the_only_voter_starts_like_a_single_server() {
+        for (system, now) in [(FAR, FAR), (-FAR, 0)] {
+            let mut keeper = Timekeeper::new(system, RIGHT, true);
+            keeper.observe_alone(system);
+            assert_eq!(keeper.settled(), Some(Times { now, expiry: 0 }));
+        }
+    }
+
+    #[test]
+    fn a_resumed_virtual_machine_catches_up_with_the_cluster() {
+        let mut keeper = Timekeeper::new(0, None, true);
+        vote(&mut keeper, &[0, 0, 0], 3);
+        // Its monotonic clock stood still too, so the other clocks seem to have jumped.
+        vote(&mut keeper, &[0, HOUR, HOUR], 3);
+        assert_eq!((keeper.now(), keeper.problem()), (HOUR, Some(Problem::Outvoted(-HOUR))));
     }
 
     #[test]

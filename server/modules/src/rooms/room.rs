@@ -354,6 +354,7 @@ impl Room {
         }
         let may_have_outcasts = !Arc::ptr_eq(&facts.blocked, &self.facts.blocked)
             || !Arc::ptr_eq(&facts.config, &self.facts.config) && facts.config.has_isolation();
+        self.journal.lower_times(facts.now);
         self.facts = facts;
         if may_have_outcasts {
             self.review_outcasts();

@@ -36,8 +36,7 @@ struct Entry {
 
 impl Entry {
     fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
-        self.stamp.is_future(now)
-            || now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
+        now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
     }
 }
 
@@ -46,7 +45,15 @@ impl Journal {
         self.entries.is_empty()
     }
 
+    /// Lowers later times to `now`. Events from a clock that was ahead then get the usual retention, and expire in order.
+    pub(super) fn lower_times(&mut self, now: Timestamp) {
+        for entry in self.entries.iter_mut().rev().take_while(|entry| entry.stamp > now) {
+            entry.stamp = now;
+        }
+    }
+
     pub(super) fn add(&mut self, stored: &StoredEvents) {
+        self.lower_times(stored.stamp);
         let bytes = stored.events.iter().map(Event::bytes).sum();
         self.bytes += bytes;
         self.senders.extend(stored.fingerprints.iter().copied());

@@ -228,6 +228,19 @@ async fn history_and_archive_keep_their_limits() {
 }
 
 #[tokio::test]
+async fn events_from_a_clock_that_was_ahead_get_the_usual_retention() {
+    let mut fixture = Fixture::open(|_| ()).await;
+    let right = fixture.now;
+    fixture.wait(20 * DAY).await;
+    fixture.say("owner", "meanwhile").await;
+    fixture.now = right;
+    fixture.step(|_| ()).await;
+    assert_ne!(fixture.rows(RoomPart::EventsAfter(0)).await, 0);
+    fixture.wait(DAY).await;
+    assert_eq!(fixture.rows(RoomPart::EventsAfter(0)).await, 0);
+}
+
+#[tokio::test]
 async fn messages_expire_and_so_do_events() {
     let mut fixture = Fixture::open(|config| config.archive.retention_days = 10).await;
     fixture.say("owner", "ancient").await;

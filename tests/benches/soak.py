@@ -27,6 +27,9 @@ from sessions import Session, in_parallel, register
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
 DAY_S = 120
+# The real time between two steps of the clock. Nodes follow only a time that a majority shows, and libfaketime can take
+# 2 s to notice a step. One step must stay below the login timeout.
+STEP_S = 4
 # How long a message stays: a day, `MIN_ROUND_INTERVAL` of server/services/src/retention.rs, and a minute for the round.
 MAX_AGE_S = DAY_S + 2 * 60
 EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
@@ -34,7 +37,7 @@ SETTINGS = {
     "ALTHING__OFFLINE__EXPIRY_DAYS": "1",
     "ALTHING__ARCHIVE__RETENTION_DAYS": "1",
     "ALTHING__OFFLINE__MESSAGES": "100000",
-    # This limit follows the time of day, so it is 5 real seconds.
+    # This limit follows the time of day, so it allows for one step of the clock.
     "ALTHING__LIMITS__LOGIN_TIMEOUT_S": "3600",
 }
 # Bounded caches look like a leak while they fill. So memory is checked only if the first third of the run has this many
@@ -109,8 +112,9 @@ class FastClock(FakeClock):
     def run(self) -> None:
         start = time.monotonic()
         while self.path.exists():
-            self.set((time.monotonic() - start) / DAY_S * 24 * 60 * 60)
-            time.sleep(1)
+            steps, late_s = divmod(time.monotonic() - start, STEP_S)
+            self.set(steps * STEP_S / DAY_S * 24 * 60 * 60)
+            time.sleep(STEP_S - late_s)
 
 
 def check_growth(samples: list[Sample], checks_memory: bool, checks_latency: bool) -> list[str]:

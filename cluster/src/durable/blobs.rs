@@ -99,7 +99,8 @@ fn sync_recent(path: &Path, since: &mut SystemTime) -> io::Result<bool> {
     for file in path.read_dir()? {
         let file = file?;
         match file.metadata().and_then(|metadata| metadata.modified()) {
-            Ok(modified) if modified < *since => {}
+            // If the clock was set back, a new file looks old.
+            Ok(modified) if modified < *since && *since <= now => {}
             Ok(_) => {
                 sync_file(&file.path())?;
                 any = true;
@@ -156,8 +157,12 @@ mod tests {
     fn without_a_watch_recent_files_are_found_by_their_time() {
         let (dir, blobs) = blobs(false);
         blobs.sync().unwrap();
-        let mut since = SystemTime::now() + WRITEBACK_DELAY;
+        let mut since = SystemTime::now();
+        File::open(dir.path().join("1")).unwrap().set_modified(since - WRITEBACK_DELAY).unwrap();
         assert!(!sync_recent(dir.path(), &mut since).unwrap());
+        since += WRITEBACK_DELAY;
+        assert!(sync_recent(dir.path(), &mut since).unwrap(), "the clock was set back");
+        std::fs::write(dir.path().join("2"), "new").unwrap();
         assert!(sync_recent(dir.path(), &mut since).unwrap());
     }
 }

@@ -90,6 +90,7 @@ impl NodeContext {
             runtime: parts.runtime,
             seen_keys: RandomState::new(),
             started: clock::now(),
+            uptime: clock::Stopwatch::default(),
             expiry_clock: clock::SteadyClock::default(),
             workers: OnceLock::new(),
             records: Records::default(),

@@ -45,7 +45,7 @@ impl Module for Last {
         match &packet.pass {
             // §5: answers with the uptime of the server.
             Pass::Server => {
-                let running = view.now.since(view.node.started).as_secs();
+                let running = view.node.uptime.elapsed().as_secs();
                 Outcome::reply(packet.stanza.result(Some(query(running, ""))))
             }
             Pass::Account(account) => of_account(packet, account, view),

@@ -96,7 +96,7 @@ pub async fn of_node(node: &NodeContext) -> Vec<NodeFigure> {
     let all = components::all_statistics(node).await;
     let sum =
         |start: &str| all.iter().filter(|one| one.name.starts_with(start)).map(|one| one.value).sum::<u64>();
-    let uptime = node.now().since(node.started).as_secs();
+    let uptime = node.uptime.elapsed().as_secs();
     let core = [
         figure("time/uptime", "seconds", uptime),
         figure("bandwidth/packets-in", "packets", sum("stanzas/in/")),

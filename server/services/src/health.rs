@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 
+use althing_base::runtime::clock::Stopwatch;
 use althing_proto::time::Timestamp;
 
 /// If the last tick of the runtime is older than this, the runtime counts as stuck.
@@ -42,7 +43,8 @@ pub struct Health {
     started: AtomicBool,
     listening: AtomicBool,
     draining: AtomicBool,
-    last_tick: AtomicU64,
+    /// Monotonic, so that a clock jump cannot get the process restarted.
+    last_tick: Mutex<Stopwatch>,
     certificate_until: AtomicU64,
     fatal: OnceLock<String>,
     conditions: RwLock<Vec<(&'static str, Condition)>>,
@@ -58,13 +60,12 @@ impl Health {
     /// Creates the health of a node that is starting. `now` reads the clock.
     #[must_use]
     pub fn new(now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Arc<Self> {
-        let born = now().as_millis();
         Arc::new(Health {
             now: Box::new(now),
             started: AtomicBool::new(false),
             listening: AtomicBool::new(false),
             draining: AtomicBool::new(false),
-            last_tick: AtomicU64::new(born),
+            last_tick: Mutex::default(),
             certificate_until: AtomicU64::new(u64::MAX),
             fatal: OnceLock::new(),
             conditions: RwLock::new(Vec::new()),
@@ -98,7 +99,7 @@ impl Health {
 
     /// Reports that the runtime is alive. A task of the runtime calls this every few seconds.
     pub fn tick(&self) {
-        self.last_tick.store((self.now)().as_millis(), Ordering::Release);
+        *self.last_tick.lock() = Stopwatch::default();
     }
 
     /// Adds a condition of readiness. Each probe evaluates it, so it must not block.
@@ -123,7 +124,7 @@ impl Health {
     /// The checks of `/livez`: the runtime ticks, and nothing has failed permanently.
     #[must_use]
     pub fn liveness(&self) -> Vec<Check> {
-        let age = (self.now)().since(Timestamp::from_millis(self.last_tick.load(Ordering::Acquire)));
+        let age = self.last_tick.lock().elapsed();
         let why = format!("the runtime has been stalled for {} s", age.as_secs());
         vec![Check::new("runtime", age < STUCK_AFTER, &why), self.fatal_check()]
     }
@@ -186,12 +187,13 @@ mod tests {
         assert_eq!(failing(&health.liveness()), [""; 0]);
     }
 
-    #[test]
-    fn a_runtime_without_ticks_is_not_alive() {
+    #[tokio::test(start_paused = true)]
+    async fn a_runtime_without_ticks_is_not_alive_whatever_the_clock_shows() {
         let (health, clock) = health();
-        clock.store(30_999, Ordering::Relaxed);
+        clock.store(1 << 40, Ordering::Relaxed);
+        tokio::time::advance(Duration::from_millis(29_999)).await;
         assert_eq!(failing(&health.liveness()), [""; 0]);
-        clock.store(31_000, Ordering::Relaxed);
+        tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(failing(&health.liveness()), ["runtime"]);
         health.tick();
         assert_eq!(failing(&health.liveness()), [""; 0]);

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, watch};
 
 use althing_base::config::Config;
 use althing_base::metrics::NodeMetrics;
-use althing_base::runtime::clock::SteadyClock;
+use althing_base::runtime::clock::{SteadyClock, Stopwatch};
 use althing_base::runtime::connections::Connections;
 use althing_base::runtime::workers::Workers;
 use althing_base::tls::{ServedCertificate, TlsContext};
@@ -57,6 +57,8 @@ pub struct NodeContext {
     pub seen_keys: RandomState,
     /// When the node was started.
     pub started: Timestamp,
+    /// The time since the start, which clock jumps do not affect.
+    pub uptime: Stopwatch,
     /// The clock behind [`expiry_time`](Self::expiry_time).
     pub expiry_clock: SteadyClock,
     /// Requests (IQ) of the server itself that wait for an answer.

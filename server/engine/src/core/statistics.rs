@@ -43,7 +43,7 @@ pub fn statistics(node: &NodeContext) -> Vec<Statistic> {
 /// The general statistics of the node.
 fn own(node: &NodeContext) -> Vec<Statistic> {
     let mut all = vec![
-        Statistic::new("uptime", "seconds", node.now().since(node.started).as_secs()),
+        Statistic::new("uptime", "seconds", node.uptime.elapsed().as_secs()),
         Statistic::new("sessions", "sessions", node.sessions.len() as u64),
         Statistic::new("sessions/cluster", "sessions", node.routes.sessions() as u64),
         Statistic::new("connections", "connections", node.connections.open() as u64),

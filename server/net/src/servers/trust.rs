@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
@@ -82,7 +83,8 @@ impl PeerChain {
     /// # Errors
     /// The reason, for an operator.
     pub fn verify(&self, node: &NodeContext, domain: &DomainRef) -> Result<(), String> {
-        self.verify_by(node.state::<Authorities>(), domain.as_str(), UnixTime::now())
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(node.now().as_millis()));
+        self.verify_by(node.state::<Authorities>(), domain.as_str(), now)
     }
 
     /// As [`PeerChain::verify`], by these authorities and at this time.

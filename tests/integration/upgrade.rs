@@ -23,7 +23,7 @@ use althing_tests::rooms;
 use althing_tests::tls::Versions;
 use anyhow::{Context, Result, ensure};
 use minidom::Element;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const NAME: &str = "a_cluster_is_upgraded_node_by_node_while_clients_talk";
 
@@ -270,6 +270,21 @@ async fn offers_sasl2(cluster: &TestCluster, node: usize) -> Result<bool> {
     Ok(features.has_child("authentication", ns::SASL2))
 }
 
+/// The last upgraded node reports no outage, and only nodes of the earlier release may be missing from its report.
+async fn check_health(cluster: &TestCluster, node: usize) -> Result<()> {
+    let deadline = Instant::now() + step();
+    loop {
+        let (code, output) = cluster.node(node).run(&["health", "--json"]).await?;
+        let report: serde_json::Value = serde_json::from_str(&output).context(output.clone())?;
+        if code == 0 && report["silent_nodes"].as_array().is_some_and(|silent| silent.len() < nodes() - node)
+        {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the health of node {node}: {output}");
+        pause().await;
+    }
+}
+
 /// While another node runs the earlier release, an upgraded node can go back to it.
 async fn go_back_and_forth(cluster: &mut TestCluster, node: usize, released: &Path) -> Result<()> {
     cluster.node_mut(node).terminate().await?;
@@ -308,6 +323,7 @@ async fn upgrade_all(cluster: &mut TestCluster, released: &Path) -> Result<()> {
             let checked = Box::pin(check_pair(cluster, [node, other], &mut stored)).await;
             checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
         }
+        check_health(cluster, node).await?;
         // Clients take a node without SASL2 for an attacker once they have seen it.
         let is_due = had_sasl2 || node + 1 == nodes();
         for asked in 0..nodes() {

@@ -16,6 +16,7 @@ from harness import pgbouncer
 from harness.certificates import Authority
 from harness.client import session
 from harness.endpoint import Account
+from harness.health import until_condition
 from harness.node import Cluster, Node, free_address
 from harness.pep import BUNDLE, PUBSUB, add_contacts, log_in_with_pep
 from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
@@ -300,6 +301,7 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
         node.start()
         until(lambda: node.metric("althing_database_durable") == 0)
         node.until_logged("synchronous")
+        assert "synchronous_standby_names" in until_condition(node, "database", "warning")["fix"]
         report = run(node, "check", "database")
         assert "standby     ok" in report and "warning  durability" in report
         receiver = node.add_user("receiver")
@@ -323,6 +325,8 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
 
         run_async(conversation())
         node.until_metric("althing_database_lost_commits_total", lambda n: n == 1)
+        subjects = lambda: [found["subject"] for found in node.operate("get_health")["conditions"]]
+        until(lambda: "rollback" in subjects(), "the rollback is listed")
 
 
 def findings(node, verdict):

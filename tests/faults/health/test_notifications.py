@@ -12,12 +12,14 @@ from harness import postgres
 from harness.api import API, Api, create_key
 from harness.backups import UPLOADS, upload
 from harness.certificates import Authority
+from harness.client import session
 from harness.endpoint import DOMAIN, Account
 from harness.health import report, until_condition, until_level
 from harness.node import Cluster, Node, free_address
 from harness.sources import available
 from harness.wait import TIMEOUT_S, until
 from harness.webhooks import Receiver
+from harness.xmpp import ENABLE, bind2
 
 ADMIN = Account(f"admin@{DOMAIN}", "a long password")
 LONG_TIMEOUT_S = 60 + TIMEOUT_S
@@ -85,6 +87,19 @@ def test_a_full_disk_is_announced_within_a_minute_and_resolved_after_a_restart(t
         until_recorded(node)
         assert available(node, *ADMIN).body().startswith("RESOLVED"), "it was stored for the absent administrator"
         assert report(node)["status"] == "ok"
+
+
+def test_a_disconnected_session_does_not_swallow_an_unstored_notification(tmp_path, disk, pager):
+    config = f"storage.reserve_mib = 32\nnode.data_dir = '{disk}/data'\nlog.filter = 'info,althing_admin::health=debug'"
+    with Node(tmp_path, settings(pager) + config) as node:
+        closed_tab = session(node, node.add_user(ADMIN), bind2(ENABLE), then=("<presence/>",))
+        closed_tab.sync()
+        closed_tab.drop()
+        node.until_metric("althing_sessions_detached")
+        leave_free(disk, 16)
+        node.until_logged("a health notification has not reached an administrator")
+        assert "new messages are being rejected" in available(node, *ADMIN).body()
+        until_recorded(node)
 
 
 def test_a_cluster_notifies_once_while_its_nodes_restart(tmp_path, pager):

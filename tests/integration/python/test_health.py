@@ -115,8 +115,13 @@ def test_lost_replicas_and_another_nodes_problem(cluster):
     cluster.start()
     for name in ("quorum", "replicas", "node", "reload"):
         until_condition(first, name, None)
+    third.ca.issue([DOMAIN], days=(-85, 5))
+    until_condition(first, "certificate", "warning")
     third.run("drain")
     assert until_condition(first, "node", "warning")["node"] == "node-2"
+    # A drained node no longer serves its certificate, and would not notice a renewal.
+    names = lambda: {found["name"] for found in first.operate("get_health")["conditions"]}
+    until(lambda: names() & {"node", "certificate"} == {"node"}, "only the drain is listed")
     third.end()
     until_condition(first, "node", None)
 

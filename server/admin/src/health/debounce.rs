@@ -20,6 +20,8 @@ const WARNING_POLLS: u32 = 60;
 const CLEAR_POLLS: u32 = 6;
 /// The same for a flapping condition.
 const FLAPPING_CLEAR_POLLS: u32 = 180;
+/// The same for a job. After a restart or failover, a cleanup job needs two rounds of 10 minutes to be seen failing again.
+const JOB_CLEAR_POLLS: u32 = 300;
 
 /// The recent polls of one condition, at one severity or above.
 #[derive(Default)]
@@ -59,8 +61,11 @@ impl Debounce {
             } else if entry.is_none_or(|entry| is_observable(&entry.condition, survey)) {
                 streak.absent += 1;
             }
-            let is_flapping = entry.is_some_and(|entry| entry.is_flapping);
-            let clear_polls = if is_flapping { FLAPPING_CLEAR_POLLS } else { CLEAR_POLLS };
+            let clear_polls = match entry {
+                Some(entry) if entry.condition.is(Topic::Job) => JOB_CLEAR_POLLS,
+                Some(entry) if entry.is_flapping => FLAPPING_CLEAR_POLLS,
+                _ => CLEAR_POLLS,
+            };
             if streak.absent >= clear_polls {
                 continue;
             }
@@ -106,9 +111,13 @@ mod tests {
     use super::Step::{Lowered, Raised, Resolved};
     use super::*;
 
+    fn changes(polls: &str) -> Vec<(usize, Step)> {
+        changes_of(Topic::Disk, polls)
+    }
+
     /// The changes and their positions for one poll per character: `c`ritical, `w`arning, `n`otice, `.` healthy, `?` silent.
     /// `!` is critical, and seen by a new notifier.
-    fn changes(polls: &str) -> Vec<(usize, Step)> {
+    fn changes_of(topic: Topic, polls: &str) -> Vec<(usize, Step)> {
         let (mut debounce, mut ledger, mut all) = (Debounce::default(), Ledger::default(), Vec::new());
         for (index, poll) in polls.chars().enumerate() {
             let severity = match poll {
@@ -120,8 +129,7 @@ mod tests {
             if poll == '!' {
                 debounce = Debounce::default();
             }
-            let found =
-                severity.map(|it| Condition::new(Topic::Disk, it, format!("{index} MiB"), "").on("a"));
+            let found = severity.map(|it| Condition::new(topic, it, format!("{index} MiB"), "").on("a"));
             let name = String::from(if poll == '?' { "b" } else { "a" });
             let node =
                 NodeHealth { name, has_lease: true, is_serving: true, conditions: Vec::from_iter(found) };
@@ -154,6 +162,18 @@ mod tests {
     fn intermittent_and_flapping_problems_cause_few_notifications() {
         assert_eq!(changes(&"c..".repeat(100)), [(9, Raised)]);
         assert_eq!(changes(&"cccc......".repeat(100)), [(3, Raised), (9, Resolved), (13, Raised)]);
+    }
+
+    #[test]
+    fn recovery_is_announced_once_the_flapping_ends() {
+        let polls = "cccc......cccc".to_owned() + &".".repeat(200);
+        assert_eq!(changes(&polls).last(), Some(&(193, Resolved)));
+    }
+
+    #[test]
+    fn a_job_that_has_not_run_since_a_restart_has_not_recovered() {
+        let polls = "w".repeat(60) + &".".repeat(240) + "w" + &".".repeat(300);
+        assert_eq!(changes_of(Topic::Job, &polls), [(59, Raised), (600, Resolved)]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Delivers notifications to the administrators and to `health.notify_url`, and sends the heartbeat.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +15,16 @@ use tracing::{debug, warn};
 use althing_base::config::{Config, Hidden};
 use althing_base::runtime::http_client::{HttpError, empty, full};
 use althing_cluster::backoff::Backoff;
+use althing_cluster::routes::BindIndex;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_engine::routing::deliver::{Receiver, deliver};
 use althing_engine::routing::messages::submission::{SendError, Submission, submit};
-use althing_engine::routing::nodes::account_events;
+use althing_engine::session::overview::find_detached;
 use althing_proto::jid::{self, BareJid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 use althing_services::conditions::{self, Condition, SENDER_RESOURCE, Severity, Topic};
@@ -41,6 +44,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits the recipients if a directory's `admin_group` is huge.
 const MAX_DIRECTORY_ADMINS: usize = 50;
+
+/// The sessions of one administrator that already have the pending notification, each with its id.
+type Reached = BTreeSet<(BindIndex, StanzaId)>;
 
 /// The administrators of the whole server. Those of a single domain get no notifications.
 fn administrators(node: &NodeContext) -> BTreeSet<String> {
@@ -64,10 +70,15 @@ fn pending(node: &NodeContext, recipient: Recipient) -> Option<Notification> {
 
 /// Sends the chat messages. Never returns.
 pub(super) async fn send_chats(node: &Arc<NodeContext>) {
-    let mut backoff = RETRY_DELAYS;
+    let (mut backoff, mut admins) = (RETRY_DELAYS, BTreeMap::<String, Reached>::new());
     loop {
-        let admins = administrators(node);
-        let results = join_all(admins.iter().map(|admin| send_chat(node, admin))).await;
+        let current = administrators(node);
+        admins.retain(|admin, _| current.contains(admin));
+        for admin in current {
+            admins.entry(admin).or_default();
+        }
+        let results =
+            join_all(admins.iter_mut().map(|(admin, reached)| send_chat(node, admin, reached))).await;
         if let Some(error) = results.into_iter().find_map(Result::err) {
             debug!(%error, "a health notification has not reached an administrator; it will be retried");
             sleep(backoff.next_delay()).await;
@@ -79,7 +90,7 @@ pub(super) async fn send_chats(node: &Arc<NodeContext>) {
 }
 
 /// Sends a stored message, which also reaches absent devices. If that fails, the current sessions get it directly.
-async fn send_chat(node: &Arc<NodeContext>, admin: &str) -> anyhow::Result<()> {
+async fn send_chat(node: &Arc<NodeContext>, admin: &str, reached: &mut Reached) -> anyhow::Result<()> {
     let Some(notification) = pending(node, Recipient::Admin(admin.to_owned())) else { return Ok(()) };
     if !node.lease.holds() {
         bail!("this node has no lease");
@@ -105,13 +116,33 @@ async fn send_chat(node: &Arc<NodeContext>, admin: &str) -> anyhow::Result<()> {
             warn!(%error, "an administrator cannot receive health notifications");
         }
         Err(error) => {
-            if Box::pin(account_events::to_sessions(node, &account, &stanza)).await.sessions == 0 {
+            if !Box::pin(send_directly(node, &account, &stanza, id, reached)).await {
                 return Err(error.into());
             }
         }
     }
     state(node).ledger.confirm(&notification);
     Ok(())
+}
+
+/// Sends the notification `id` to each session that lacks it, without the store. Returns whether a connected session has it: a
+/// disconnected one may never resume.
+async fn send_directly(
+    node: &Arc<NodeContext>,
+    account: &BareJid,
+    stanza: &Stanza,
+    id: StanzaId,
+    reached: &mut Reached,
+) -> bool {
+    let (earlier, mut routes) = (std::mem::take(reached), Vec::new());
+    for session in Receiver::of_account(node, account) {
+        let (key, copy) = ((session.route.index, id), stanza.with_to(session.jid.clone()));
+        if earlier.contains(&key) || deliver(node, &copy, std::slice::from_ref(&session)).is_ok() {
+            reached.insert(key);
+            routes.push(session.route);
+        }
+    }
+    find_detached(node, routes).await.len() < reached.len()
 }
 
 /// The schedule and the last result of the requests to one URL.

@@ -16,8 +16,10 @@ use althing_services::conditions::Condition;
 const FLAPPING_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a resolved condition is kept, for its recipients and for nodes with an outdated copy.
 const RESOLVED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Additional changes go into the next notification.
-const MAX_CHANGES: usize = 10;
+/// Additional changes go into the next notification. Some chat services reject more than 2,000 characters, including the domain,
+/// and would reject every retry too.
+const MAX_TEXT_BYTES: usize = 1_700;
+const SEPARATOR: &str = "\n\n";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -95,7 +97,7 @@ impl Notification {
     }
 
     pub(super) fn text(&self) -> String {
-        self.entries.iter().map(Entry::text).collect::<Vec<_>>().join("\n\n")
+        self.entries.iter().map(Entry::text).collect::<Vec<_>>().join(SEPARATOR)
     }
 }
 
@@ -157,7 +159,12 @@ impl Ledger {
             self.0.values().filter(|entry| entry.pending.contains(&recipient)).cloned().collect();
         entries
             .sort_by_key(|entry| (entry.step == Step::Resolved, std::cmp::Reverse(entry.condition.severity)));
-        entries.truncate(MAX_CHANGES);
+        let (mut count, mut bytes) = (0_usize, 0_usize);
+        for entry in &entries {
+            bytes += entry.text().len() + SEPARATOR.len();
+            count += usize::from(count == 0 || bytes <= MAX_TEXT_BYTES);
+        }
+        entries.truncate(count);
         (!entries.is_empty()).then_some(Notification { recipient, entries })
     }
 
@@ -204,6 +211,23 @@ mod tests {
         assert_eq!(majority.active().count(), 2);
         let text = majority.pending(Recipient::Url).unwrap().text();
         assert_eq!(text, "CRITICAL (since 1970-01-01 00:00 UTC): Broken.\nFix it.");
+    }
+
+    #[test]
+    fn many_long_changes_are_split_into_short_notifications() {
+        let (mut ledger, mut delivered) = (Ledger::default(), 0);
+        for number in 0..20_usize {
+            let text = "é".repeat(50 * number);
+            let condition =
+                Condition::new(Topic::Job, Severity::Warning, &text, &text).about(number.to_string());
+            ledger.record(condition, Step::Raised, BTreeSet::from([Recipient::Url]), NOW);
+        }
+        while let Some(next) = ledger.pending(Recipient::Url) {
+            assert!(next.text().chars().count() <= MAX_TEXT_BYTES);
+            delivered += next.entries.len();
+            ledger.confirm(&next);
+        }
+        assert_eq!(delivered, 20);
     }
 
     #[test]

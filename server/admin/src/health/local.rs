@@ -39,6 +39,10 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         let fix = "Fix the cause, starting with any other conditions. The job is retried automatically.";
         found.push(Condition::new(Topic::Job, Severity::Warning, summary, fix).about(job));
     }
+    if is_stopping && status.members.len() > 1 {
+        // Its services no longer run, so it would report a shared problem long after the others have seen it fixed.
+        found.retain(|condition| condition.node.is_some());
+    }
     publish(node, &found);
     NodeHealth {
         name: name.clone(),

@@ -214,7 +214,7 @@ impl Announced {
 /// Sends a headline to every session of `domain`, each once.
 pub async fn to_domain(node: &NodeContext, domain: &DomainRef, text: &str) -> Announced {
     // Each node delivers the task to its own sessions and never forwards it, so there can be no loop.
-    let task = BroadcastLocal { xml: Bytes::from(headline(domain, text).to_standalone()) }.into();
+    let task = BroadcastLocal { xml: Bytes::from(headline(domain, None, text).to_standalone()) }.into();
     let mut announced = Announced::default();
     for (member, reply) in node.links.ask_each(node.nodes_up(), &task, ANNOUNCEMENT_TIMEOUT).await {
         announced.count(&node.links.name(member), reply);
@@ -224,15 +224,10 @@ pub async fn to_domain(node: &NodeContext, domain: &DomainRef, text: &str) -> An
 
 /// Sends a headline to every session of one account.
 pub async fn to_account(node: &NodeContext, account: &BareJid, text: &str) -> Announced {
-    to_sessions(node, account, &headline(account.domain(), text)).await
-}
-
-/// Sends a message to every session of one account, without using the store.
-pub async fn to_sessions(node: &NodeContext, account: &BareJid, message: &Stanza) -> Announced {
     let mut sessions = Vec::new();
     node.routes.visit_account(account, &mut |jid, route| sessions.push((jid.clone(), *route)));
     let sent = sessions.into_iter().map(async |(to, route)| {
-        let stanza = message.with_to(to.clone());
+        let stanza = headline(account.domain(), Some(to.clone().into()), text);
         let task = DeliverStanza { to, owner: route.index, xml: Bytes::from(stanza.to_standalone()) };
         (route.node, node.links.ask(route.node, task.into(), ANNOUNCEMENT_TIMEOUT).await)
     });
@@ -243,10 +238,10 @@ pub async fn to_sessions(node: &NodeContext, account: &BareJid, message: &Stanza
     announced
 }
 
-fn headline(from: &DomainRef, text: &str) -> Stanza {
+fn headline(from: &DomainRef, to: Option<Jid>, text: &str) -> Stanza {
     let subject = Element::builder("subject", ns::CLIENT).append("Announcement").build();
     let body = Element::builder("body", ns::CLIENT).append(text).build();
-    Stanza::message(MessageType::Headline, Jid::from_parts(None, from, None), None, [subject, body])
+    Stanza::message(MessageType::Headline, Jid::from_parts(None, from, None), to, [subject, body])
 }
 
 #[cfg(test)]

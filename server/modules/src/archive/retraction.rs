@@ -269,6 +269,11 @@ fn tombstone(original: &Stanza, retracted: Element) -> Bytes {
         }
     }
     element.append_child(retracted);
+    // An archived marker can name the message by this id. Without it, the earlier messages would be unread again.
+    let origin = original.element().get_child("origin-id", ns::STANZA_ID).and_then(|it| it.attr("id"));
+    if let Some(id) = origin.filter(|id| Some(*id) != original.id()) {
+        element.append_child(Element::builder("origin-id", ns::STANZA_ID).set(name!("id"), id).build());
+    }
     if let Some(id) = original.element().get_child("replace", CORRECTION).and_then(|it| it.attr("id")) {
         element.append_child(Element::builder("replace", CORRECTION).set(name!("id"), id).build());
     }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tracing::warn;
 
 use althing_base::rules::delivery_rules::{is_archived_in_room, is_receipt};
-use althing_base::rules::own_xml;
+use althing_base::rules::privacy_rules::Decision;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, Resumed};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, Verdict, View};
@@ -18,13 +18,11 @@ use althing_engine::routing::messages::stored_messages::storage_policy;
 use althing_engine::routing::rooms::is_room;
 use althing_engine::session::state::SessionState;
 use althing_proto::jid::BareJid;
-use althing_proto::ns;
+use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::{Element, name};
-use althing_storage::{ArchivedMessage, StorageError};
+use althing_proto::xml::Element;
+use althing_storage::StorageError;
 
-use super::archive::results::archived_id;
 use super::inbox::read::{DISPLAYED, Reader, store_published};
 use super::inbox::unread::marked_id;
 use super::pubsub::{Request, publish};
@@ -76,9 +74,11 @@ impl Module for Displayed {
                 (Arc::clone(view.node), session.account().clone(), chat.as_str().to_owned());
             // Later messages of the client wait, so that the state of a chat only moves forward.
             effects.push(Effect::Later(Later(Box::pin(async move {
-                if let Err(error) = store_published(&node, &user, &chat, &displayed).await {
+                let later = store_published(&node, &user, &chat, &displayed).await.unwrap_or_else(|error| {
                     warn!(jid = %user, %error, "a read position was not stored");
-                }
+                    None
+                });
+                let displayed = later.unwrap_or(displayed);
                 publish::publish_privately(&request, DISPLAYED, chat, &displayed).await
             }))));
         }
@@ -132,9 +132,14 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
 /// Whether a client's marker does everything that a stored position would: it stays in the archive as long as its message, the
 /// user's other devices see it, and no message is left pending. Phones mark every message, so this case must cost no commit.
 fn is_marker_enough(node: &NodeContext, session: &SessionState, marker: &Stanza, with: &BareJid) -> bool {
+    // A refused marker reaches no archive.
+    if session.decide(with, Kinds::outbound(marker.kind())) != Decision::Allow {
+        return false;
+    }
     if is_room(node, with) {
         // Rooms send no carbon copies to sessions that have not joined.
         return is_archived_in_room(marker.element())
+            && session.occupancy(with).is_some()
             && node.routes.locate_account(session.account()).len() <= 1;
     }
     let gets_pending = session.presence().and_then(Stanza::priority) >= Some(0) && !session.fetches();
@@ -181,19 +186,12 @@ pub fn mark_read<'a>(
         if !reader.advance(message.id).await? {
             return Ok(Marked::Unchanged);
         }
-        let payload = displayed_element(if is_room(node, with) { with } else { user }, &message);
+        let payload = reader.payload_for(&message);
         let request = Request::of_owner(node, user);
         let effects = publish::publish_privately(&request, DISPLAYED, with.to_string(), &payload).await;
         Box::pin(drive(node, effects)).await;
         Ok(Marked::Moved)
     })
-}
-
-/// §4.1: the payload that names a message in the archive of `by`.
-fn displayed_element(by: &BareJid, message: &ArchivedMessage) -> Element {
-    let id = archived_id(message.id, own_xml::read_stanza(&message.xml).as_ref().map(Stanza::element));
-    let id = Element::builder("stanza-id", ns::STANZA_ID).set(name!("by"), by.as_str()).set(name!("id"), id);
-    Element::builder("displayed", DISPLAYED).append(id.build()).build()
 }
 
 /// PURE: the displayed state in a message, and the message without it.

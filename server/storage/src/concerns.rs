@@ -271,7 +271,7 @@ concerns! {
         { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {}
         { 425 ListConversations, 426 CountUnread, 821 ListRecentChats since 6, 822 ListRoomConversations since 6 }
-    read_positions since 6 { 820 AdvanceReadPosition, 821 ReleaseReadMessages } { 820 GetReadPosition }
+    read_positions since 6 { 820 AdvanceReadPosition, 821 ReleaseReadMessages } { 820 GetReadPosition, 823 CheckReadPosition }
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     events since 5 {
         450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,

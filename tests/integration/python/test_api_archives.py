@@ -7,8 +7,9 @@ import pytest
 
 from harness.api import API, Api, create_key
 from harness.client import Client, register
-from harness.node import Node, free_address
+from harness.node import Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
+from harness.released import RELEASED, SWITCHED, ReleasedNode
 from harness.wait import until
 from harness.xmpp import outcome
 
@@ -353,8 +354,9 @@ def test_a_read_position_only_moves_forward_and_is_published(api, ann, ben):
         ids = [post(api, ben.jid, to, text) for text in "123"]
         assert [ann.mark_read(chat, id=ids[index]) for index in (1, 1, 0)] == [True, False, False]
         assert ann.published_position(chat) == {"by": to, "id": ids[1]}
-        for outdated in (ids[0], "unknown"):
+        for outdated, published in ((ids[0], ids[1]), ("unknown", "unknown")):
             ann.publish_position(chat, outdated)
+            assert ann.published_position(chat)["id"] == published
             assert ann.conversations(unread_only=True) == [(chat, "3", 1)]
         assert api.request("POST", f"{ann.path}/conversations/other@localhost/read", {"id": ids[2]}).status == 404
         assert ann.mark_read(chat)
@@ -366,6 +368,43 @@ def test_retracting_a_reply_makes_nothing_unread(ann, ben):
     ben.send(ann.jid, "question")
     ann.send(ben.jid, retraction(*ann.send(ben.jid, "reply")))
     assert ann.conversations() == [(ben.jid, "question", 0)]
+
+
+def test_retracting_a_marked_message_makes_nothing_unread(ann, ben):
+    ann.client.send("<presence/>")
+    ann.client.sync()
+    _, id = ben.send(ann.jid, "first", "<body>second</body><origin-id xmlns='urn:xmpp:sid:0' id='origin'/>")
+    ann.send(ben.jid, marker("origin"))
+    ben.send(ann.jid, retraction(id))
+    assert ann.conversations() == [(ben.jid, "first", 0)]
+
+
+def test_a_marker_counts_even_if_it_cannot_be_delivered(api, ann, ben):
+    room = ben.create_room(ann)
+    ann.client.send("<presence/>")
+    in_chat, in_room = (post(api, ben.jid, to, "hello") for to in (ann.jid, room))
+    ann.client.ask("set", f"<block xmlns='urn:xmpp:blocking'><item jid='{ben.jid}'/></block>")
+    assert len(ann.conversations(unread_only=True)) == 2
+    for to, kind, id in ((ben.jid, "chat", in_chat), (room, "groupchat", in_room)):
+        ann.client.send(f"<message to='{to}' type='{kind}'>{marker(id)}</message>")
+    until(lambda: not ann.conversations(unread_only=True), "both conversations are read")
+
+
+def test_the_position_of_a_private_chat_in_a_room_does_not_read_the_room(api, ann, ben):
+    room = ben.create_room(ann)
+    ann.publish_position(f"{room}/owner", post(api, ben.jid, room, "hello"))
+    assert ann.conversations() == [(room, "hello", 1)]
+
+
+def test_a_position_that_is_only_published_does_not_move_back(api, ann, ben):
+    """A guest's position is only a PEP item, like those from an import or an earlier release."""
+    room = ben.create_room()
+    ids = [post(api, ben.jid, room, text) for text in "123"]
+    ann.publish_position(room, ids[1])
+    api.put(f"/v1/rooms/{room}/members/{ann.jid}", {})
+    ann.publish_position(room, ids[0])
+    assert ann.published_position(room)["id"] == ids[1]
+    assert ann.conversations() == [(room, "3", 1)]
 
 
 def test_a_marker_releases_pending_messages_and_a_reply_does_not(api, ann, ben):
@@ -463,3 +502,31 @@ def test_a_page_counts_only_the_newest_conversations(api, ann):
         fin = ann.client.ask("get", f"<inbox xmlns='{INBOX}'>{page}</inbox>")[0]
         assert (fin.get("total") == "110", fin.find("{*}at-least") is None) == (is_exact, is_exact)
         assert is_exact or fin.find("{*}more") is not None
+
+
+@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
+def test_conversations_stay_listed_and_read_during_a_rolling_upgrade(tmp_path):
+    cluster = Cluster(tmp_path, CONFIG, kind=ReleasedNode)
+    first, *others = cluster.nodes
+    if first.execute("api-key", "--help", code=None).returncode:
+        pytest.skip("this release has no API")
+    with cluster:
+        first.change_release(is_upgraded=True)
+        cluster.start()
+        api = Api(first)
+        ann, ben = User(api), User(api)
+        room = ben.create_room()
+        ben.affiliate(room, ann, "member")
+        for chat, to in ((ben.jid, ann.jid), (room, room)):
+            ids = [post(api, ben.jid, to, text) for text in "12"]
+            ann.publish_position(chat, ids[0])
+        expected = {(ben.jid, "2", 1), (room, "2", 1)}
+        assert set(ann.conversations()) == expected
+        assert api.request("POST", f"{ann.path}/conversations/{room}/read", {}).error == "unavailable"
+        for node in others:
+            node.change_release(is_upgraded=True)
+            cluster.start()
+        first.until_logged(SWITCHED)
+        assert set(ann.conversations()) == expected
+        assert ann.mark_read(room) and ann.mark_read(ben.jid)
+        assert ann.conversations(unread_only=True) == []

@@ -223,12 +223,12 @@ class Node(Endpoint):
 class Cluster:
     """One server below `directory`, whose first three nodes are the replicas. It runs inside of a `with` block."""
 
-    def __init__(self, directory: str | pathlib.Path, config: str = "", size: int = 3) -> None:
+    def __init__(self, directory: str | pathlib.Path, config: str = "", size: int = 3, kind: type[Node] = Node) -> None:
         directory = pathlib.Path(directory)
         addresses, peers = {f"node-{number}": free_address() for number in range(size)}, directory / "peers"
         command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *addresses]
         subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
-        self.nodes = [Node(directory / name, config, address=address) for name, address in addresses.items()]
+        self.nodes = [kind(directory / name, config, address=address) for name, address in addresses.items()]
         for name, node in zip(addresses, self.nodes):
             node.settings["node"]["name"] = name
             node.settings["cluster"] = {

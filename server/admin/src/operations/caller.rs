@@ -39,7 +39,7 @@ scopes! {
     UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersLogin = "users:login", "issue login tokens, and check passwords";
     MessagesRead = "messages:read", "read archives and conversations";
-    MessagesSend = "messages:send", "send and retract messages on behalf of users and rooms";
+    MessagesSend = "messages:send", "send and retract messages on behalf of users and rooms, mark them as read, and upload and delete files";
     RoomsRead = "rooms:read", "read rooms, their members and occupants";
     RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
     ReportsRead = "reports:read", "read abuse reports, including their text";

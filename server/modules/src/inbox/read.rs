@@ -1,5 +1,7 @@
 //! Finds the message that a user has marked as read, and stores it as the conversation's read position.
 
+use futures_util::future::BoxFuture;
+
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
@@ -7,13 +9,15 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::xml::Element;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
 use althing_storage::{
-    AdvanceReadPosition, ArchiveQuery, ArchivedMessage, ConversationKind, CountUnread, GetInboxSummary,
-    GetReadPosition, ItemChoice, ReadItems, ReleaseReadMessages, StorageError,
+    AdvanceReadPosition, ArchiveQuery, ArchivedMessage, CheckReadPosition, ConversationKind, CountUnread,
+    GetInboxSummary, GetReadPosition, ItemChoice, ReadItems, ReleaseReadMessages, StorageError,
 };
 
 use super::unread::{ReadPositions, client_ids, is_content};
+use crate::archive::results::archived_id;
 use crate::archive::search::{ArchiveOf, Words};
 
 /// XEP-0490 §4.1: the PEP node, which has an item for each chat, and the namespace of the payload.
@@ -50,7 +54,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The message with this archive id.
-    pub(crate) async fn find(&self, id: &str) -> Result<Option<ArchivedMessage>, StorageError> {
+    async fn find(&self, id: &str) -> Result<Option<ArchivedMessage>, StorageError> {
         let (archive, with) = match self.kind {
             ConversationKind::Chat => (ArchiveOf::User(self.user), Some(Jid::from(self.with.clone()))),
             ConversationKind::Room => (ArchiveOf::Room(self.with), None),
@@ -109,22 +113,34 @@ impl<'a> Reader<'a> {
 
     /// Marks a message of this conversation and all earlier ones as read. Returns whether the position has moved.
     pub(crate) async fn advance(&self, id: StanzaId) -> Result<bool, StorageError> {
-        // An upgrade or import leaves the position only in the PEP item, which is about to be replaced.
-        if let ReadPositions { stored: None, published: Some(published) } = self.positions().await?
-            && let Some(message) = self.find(&published).await?
-        {
-            self.store(message.id).await?;
-        }
+        let storage = &self.node.storage;
         if self.kind == ConversationKind::Chat {
             // First, so that a retry after a failure still moves the position and publishes it.
             self.release_pending(id).await?;
         }
-        self.store(id).await
+        if !storage.ask(CheckReadPosition { change: self.change_to(id) }).await? {
+            return Ok(false);
+        }
+        // An upgrade or import leaves the position only in the PEP item, which is about to be replaced.
+        if let ReadPositions { stored: None, published: Some(published) } = self.positions().await?
+            && let Some(message) = self.find(&published).await?
+        {
+            storage.run(self.change_to(message.id)).await?;
+        }
+        storage.run(self.change_to(id)).await
     }
 
-    async fn store(&self, id: StanzaId) -> Result<bool, StorageError> {
-        let (user, with) = (self.user.clone(), self.with.clone());
-        self.node.storage.run(AdvanceReadPosition { user, with, kind: self.kind, id }).await
+    fn change_to(&self, id: StanzaId) -> AdvanceReadPosition {
+        AdvanceReadPosition { user: self.user.clone(), with: self.with.clone(), kind: self.kind, id }
+    }
+
+    /// XEP-0490 §4.1: the payload that names a message of this conversation.
+    pub(crate) fn payload_for(&self, message: &ArchivedMessage) -> Element {
+        let by = if self.kind == ConversationKind::Room { self.with } else { self.user };
+        let id = archived_id(message.id, own_xml::read_stanza(&message.xml).as_ref().map(Stanza::element));
+        let id =
+            Element::builder("stanza-id", ns::STANZA_ID).set(name!("by"), by.as_str()).set(name!("id"), id);
+        Element::builder("displayed", DISPLAYED).append(id.build()).build()
     }
 
     async fn release_pending(&self, id: StanzaId) -> Result<(), StorageError> {
@@ -151,18 +167,27 @@ fn displayed_in(payload: &[u8]) -> Option<String> {
 }
 
 /// Stores the position that a client is publishing, if it names an archived message. XEP-0490 §5.2 allows any values.
-pub(crate) async fn store_published(
-    node: &NodeContext,
-    user: &BareJid,
-    chat: &str,
-    payload: &Element,
-) -> Result<(), StorageError> {
-    let (Ok(with), Some(id)) = (BareJid::new(chat), displayed_id(payload)) else { return Ok(()) };
-    let reader = Reader::new(node, user, &with);
-    if node.storage.has_read_positions()
-        && let Some(message) = reader.find(id).await?
-    {
-        reader.advance(message.id).await?;
-    }
-    Ok(())
+///
+/// If the user has already read further, returns the payload to publish instead. Otherwise a device that was offline would make
+/// messages unread for each client that fetches the item later.
+pub(crate) fn store_published<'a>(
+    node: &'a NodeContext,
+    user: &'a BareJid,
+    chat: &'a str,
+    payload: &'a Element,
+) -> BoxFuture<'a, Result<Option<Element>, StorageError>> {
+    Box::pin(async move {
+        let id = displayed_id(payload).filter(|_| node.storage.has_read_positions());
+        let (Ok(with), Some(id)) = (BareJid::new(chat), id) else { return Ok(None) };
+        let reader = Reader::new(node, user, &with);
+        let Some(message) = reader.find(id).await? else { return Ok(None) };
+        if reader.advance(message.id).await? {
+            return Ok(None);
+        }
+        let Some(later) = reader.positions().await?.stored.filter(|stored| *stored != message.id) else {
+            return Ok(None);
+        };
+        let later = reader.find(&later.to_string()).await?;
+        Ok(later.map(|message| reader.payload_for(&message)))
+    })
 }

@@ -23,15 +23,18 @@ pub(super) async fn publish(
     publish: &Element,
 ) -> Result<Answer, Refused> {
     let name = name_of(publish)?;
-    let item = read_item(request, publish)?;
+    let mut item = read_item(request, publish)?;
     let options = preconditions(pubsub)?;
     if name == DISPLAYED
         && request.is_from_owner()
-        && let Some(item) = &item
+        && let Some(item) = &mut item
         && let Some(payload) =
             publish.get_child("item", ns::PUBSUB).and_then(|it| it.get_child("displayed", DISPLAYED))
     {
-        Box::pin(store_published(&request.node, &request.owner, &item.id, payload)).await?;
+        let later = store_published(&request.node, &request.owner, &item.id, payload).await?;
+        if let Some(later) = later {
+            *item = new_item(request, item.id.clone(), Some(&later));
+        }
     }
     let created = request.default_config(Some(name));
     let announced = publish_item(request, name, item.as_ref(), options.as_ref(), &created).await;

@@ -37,8 +37,16 @@ pub struct AdvanceReadPosition {
 }
 
 impl AdvanceReadPosition {
+    fn is_forward(&self, rows: &impl ReadRows) -> Result<bool, Fault> {
+        let current = match rows.read::<StanzaId>(&read_position_key(&self.user, &self.with))? {
+            Some(id) => self.rank(rows, id)?,
+            None => None,
+        };
+        Ok(self.rank(rows, self.id)? > current)
+    }
+
     /// A number that sorts the messages of the conversation. `None` if `id` is not one of them.
-    fn rank(&self, rows: &Tx<'_, '_>, id: StanzaId) -> Result<Option<u64>, Fault> {
+    fn rank(&self, rows: &impl ReadRows, id: StanzaId) -> Result<Option<u64>, Fault> {
         Ok(match self.kind {
             ConversationKind::Chat => find_archived(rows, &self.user, id)?
                 .filter(|(_, row)| row.with.to_bare() == self.with)
@@ -55,17 +63,27 @@ impl Apply for AdvanceReadPosition {
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let key = read_position_key(&self.user, &self.with);
-        let current = match rows.read::<StanzaId>(&key)? {
-            Some(id) => self.rank(rows, id)?,
-            None => None,
-        };
-        let is_forward = self.rank(rows, self.id)? > current;
+        let is_forward = self.is_forward(&*rows)?;
         rows.need_account(&self.user)?;
         if is_forward {
-            rows.put(key, &self.id)?;
+            rows.put(read_position_key(&self.user, &self.with), &self.id)?;
         }
         Ok(is_forward)
+    }
+}
+
+/// Whether a change would move the position. Asking first saves a commit for a repeated mark, and for each mark of a room's guest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckReadPosition {
+    /// The change.
+    pub change: AdvanceReadPosition,
+}
+
+impl Lookup for CheckReadPosition {
+    type Answer = bool;
+
+    fn read(&self, rows: &Rows) -> Result<bool, Fault> {
+        rows.between_batches(|tree| self.change.is_forward(tree))
     }
 }
 
@@ -156,6 +174,7 @@ mod tests {
         {
             let kind = ConversationKind::Chat;
             let change = AdvanceReadPosition { user: jid(JULIET), with: jid(with), kind, id: id(number) };
+            assert_eq!(storage.ask(CheckReadPosition { change: change.clone() }).await, Ok(moves));
             assert_eq!(storage.run(change).await, Ok(moves), "{with} {number}");
         }
         for (millis, position) in [(2, Some(id(2))), (3, None)] {
@@ -211,7 +230,11 @@ mod tests {
             ),
         ];
         assert_golden!(Command, commands);
-        let query = GetReadPosition { user: jid("j@d"), with: jid("r@c") };
-        assert_golden!(Query, [("0334036a406403724063", Query::from(query))]);
+        let change = AdvanceReadPosition { user: jid("j@d"), with: jid("r@c"), kind, id };
+        let queries: [(&str, Query); 2] = [
+            ("0334036a406403724063", GetReadPosition { user: jid("j@d"), with: jid("r@c") }.into()),
+            ("0337036a4064037240630107070707070707070707070707070707", CheckReadPosition { change }.into()),
+        ];
+        assert_golden!(Query, queries);
     }
 }

@@ -14,8 +14,8 @@ use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::keys::ListKeys;
 use althing_base::config::Config;
-use althing_services::backup::age::{self, Keys};
 use althing_services::backup::destination::{Input, newest_backup, open_backup};
+use althing_services::backup::encryption::{self, Keys};
 use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
 
 use super::account_access::AccountAccess;
@@ -121,7 +121,7 @@ impl Verified {
         }
         let mut progress = Progress::default();
         let (head, totals) = {
-            let mut reader = Reader::open(age::plaintext(&mut input, &keys)?)?;
+            let mut reader = Reader::open(encryption::plaintext(&mut input, &keys)?)?;
             while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
                 progress.report(|| format!("checking: {}", share(reader.totals().bytes, size)));
             }
@@ -163,7 +163,7 @@ impl Verified {
         no_files: bool,
     ) -> anyhow::Result<Option<Vec<String>>> {
         self.input.rewind()?;
-        let file = age::plaintext(&mut self.input, &self.keys)?;
+        let file = encryption::plaintext(&mut self.input, &self.keys)?;
         take_in(node, file, self.totals, no_files).await.context("the backup was not restored")?;
         let names = api_key_names(node).await;
         match &names {

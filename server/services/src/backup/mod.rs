@@ -3,7 +3,7 @@
 //! | file            | content                                                            |
 //! |-----------------|--------------------------------------------------------------------|
 //! | [`mod@file`]    | PURE: the file format: writing, reading and checking               |
-//! | [`age`]         | encryption                                                         |
+//! | [`encryption`]  | encryption with age                                                |
 //! | [`making`]      | the snapshot that a running node serves, one part at a time        |
 //! | [`source`]      | the choice of the node that serves it                              |
 //! | [`writing`]     | the steps of a backup, from the snapshot to the rotation           |
@@ -17,9 +17,9 @@
 //! uploaded files belong to the backup. `althing backup FILE` fetches both over the admin socket and writes the file itself.
 //! A backup is restored by commands of the store.
 
-pub mod age;
 pub mod bucket;
 pub mod destination;
+pub mod encryption;
 pub mod file;
 pub mod last;
 pub mod making;

@@ -17,8 +17,8 @@ use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupHistory, BackupRun, ChangeBackupHistory, DiskFile};
 
-use super::age::Recipient;
 use super::destination::Destination;
+use super::encryption::Recipient;
 use super::file::Head;
 use super::last;
 use super::source::{BackupSources, read_piece};

@@ -12,8 +12,8 @@ use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupRun, DiskFile, UploadId, UploadList};
 
-use super::age::{self, Encryptor, Keys, Recipient};
 use super::destination::{Destination, ENCRYPTED_SUFFIX, MANIFEST_SUFFIX};
+use super::encryption::{self, Encryptor, Keys, Recipient};
 use super::file::{BackupError, FilePiece, Head, Reader, Totals, Writer};
 use super::partial::PartialFile;
 use super::rotation::{Manifest, Rotation};
@@ -117,7 +117,7 @@ impl Written {
 
     /// Reads the stored bytes as a restore would: decrypts them, parses the rows and compares the checksum.
     fn verify(&self, source: &mut dyn Source, stored: &mut dyn Read) -> anyhow::Result<()> {
-        let mut reader = Reader::open(age::plaintext(stored, &self.keys).map_err(BackupError::Io)?)?;
+        let mut reader = Reader::open(encryption::plaintext(stored, &self.keys).map_err(BackupError::Io)?)?;
         while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
             source.advance(Stage::Verifying(reader.totals().bytes, self.totals.bytes))?;
         }

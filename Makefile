@@ -77,9 +77,9 @@ test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health 
 	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
 
 .PHONY: test-backup
-test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow the disaster recovery guide (needs weed and age, or micromamba)
+test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow the disaster recovery guide (needs weed and age 1.3, or micromamba)
 	export PATH="$(CURDIR)/target/backup-tools/bin:$$PATH"; \
-	{ command -v weed && command -v age; } >/dev/null || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 age=1.3 && \
+	{ command -v weed && age-keygen -pq; } >/dev/null 2>&1 || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 age=1.3 && \
 	$(VENV)/bin/python -m pytest -q tests/interop/backup
 
 .PHONY: test-clocks

@@ -91,7 +91,8 @@ fn read_identity(file: Option<&Path>) -> anyhow::Result<Keys> {
     let Some(file) = file else { return Ok(Keys::default()) };
     // The argument is not quoted, because it may be the key itself.
     let text = fs::read_to_string(file).context("the --identity file cannot be read")?;
-    Keys::parse(&text).context("the --identity file cannot be used")
+    Keys::parse(&text)
+        .context("the --identity file must contain a private key from age-keygen (AGE-SECRET-KEY-...)")
 }
 
 /// A backup that was read to its end without an error.

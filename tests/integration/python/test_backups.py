@@ -41,7 +41,9 @@ def test_a_missed_encrypted_backup_is_made_and_sets_up_a_new_server(node, tmp_pa
     node.run("reload")
     folder.touch()
     assert "cannot be created" in node.run("backup", fails=True)
-    node.run("backup", tmp_path / "manual")
+    assert "not encrypted" in node.execute("backup", tmp_path / "manual").stderr
+    refusal = node.run("backup", "-", "--recipient", IDENTITY, fails=True)
+    assert "public keys" in refusal and IDENTITY not in refusal
     assert str(folder) in until_condition(node, "backup", "warning")["summary"]
     folder.unlink()
     node.run("backup")

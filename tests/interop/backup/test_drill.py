@@ -112,8 +112,11 @@ def test_an_empty_machine_serves_the_data_of_a_lost_one(tmp_path, s3_url, monkey
         old.until_logged("deleted " + earlier[0]["location"])
 
         # Each implementation decrypts the other's files.
-        shell(old, tmp_path, f"althing backup - --recipient {recipient} | age -d -i backup.key > plain")
-        shell(old, tmp_path, f"age -r {recipient} plain | althing restore --check --identity backup.key -")
+        shell(old, tmp_path, "age-keygen -pq -o hybrid.key")
+        for key in ("backup.key", "hybrid.key"):
+            public = shell(old, tmp_path, f"age-keygen -y {key}").strip()
+            shell(old, tmp_path, f"althing backup - --no-files --recipient {public} | age -d -i {key} > plain")
+            shell(old, tmp_path, f"age -r {public} plain | althing restore --check --identity {key} -")
     shutil.rmtree(old.directory)
 
     new = empty_machine(tmp_path / "new", address)

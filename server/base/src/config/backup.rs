@@ -58,9 +58,8 @@ impl Backup {
             found.push(finding("backup.interval_hours", "does not divide 24", "1, 2, 3, 4, 6, 8, 12 or 24"));
         }
         // The value is not quoted, because it may be the private key.
-        if self.recipients.iter().any(|recipient| age_recipient(recipient).is_none()) {
-            let allowed = "X25519 public keys from age-keygen, which begin with age1";
-            found.push(finding("backup.recipients", "contains an invalid key", allowed));
+        if AgeRecipients::parse(&self.recipients).is_none() {
+            found.push(finding("backup.recipients", "contains an unusable key", AgeRecipients::ALLOWED));
         }
     }
 }
@@ -71,11 +70,34 @@ pub fn bucket_address(path: &Path) -> Option<&str> {
     path.to_str()?.strip_prefix("s3://")
 }
 
-/// Decodes an X25519 public key in age's format, whose checksum detects typos.
-#[must_use]
-pub fn age_recipient(text: &str) -> Option<[u8; 32]> {
-    let (prefix, key) = bech32::decode(text).ok()?;
-    key.try_into().ok().filter(|_| prefix.as_str() == "age")
+/// The public keys that a backup is encrypted to.
+pub struct AgeRecipients {
+    /// Empty for an unencrypted backup.
+    pub keys: Vec<Box<dyn age::Recipient + Send>>,
+    /// Whether they are post-quantum keys. age does not mix them with X25519 keys, which would weaken the file.
+    pub is_post_quantum: bool,
+}
+
+impl AgeRecipients {
+    /// Describes the valid input, for error messages.
+    pub const ALLOWED: &str =
+        "public keys from age-keygen, either all X25519 (age1...) or all post-quantum (age1pq1...)";
+
+    /// `None` if a key is invalid, or the types are mixed.
+    #[must_use]
+    #[allow(deprecated, reason = "age-keygen creates X25519 keys by default")]
+    pub fn parse(texts: &[String]) -> Option<Self> {
+        let is_post_quantum = texts.iter().any(|text| text.starts_with("age1pq1"));
+        let mut keys: Vec<Box<dyn age::Recipient + Send>> = Vec::new();
+        for text in texts {
+            if is_post_quantum {
+                keys.push(Box::new(text.parse::<age::pq::Recipient>().ok()?));
+            } else {
+                keys.push(Box::new(text.parse::<age::x25519::Recipient>().ok()?));
+            }
+        }
+        Some(AgeRecipients { keys, is_post_quantum })
+    }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub use access::{Auth, MECHANISMS, Registration, Search};
 pub use account_sources::{HttpSource, JwtSource, LdapSource, LdapSync, Sources};
 pub use acme::{Acme, dns_name};
 pub use api::Api;
-pub use backup::{Backup, age_recipient, bucket_address};
+pub use backup::{AgeRecipients, Backup, bucket_address};
 pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};

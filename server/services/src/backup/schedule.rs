@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-use althing_base::config::Backup;
+use althing_base::config::{AgeRecipients, Backup};
 use althing_cluster::backoff::Backoff;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
@@ -18,7 +18,6 @@ use althing_proto::time::Timestamp;
 use althing_storage::{BackupHistory, BackupRun, ChangeBackupHistory, DiskFile};
 
 use super::destination::Destination;
-use super::encryption::Recipient;
 use super::file::Head;
 use super::last;
 use super::source::{BackupSources, read_piece};
@@ -138,7 +137,7 @@ async fn write(
 ) -> anyhow::Result<Written> {
     let options = Options {
         has_files: config.files,
-        recipients: Recipient::parse_all(&config.recipients)?,
+        recipients: AgeRecipients::parse(&config.recipients).context("backup.recipients is invalid")?,
         data_disk: Some(DataDisk::for_schedule(node)),
     };
     let (sender, mut calls) = mpsc::channel(1);

@@ -8,12 +8,13 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
+use althing_base::config::AgeRecipients;
 use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupRun, DiskFile, UploadId, UploadList};
 
 use super::destination::{Destination, ENCRYPTED_SUFFIX, MANIFEST_SUFFIX};
-use super::encryption::{self, Encryptor, Keys, Recipient};
+use super::encryption::{self, Keys};
 use super::file::{BackupError, FilePiece, Head, Reader, Totals, Writer};
 use super::partial::PartialFile;
 use super::rotation::{Manifest, Rotation};
@@ -52,8 +53,8 @@ pub trait Source {
 pub struct Options {
     /// Whether to include uploaded files.
     pub has_files: bool,
-    /// Empty for an unencrypted backup.
-    pub recipients: Vec<Recipient>,
+    /// The keys to encrypt to, if any.
+    pub recipients: AgeRecipients,
     /// `None` if the node's release does not describe its disk.
     pub data_disk: Option<DataDisk>,
 }
@@ -147,7 +148,9 @@ pub fn conclude(run: &mut BackupRun, result: &anyhow::Result<Written>, now: Time
 /// Whether verification has found damage, rather than failing to read.
 fn is_damage(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<BackupError>() {
-        Some(BackupError::Io(error)) => error.kind() == ErrorKind::InvalidData,
+        Some(BackupError::Io(error)) => {
+            matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+        }
         other => other.is_some(),
     }
 }
@@ -202,7 +205,7 @@ impl Options {
         destination: &Destination,
         keep: Option<usize>,
     ) -> anyhow::Result<Written> {
-        let is_encrypted = !self.recipients.is_empty();
+        let is_encrypted = !self.recipients.keys.is_empty();
         let name =
             destination.prepare().context(NOT_WRITTEN)? + if is_encrypted { ENCRYPTED_SUFFIX } else { "" };
         let (mut written, unverified) = match destination {
@@ -241,12 +244,14 @@ impl Options {
     }
 
     fn encode(&self, source: &mut dyn Source, out: &mut dyn Write) -> anyhow::Result<Written> {
-        if self.recipients.is_empty() {
+        if self.recipients.keys.is_empty() {
             return self.copy(source, out);
         }
-        let mut encryptor = Encryptor::begin(out, &self.recipients).context(NOT_WRITTEN)?;
-        let written = self.copy(source, &mut encryptor)?;
-        Ok(Written { keys: encryptor.finish().context(NOT_WRITTEN)?, ..written })
+        let (mut encrypted, keys) = encryption::encrypt(out, &self.recipients).context(NOT_WRITTEN)?;
+        let written = self.copy(source, &mut encrypted)?;
+        // `finish` does not flush the last chunk, and a dropped buffer would hide the error.
+        encrypted.finish().and_then(|out| out.flush()).context(NOT_WRITTEN)?;
+        Ok(Written { keys, ..written })
     }
 
     /// Copies all rows, and then the uploaded files that they describe.

@@ -21,11 +21,10 @@ use signal_hook::flag;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
-use althing_base::config::bucket_address;
+use althing_base::config::{AgeRecipients, Config, bucket_address};
 use althing_base::runtime::clock;
 use althing_modules::upload::Absence;
 use althing_services::backup::destination::Destination;
-use althing_services::backup::encryption::Recipient;
 use althing_services::backup::file::{Head, Totals};
 use althing_services::backup::writing::{Options, Source, Stage, Written, conclude, uploaded_files};
 use althing_storage::{BackupRun, DiskFile};
@@ -71,8 +70,18 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         !args.replace || bucket_address(path).is_none(),
         "a backup in a bucket has the date in its name: use --keep 1 instead of --replace"
     );
-    let (recipients, system, id) = (Recipient::parse_all(&args.recipient)?, System::new(), number()?);
-    let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), !recipients.is_empty());
+    // The keys are not quoted, because one may be a private key.
+    let recipients = AgeRecipients::parse(&args.recipient)
+        .with_context(|| format!("--recipient takes {}", AgeRecipients::ALLOWED))?;
+    let (is_encrypted, system, id) = (!recipients.keys.is_empty(), System::new(), number()?);
+    // With --socket, there may be no configuration.
+    let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
+    if !is_encrypted && !config.backup.recipients.is_empty() {
+        note(
+            "warning: this backup is not encrypted; backup.recipients applies only to the schedule, so use --recipient",
+        );
+    }
+    let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), is_encrypted);
     let client = system.block_on(args.node_options.connect())?;
     let mut node = Connection {
         system: &system,

@@ -103,21 +103,36 @@ impl Rotation {
         // Names after the new one come from a wrong clock. They go first, or they would count as the newest forever.
         older.sort_by_key(|(entry, _)| entry.name.as_str() < name);
         older.truncate((older.len() + 1).saturating_sub(keep));
+        // One locked or unreadable backup must not keep all later ones from being deleted.
+        let mut result = Ok(());
         for (entry, totals) in older {
-            let location = destination.location(&entry.name);
-            let loss = match entry.name.ends_with(ENCRYPTED_SUFFIX) {
-                true => new.loss(totals),
-                false => new.loss_since(&mut destination.read(entry)?).context(location.clone())?,
-            };
-            if let Some(loss) = loss {
-                self.notes.push(format!("kept {location}: {loss}"));
-                self.loss = Some(format!(
-                    "{loss}, so {location} was kept. If this is intended, delete the backups from before the drop"
-                ));
-            } else {
-                destination.delete(&entry.name).context(location.clone())?;
-                self.notes.push(format!("deleted {location}"));
-            }
+            let retired = self.retire(destination, entry, totals, new);
+            result = result.and(retired.with_context(|| destination.location(&entry.name)));
+        }
+        result
+    }
+
+    /// Deletes the backup `old`, unless the new one has lost most of its content.
+    fn retire(
+        &mut self,
+        destination: &Destination,
+        old: &Entry,
+        totals: Totals,
+        new: &Manifest,
+    ) -> anyhow::Result<()> {
+        let location = destination.location(&old.name);
+        let loss = match old.name.ends_with(ENCRYPTED_SUFFIX) {
+            true => new.loss(totals),
+            false => new.loss_since(&mut destination.read(old)?)?,
+        };
+        if let Some(loss) = loss {
+            self.notes.push(format!("kept {location}: {loss}"));
+            self.loss = Some(format!(
+                "{loss}, so {location} was kept. If this is intended, delete the backups from before the drop"
+            ));
+        } else {
+            destination.delete(&old.name)?;
+            self.notes.push(format!("deleted {location}"));
         }
         Ok(())
     }

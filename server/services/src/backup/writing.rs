@@ -234,7 +234,7 @@ impl Options {
             && let Err(error) = written.rotation.run(destination, &name, &manifest, keep)
         {
             written.rotation_error =
-                Some(format!("the backup is complete, but older ones cannot be deleted: {error:#}"));
+                Some(format!("the backup is complete, but an older one cannot be deleted: {error:#}"));
         }
         Ok(written)
     }

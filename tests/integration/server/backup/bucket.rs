@@ -196,4 +196,10 @@ async fn a_bucket_keeps_the_last_backups_and_everything_else() {
     bucket.content().is_corrupting = true;
     assert!(bucket.run(&node, &["backup", "--keep", "1", PREFIX], 1).await.contains("failed verification"));
     assert_eq!(bucket.keys(), after);
+
+    // The oldest backup is locked, and the one after it is still replaced.
+    bucket.content().is_corrupting = false;
+    bucket.content().fault = Some(("DELETE ", 403, "AccessDenied"));
+    assert!(bucket.run(&node, &["backup", "--keep", "1", PREFIX], 1).await.contains(&day(5)));
+    assert_eq!(bucket.keys().len(), after.len());
 }

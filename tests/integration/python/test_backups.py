@@ -9,7 +9,7 @@ import pytest
 
 from harness.api import API, Api, create_key
 from harness.backups import UPLOADS, fetch, runs, soon, until_backed_up, upload
-from harness.directory_story import configuration, populate, sync
+from harness.directory_story import configuration, populate, sync, with_room
 from harness.endpoint import DOMAIN, Account
 from harness.health import until_condition
 from harness.ldap import MockDirectory
@@ -128,12 +128,24 @@ def test_a_restore_replaces_only_unused_accounts_from_the_setup(node, tmp_path):
     directory = MockDirectory()
     populate(directory)
     try:
-        with Node(tmp_path / "new", configuration(directory)) as new:
-            sync(new)
+        with Node(tmp_path / "new", with_room(configuration(directory), directory)) as new:
+            # The room's members now have pending invitations.
+            assert sync(new)["problems"] == []
             new.run("restore", backup)
             new.run("user", "show", ADMIN.jid)
     finally:
         directory.shutdown()
+
+
+def test_a_restore_does_not_replace_offline_messages(tmp_path):
+    with Node(tmp_path, CONFIG + "archive.default = 'never'") as node:
+        node.add_user(ADMIN)
+        node.run("backup", tmp_path / "backup")
+        ann = node.add_user("ann")
+        Api(node).post("/v1/messages", {"from": ann.jid, "to": ADMIN.jid, "body": "not archived"})
+        node.configure(f"xmpp.admins = ['{ADMIN.jid}', '{ann.jid}']")
+        node.run("reload")
+        assert "has messages" in node.run("restore", tmp_path / "backup", fails=True)
 
 
 def test_a_stopped_server_recovers_from_an_interrupted_restore(node, tmp_path):

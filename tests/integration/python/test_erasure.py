@@ -112,7 +112,9 @@ def publish(client, node, item, text):
 
 
 def backup(node, folder):
-    node.run("backup", "--replace", folder / "backup")
+    # An erasure can remove so many rows that --replace would keep the old backup.
+    (folder / "backup").unlink(missing_ok=True)
+    node.run("backup", folder / "backup")
     return (folder / "backup").read_bytes()
 
 

@@ -12,9 +12,11 @@ import tomllib
 
 import pytest
 
+from harness.backups import UPLOADS, upload
 from harness.endpoint import Account
 from harness.node import Node, binary
 from harness.slix import SlixClient
+from harness.sources import available
 from harness.wait import TIMEOUT_S
 
 # Nothing listens there, and no test starts a node with it.
@@ -122,6 +124,23 @@ def test_commands_of_root_leave_files_for_the_owner_of_the_directory(engine, mon
 
         os.chown(key, 0, 0)
         assert f"{key}" in althing("check-config", *config).stdout
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_restores_its_private_backup_for_the_owner_of_the_directory(tmp_path):
+    with Node(tmp_path, UPLOADS) as old:
+        file_id = upload(available(old, *old.add_user()), b"a picture").split("/")[-2]
+        old.run("backup", tmp_path / "backup")
+    with tempfile.TemporaryDirectory() as name:
+        home = pathlib.Path(name)
+        (home / "data").mkdir()
+        for directory in (home, home / "data"):
+            os.chown(directory, NOBODY, NOBODY)
+        key = home / "tls/server.key"
+        assert althing("cert", "dev", "--dir", key.parent).returncode == 0
+        done = init(home, "--restore", tmp_path / "backup", "--certificate", key.with_suffix(".pem"), "--key", key)
+        assert done.returncode == 0 and list(home.rglob(file_id)), done.stderr
+        assert [path for path in home.rglob("*") if path.stat().st_uid != NOBODY] == []
 
 
 def test_each_command_has_a_manual_page(tmp_path):

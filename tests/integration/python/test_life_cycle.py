@@ -296,7 +296,7 @@ class User:
     def move(self, save, load):
         old, directory = self.server.first, self.server.directory
         store = self.stack.enter_context(store_config())
-        # A synchronization would create accounts, and a restore needs an empty server.
+        # A synchronization would create accounts before their data arrives.
         config = configuration(directory).partition("[[sources.ldap]]")[0]
         new = self.stack.enter_context(Node(old.directory.parent / load, store + config))
         old.run(*save, new.directory / "saved")

@@ -1,9 +1,10 @@
 //! Restores a backup into a node.
 
+use std::sync::Arc;
+
 use anyhow::bail;
 
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::directory_admins::DirectoryAdmins;
 use althing_proto::jid::BareJid;
 use althing_services::backup::file::Head;
 use althing_storage::format::{CURRENT, EARLIER};
@@ -69,14 +70,23 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
 
 /// The reason why the existing accounts must not be replaced, if there is one.
 async fn find_use(node: &NodeContext) -> anyhow::Result<Option<String>> {
-    let mut admins: Vec<BareJid> =
-        node.config().xmpp.admins.iter().map(|admin| BareJid::new(admin)).collect::<Result<_, _>>()?;
-    admins.extend(node.state::<DirectoryAdmins>().all().iter().cloned());
-    let mut after = None;
+    let config = Arc::clone(&node.config());
+    let mut search = FindAccountUse::default();
+    for admin in &config.xmpp.admins {
+        search.admins.push(BareJid::new(admin)?);
+    }
+    for domain in &config.xmpp.domains {
+        search.automatic_senders.push(BareJid::new(domain)?);
+    }
+    for (_, settings) in config.sources.synchronized() {
+        for room in settings.rooms.keys() {
+            search.automatic_senders.push(BareJid::new(room)?);
+        }
+    }
     loop {
-        match node.storage.ask(FindAccountUse { admins: admins.clone(), after }).await? {
+        match node.storage.ask(search.clone()).await? {
             AccountUse::Unused => return Ok(None),
-            AccountUse::UnusedUntil(user) => after = Some(user),
+            AccountUse::UnusedUntil(key) => search.after = key,
             AccountUse::Used(reason) => return Ok(Some(reason)),
         }
     }

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::LAST_LOGINS;
 use super::directories::LINKS;
+use super::inbox::InboxRow;
 use super::logouts::LOGOUTS;
-use super::messages::{ARCHIVES_WITH, MAILBOXES};
+use super::messages::{ARCHIVES_WITH, INBOXES};
 use super::uploads::UPLOADS;
 use super::{imports, rooms};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::embedded::keys;
-use crate::keyspace::{ACCOUNTS, Keyspace};
+use crate::keyspace::{self, ACCOUNTS, Keyspace};
 use crate::outcomes::RestoreRefusal;
 
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -30,36 +31,38 @@ const EVIDENCE: [(u8, &str); 5] = [
     (rooms::MESSAGES.kind(), "a room has messages"),
 ];
 
-/// Searches one page of accounts for data that a restore must not replace.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Searches one page of accounts or messages for data that a restore must not replace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindAccountUse {
-    /// The administrators. They need no directory entry, and may have notifications from their domain.
+    /// The administrators, who need no directory entry.
     pub admins: Vec<BareJid>,
-    /// The last account of the previous page.
-    pub after: Option<BareJid>,
+    /// Senders whose messages do not count: domains send notifications, and a directory's rooms send invitations.
+    pub automatic_senders: Vec<BareJid>,
+    /// The position from [`AccountUse::UnusedUntil`]. Empty for the first page.
+    pub after: Vec<u8>,
 }
 
 /// The result of [`FindAccountUse`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountUse {
-    /// All remaining accounts are unused.
+    /// All accounts are unused.
     Unused,
-    /// The search continues after this account.
-    UnusedUntil(BareJid),
+    /// The search continues after this key.
+    UnusedUntil(Vec<u8>),
     /// The server is in use, for this reason.
     Used(String),
 }
 
-impl FindAccountUse {
-    fn has_messages(&self, rows: &Rows, user: &BareJid) -> Result<bool, Fault> {
-        if !self.admins.contains(user) {
-            return Ok(true);
-        }
-        let prefix = ARCHIVES_WITH.of(user);
-        let notices = [prefix.as_slice(), user.domain().stored().as_bytes(), b"\0\0".as_slice()].concat();
-        let are_notices = rows.scan(&prefix, None, PAGE_ROWS, |key, _| Ok(key.starts_with(&notices)))?;
-        Ok(are_notices.len() == PAGE_ROWS || are_notices.contains(&false))
+/// The other party of a row in [`INBOXES`] or [`ARCHIVES_WITH`].
+fn peer_of(key: &[u8], value: &[u8]) -> Result<BareJid, Fault> {
+    if INBOXES.has(key) {
+        let row: InboxRow = decode(key, value)?;
+        return Ok(row.from.to_bare());
     }
+    // The owner ends with the second NUL, which takes the place of the kind. A number follows the contact.
+    let owner_end = (0..key.len()).filter(|&at| key[at] == 0).nth(1);
+    let contact = owner_end.and_then(|start| key.get(start..key.len().saturating_sub(size_of::<u64>())));
+    contact.and_then(keyspace::user).ok_or_else(|| Fault::Row("an archive index names no contact".to_owned()))
 }
 
 impl Lookup for FindAccountUse {
@@ -71,22 +74,37 @@ impl Lookup for FindAccountUse {
                 return Ok(AccountUse::Used(reason.to_owned()));
             }
         }
-        let page = |kind: &Keyspace| {
-            let after = self.after.as_ref().map(|user| kind.of(user));
-            rows.scan(&[kind.kind()], after.as_deref(), PAGE_ROWS, |key, _| kind.user(&key))
+        let (kind, position) =
+            self.after.split_first().map_or((ACCOUNTS.kind(), None), |(kind, rest)| (*kind, Some(rest)));
+        let page = |kind: u8| {
+            let after = position.map(|rest| [[kind].as_slice(), rest].concat());
+            rows.scan(&[kind], after.as_deref(), PAGE_ROWS, |key, value| Ok((key, value)))
         };
-        for user in page(&MAILBOXES)? {
-            if self.has_messages(rows, &user)? {
-                return Ok(AccountUse::Used(format!("{user} has messages")));
+        let found = page(kind)?;
+        if kind == ACCOUNTS.kind() {
+            // Only accounts have links, so a page of links reaches at least as far as a page of accounts.
+            let linked: HashSet<BareJid> =
+                page(LINKS.kind())?.iter().map(|(key, _)| LINKS.user(key)).collect::<Result<_, _>>()?;
+            for (key, _) in &found {
+                let user = ACCOUNTS.user(key)?;
+                if !linked.contains(&user) && !self.admins.contains(&user) {
+                    return Ok(AccountUse::Used(format!(
+                        "{user} is neither an administrator nor from a directory"
+                    )));
+                }
+            }
+        } else {
+            for (key, value) in &found {
+                let peer = peer_of(key, value)?;
+                if !self.automatic_senders.contains(&peer) {
+                    return Ok(AccountUse::Used(format!("an account has messages from or to {peer}")));
+                }
             }
         }
-        // Only accounts have links, so a page of links reaches at least as far as a page of accounts.
-        let (accounts, linked) = (page(&ACCOUNTS)?, page(&LINKS)?);
-        let expected: HashSet<&BareJid> = linked.iter().chain(&self.admins).collect();
-        if let Some(user) = accounts.iter().find(|user| !expected.contains(user)) {
-            return Ok(AccountUse::Used(format!("{user} is neither an administrator nor from a directory")));
-        }
-        Ok(accounts.get(PAGE_ROWS - 1).cloned().map_or(AccountUse::Unused, AccountUse::UnusedUntil))
+        // The kinds are searched in key order.
+        let next_kind = [ARCHIVES_WITH.kind(), INBOXES.kind()].into_iter().find(|next| *next > kind);
+        let next = found.get(PAGE_ROWS - 1).map(|(key, _)| key.to_vec()).or(next_kind.map(|next| vec![next]));
+        Ok(next.map_or(AccountUse::Unused, AccountUse::UnusedUntil))
     }
 }
 
@@ -134,10 +152,14 @@ mod tests {
             user: user.clone(),
             account: Account { credentials: Default::default(), created },
         };
-        let find = |admins| FindAccountUse { admins, after: None };
+        let find = |admins| FindAccountUse { admins, ..FindAccountUse::default() };
         storage.run(create.clone()).await.unwrap();
         assert!(matches!(storage.ask(find(Vec::new())).await, Ok(AccountUse::Used(_))));
-        assert_eq!(storage.ask(find(vec![user.clone()])).await, Ok(AccountUse::Unused));
+        let mut search = find(vec![user.clone()]);
+        while let Ok(AccountUse::UnusedUntil(key)) = storage.ask(search.clone()).await {
+            search.after = key;
+        }
+        assert_eq!(storage.ask(search).await, Ok(AccountUse::Unused));
         storage.run(DiscardUnusedAccounts { id: 1 }).await.unwrap();
         while !storage.run(BeginRestore { id: 1 }).await.unwrap() {}
         storage.run(FinishRestore { id: 1 }).await.unwrap();

@@ -75,8 +75,10 @@ export interface Chat {
   createGroup(options: { title: string; members?: readonly string[] }): Promise<Conversation>;
   /** Joins an existing group on this server, for example after an `invitation`. */
   joinGroup(id: string): Promise<Conversation>;
-  /** Sends a contact request, or accepts one. Needs full access. */
-  addContact(id: string): Promise<void>;
+  /** The URL to load a file from. It is the file's `url`, except that it avoids the certificate of `althing dev --browser`. */
+  fileUrl(file: Attachment): string;
+  /** Sends a contact request, or accepts one. `name` names a new contact. Needs full access. */
+  addContact(id: string, name?: string): Promise<void>;
   /** Removes a contact, or declines a request. Needs full access. */
   removeContact(id: string): Promise<void>;
   block(id: string): Promise<void>;

@@ -136,9 +136,14 @@ class Chat {
     return group;
   }
 
-  /** @param {string} id */
-  async addContact(id) {
-    await this.#contacts.add(parseAddress(id));
+  /** @type {Api["fileUrl"]} */
+  fileUrl({ url }) {
+    return this.#context.fileUrl(url);
+  }
+
+  /** @type {Api["addContact"]} */
+  async addContact(id, name) {
+    await this.#contacts.add(parseAddress(id), name);
   }
 
   /** @param {string} id */

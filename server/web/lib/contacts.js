@@ -140,10 +140,11 @@ export class Contacts {
     this.#changed();
   }
 
-  /** @param {string} id */
-  async add(id) {
+  /** @param {string} id @param {string} [name] */
+  async add(id, name) {
+    const item = xml`<item jid="${id}"${name && xml` name="${name}"`}/>`;
     // Unlike presence, the request reports a full roster or missing rights.
-    if (!this.#roster.has(id)) await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}"><item jid="${id}"/></query>`);
+    if (!this.#roster.has(id)) await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}">${item}</query>`);
     // §3.4: without a pending request, `subscribed` approves the contact's future one.
     await this.#sendSubscriptions(id, "subscribed", "subscribe");
   }

@@ -49,6 +49,13 @@ export class Context {
     await Promise.race([found.promise, Promise.allSettled(checks)]);
   }
 
+  /** Browsers do not trust a development server's certificate, but its port without TLS has the same files. @param {string} address */
+  fileUrl(address) {
+    const node = /^ws:\/\/((?:127(?:\.\d+){3}|localhost):\d+)\//.exec(this.stream.url)?.[1];
+    const [, host, path] = /^https:\/\/([^/:]+)(?::\d+)?(\/upload\/.*)/.exec(address) ?? [];
+    return node && host === domainOf(this.stream.user) ? `http://${node}${path}` : address;
+  }
+
   /** Uploads a file (XEP-0363), and returns its URL. @param {File} file @param {AbortSignal} [signal] */
   async upload(file, signal) {
     if (!this.uploadService) await this.discover();
@@ -61,7 +68,7 @@ export class Context {
     for (const header of children(put, "header")) {
       if (/^(authorization|expires)$/i.test(attr(header, "name"))) headers.set(attr(header, "name"), text(header));
     }
-    const response = await fetch(attr(put, "url"), { method: "PUT", headers, body: file, signal }).catch((cause) => {
+    const response = await fetch(this.fileUrl(attr(put, "url")), { method: "PUT", headers, body: file, signal }).catch((cause) => {
       throw signal?.aborted ? cause : new ChatError("disconnected", "the upload was interrupted", { cause });
     });
     if (!response.ok) throw new ChatError("service-unavailable", `the upload failed with status ${response.status}`);

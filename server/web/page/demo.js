@@ -27,8 +27,10 @@ function pane(name, partner, node) {
     chat.on("state", showNode);
     showNode();
     element.chat = chat;
-    element.open(`${partner}@${domain}`);
-  }, (error) => fill(status, explain(error)));
+    const id = `${partner.toLowerCase()}@${domain}`;
+    element.open(id);
+    return chat.addContact(id, partner);
+  }).catch((error) => fill(status, explain(error)));
   return h("section", { "aria-label": name }, h("div", { class: "title" }, h("h2", {}, name), status), element);
 }
 
@@ -38,6 +40,6 @@ fill(document.body, h("main", { class: "demo" },
     h("h1", {}, "Althing"),
     demoNodes.length > 2 && h("p", {}, "Kill a node with ", h("code", {}, "kill -9 PID"), " and keep chatting. The terminal lists the PIDs."),
   ),
-  pane("Alice", "bob", 0),
-  pane("Bob", "alice", 1),
+  pane("Alice", "Bob", 0),
+  pane("Bob", "Alice", 1),
 ));

@@ -65,8 +65,10 @@ function content(app, message) {
  * @param {App} app
  * @param {Attachment} file
  */
-function attachment(app, { url, name, isImage }) {
-  const isLocal = isOwnUpload(url, app.uploadUrl);
+function attachment(app, file) {
+  const { name, isImage } = file;
+  const url = app.chat.fileUrl(file);
+  const isLocal = isOwnUpload(file.url, app.uploadUrl) || isOwnUpload(url, app.uploadUrl);
   const source = h("small", {}, isLocal ? "Download" : `Open on ${new URL(url).host}`);
   const download = link(url, icon("file"), h("span", {}, h("bdi", {}, fileName(name)), source));
   download.className = "attachment";

@@ -211,6 +211,19 @@ test("attachments are web URLs, and unreadable content is flagged", async (t) =>
   assert.deepEqual([messages[4].unsupported, messages[5].invitation, messages[5].conversation], ["encrypted", TEAM, BEN]);
 });
 
+test("only a development server's own files are loaded without TLS", async (t) => {
+  const own = "https://x.org:5281/upload/1/a.png";
+  for (const [url, expected] of [
+    ["ws://127.0.0.2:5282/xmpp-websocket", "http://127.0.0.2:5282/upload/1/a.png"],
+    ["wss://127.0.0.2:5281/xmpp-websocket", own],
+    ["ws://127.0.0.2.x.org:5282/xmpp-websocket", own],
+  ]) {
+    const { chat } = await new Server().connect(t, { url, password: "secret" });
+    const others = ["https://y.org/upload/1/a.png", "https://x.org/logout"];
+    assert.deepEqual([own, ...others].map((url) => chat.fileUrl({ url })), [expected, ...others]);
+  }
+});
+
 test("a rejected message fails alone, and an unarchived one is sent", async (t) => {
   const server = new Server();
   const { chat, ben } = await server.connect(t);

@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { connect } from "node:net";
 import { join } from "node:path";
 import { xml } from "@xmpp/client";
 import axe from "axe-core";
@@ -14,6 +15,7 @@ import { XmppJs, until } from "./person.mjs";
 
 const [althing, data] = process.argv.slice(2);
 const ORIGIN = "http://127.0.0.1:5282";
+const UPLOADS = "https://localhost:5281/upload/";
 const [ALICE, EVE, PASSWORD] = ["alice@localhost", "eve@localhost", "althing-demo"];
 const MARKUP = "<img class=markup src=x onerror=alert(1)>";
 const [WIDE, PHONE] = [{ width: 1440, height: 720 }, { width: 340, height: 680 }];
@@ -83,6 +85,22 @@ async function inspect(name) {
       fail(`${where}: ${id}: ${nodes[0].html.slice(0, 200)}`);
     }
   }
+}
+
+async function requireTlsOfOtherClients() {
+  const socket = connect(5222, "127.0.0.1");
+  socket.write("<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='localhost' version='1.0'>");
+  let features = "";
+  for await (const part of socket) if ((features += part).includes("</stream:features>")) break;
+  assert.ok(features.includes("<required") && !features.includes("mechanism"), features);
+}
+
+/** The first visit makes Alice and Bob contacts. */
+async function openDemo() {
+  await page.goto(/^chat: +(\S+)\nready$/m.exec(output)[1]);
+  const panes = ["Alice", "Bob"].map((name) => page.getByRole("region", { name, exact: true }));
+  for (const pane of panes) await pane.getByText("@localhost · online").waitFor();
+  return panes;
 }
 
 async function logIn() {
@@ -155,7 +173,7 @@ async function hostileContent(eve) {
     "data:text/html,<script>alert(1)</script>",
     `${foreign}/pixel.png`,
     `${foreign}/photo%E2%80%AEgnp.exe`,
-    `${ORIGIN}/upload/..%2Flogout.png`,
+    `${UPLOADS}..%2Flogout.png`,
   ];
   for (const url of urls) await send(url, xml("x", "jabber:x:oob", xml("url", {}, url)));
   await send("OMEMO", xml("encrypted", "eu.siacs.conversations.axolotl", xml("payload", {}, "AA==")));
@@ -178,6 +196,8 @@ async function hostileContent(eve) {
   const tab = await context.newPage();
   for (const { name } of files) await assert.rejects(tab.goto(await urlOf(name)), /Download is starting|ERR_ABORTED/);
   await tab.close();
+  const shared = await eve.next("an HTTPS link", ({ body }) => body?.startsWith(UPLOADS) && body.endsWith("code.js"));
+  assert.equal(await (await fetch(shared.body)).text(), "alert(1)");
   await inspect("hostile");
 
   // Each defence must hold alone: the media type, and the policy.
@@ -254,12 +274,13 @@ try {
   run("user", "add", EVE, "--password-stdin");
   const eve = new XmppJs("xmpp://127.0.0.3:5222", "eve", PASSWORD, fail);
   await eve.arrive();
+  await requireTlsOfOtherClients();
+  await openDemo();
   await logIn();
   for (const step of [requestAndHistory, keyboard, hostileContent, blockAndLogOut]) await step(eve);
   await eve.leave();
 
-  await page.goto(/^chat: +(\S+)$/.exec(lines.at(-2))[1]);
-  const panes = ["Alice", "Bob"].map((name) => page.getByRole("region", { name, exact: true }));
+  const panes = await openDemo();
   for (const step of [sideBySide, group, killedNode]) await step(...panes);
   server.kill();
   await panes[0].getByText("Offline. Reconnecting").waitFor();

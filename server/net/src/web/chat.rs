@@ -113,6 +113,16 @@ impl Provided {
     }
 }
 
+/// Whether `listen.web` serves the chat to browsers on this machine and not to a proxy, so that its WebSockets need no TLS.
+/// `auth.allow_plaintext` would also make TLS optional for all other clients.
+pub(super) fn is_local(config: &Config) -> bool {
+    let web = &config.web;
+    // Without trusted proxies, a valid `listen.web` has only loopback addresses.
+    web.chat
+        && web.trusted_proxies.is_empty()
+        && config.listen.web.iter().any(|address| web.allowed_origins.contains(&format!("http://{address}")))
+}
+
 /// The part of the configuration that the page needs. Anyone can read it, so it names only the requested domain.
 struct Settings<'a> {
     domain: &'a str,
@@ -120,21 +130,26 @@ struct Settings<'a> {
     websocket_url: Option<&'a str>,
     upload_url: Option<String>,
     bucket_url: Option<&'a str>,
-    /// The WebSocket URLs of a development cluster. `althing dev --browser` lists its nodes as allowed origins.
-    demo_nodes: Vec<String>,
+    /// The origins of the nodes of `althing dev --browser`.
+    demo_nodes: Vec<&'a str>,
 }
 
 impl<'a> Settings<'a> {
     fn new(config: &'a Config, domain: &'a str) -> Self {
-        let origins = config.web.allowed_origins.iter().filter(|_| config.auth.allow_plaintext);
-        let on_loopback = origins.filter_map(|origin| origin.strip_prefix("http://127."));
+        let origins = config.web.allowed_origins.iter().map(String::as_str);
         Settings {
             domain,
             websocket_url: config.web.websocket_url.as_deref(),
             upload_url: config.upload_url(domain),
             bucket_url: config.upload.bucket_url.as_deref(),
-            demo_nodes: on_loopback.map(|rest| format!("ws://127.{rest}{WEBSOCKET_PATH}")).collect(),
+            demo_nodes: origins
+                .filter(|origin| origin.starts_with("http://127.") && is_local(config))
+                .collect(),
         }
+    }
+
+    fn demo_sockets(&self) -> Vec<String> {
+        self.demo_nodes.iter().map(|origin| origin.replacen("http", "ws", 1) + WEBSOCKET_PATH).collect()
     }
 
     fn to_json(&self) -> String {
@@ -142,14 +157,16 @@ impl<'a> Settings<'a> {
             "domain": self.domain,
             "websocketUrl": self.websocket_url,
             "uploadUrl": self.upload_url,
-            "demoNodes": self.demo_nodes,
+            "demoNodes": self.demo_sockets(),
         })
         .to_string()
     }
 
     fn policy(&self) -> String {
-        let files = sources(self.upload_url.as_deref().into_iter().chain(self.bucket_url));
-        let sockets = sources(self.demo_nodes.iter().map(String::as_str).chain(self.websocket_url));
+        let hosts = self.upload_url.as_deref().into_iter().chain(self.bucket_url);
+        let files = [sources(hosts), sources(self.demo_nodes.iter().copied())].concat();
+        let demo_sockets = self.demo_sockets();
+        let sockets = sources(demo_sockets.iter().map(String::as_str).chain(self.websocket_url));
         format!("{POLICY}; img-src 'self'{files}; connect-src 'self'{files}{sockets}")
     }
 }
@@ -203,9 +220,19 @@ mod tests {
     #[test]
     fn only_a_development_server_has_the_demo() {
         let mut config = Config::default();
-        config.web.allowed_origins = vec!["http://127.0.0.2:5282".into(), "https://shop.example".into()];
-        assert!(Settings::new(&config, "localhost").demo_nodes.is_empty());
-        config.auth.allow_plaintext = true;
-        assert_eq!(Settings::new(&config, "localhost").demo_nodes, ["ws://127.0.0.2:5282/xmpp-websocket"]);
+        config.web.chat = true;
+        config.listen.web = vec!["127.0.0.1:5282".parse().unwrap()];
+        config.web.allowed_origins = vec!["http://127.0.0.1:3000".into()];
+        assert!(!is_local(&config) && Settings::new(&config, "localhost").demo_nodes.is_empty());
+        config.web.allowed_origins = vec!["http://127.0.0.1:5282".into(), "https://shop.example".into()];
+        assert_eq!(
+            Settings::new(&config, "localhost").demo_sockets(),
+            ["ws://127.0.0.1:5282/xmpp-websocket"]
+        );
+        config.web.chat = false;
+        assert!(!is_local(&config));
+        config.web.chat = true;
+        config.web.trusted_proxies = vec!["127.0.0.1".into()];
+        assert!(!is_local(&config));
     }
 }

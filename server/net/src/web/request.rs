@@ -42,7 +42,7 @@ pub(crate) struct Answer {
 pub struct Client {
     /// The client's address.
     pub address: IpAddr,
-    /// Whether a trusted proxy reports that it has received the request over TLS.
+    /// Whether a trusted proxy reports that it has received the request over TLS, or the request is for a local web chat.
     pub secured: bool,
 }
 

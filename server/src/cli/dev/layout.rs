@@ -156,7 +156,7 @@ fn configuration(
     certificates: &DevCertificates,
 ) -> anyhow::Result<Table> {
     let origin = |index: usize| address(index, WEB).map(|address| format!("http://{address}"));
-    let allows_plaintext = args.plaintext || args.browser;
+    let has_plain_web = args.plaintext || args.browser;
     let address = |port: u16| address(index, port).map(Value::String);
     let mut sections = vec![
         ("node", section(vec![("name", name.into()), ("data_dir", "data".into())])),
@@ -168,7 +168,7 @@ fn configuration(
                 ("c2s_tls", Value::Array(vec![address(5223)?])),
                 ("http", address(5280)?),
                 ("web_tls", Value::Array(vec![address(5281)?])),
-                ("web", Value::Array(if allows_plaintext { vec![address(WEB)?] } else { Vec::new() })),
+                ("web", Value::Array(if has_plain_web { vec![address(WEB)?] } else { Vec::new() })),
             ]),
         ),
         (
@@ -187,10 +187,9 @@ fn configuration(
     if args.browser {
         let origins = (0..args.nodes).map(origin).collect::<anyhow::Result<Vec<String>>>()?;
         web.push(("allowed_origins", origins.into()));
-        sections.push(("upload", section(vec![("url", origin(0)?.into())])));
     }
     sections.push(("web", section(web)));
-    if allows_plaintext {
+    if args.plaintext {
         sections.push(("auth", section(vec![("allow_plaintext", true.into())])));
     }
     if !args.components.is_empty() {
@@ -386,12 +385,12 @@ mod tests {
     }
 
     #[test]
-    fn browsers_reach_every_node_without_tls() {
+    fn only_browsers_get_a_port_without_tls() {
         let dir = tempfile::tempdir().unwrap();
         let config = &prepare_with(dir.path(), &["--nodes", "2", "--browser"]).unwrap()[1].config;
-        assert!(config.web.chat && config.auth.allow_plaintext && config.warnings().is_empty());
+        assert!(config.web.chat && !config.auth.allow_plaintext && config.warnings().is_empty());
         assert_eq!(config.web.allowed_origins, ["http://127.0.0.1:5282", "http://127.0.0.2:5282"]);
-        assert_eq!(config.upload_url("localhost").unwrap(), "http://127.0.0.1:5282");
+        assert_eq!(config.upload_url("localhost").unwrap(), "https://localhost:5281");
     }
 
     #[test]

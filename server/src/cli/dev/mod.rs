@@ -16,7 +16,6 @@ use clap::Args;
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::console::CreateConsoleLink;
-use althing_admin::operations::contacts::PutContact;
 use althing_base::config::Hidden;
 use althing_proto::sasl::Secret;
 
@@ -64,7 +63,7 @@ pub(super) struct DevArgs {
     /// Let clients log in without TLS
     #[arg(long)]
     plaintext: bool,
-    /// Serve the web chat and uploaded files without TLS, so that browsers need no certificate; implies --plaintext
+    /// Serve the web chat without TLS too, so that browsers need no certificate; with --demo, print only a summary
     #[arg(long)]
     browser: bool,
     /// Accept an external component (XEP-0114) on port 5347; can be repeated
@@ -76,7 +75,7 @@ pub(super) struct DevArgs {
     /// Keep the data in this PostgreSQL database, such as postgresql://USER@localhost/DATABASE
     #[arg(long, value_name = "URL")]
     postgres: Option<Hidden>,
-    /// Create the accounts alice and bob, password "althing-demo", and print a summary instead of the logs
+    /// Create the accounts alice and bob, password "althing-demo"
     #[arg(long)]
     demo: bool,
     /// Configuration file that overrides the generated settings
@@ -127,7 +126,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
     }
     let mut children = Vec::new();
     for node in nodes {
-        children.push(Child::start(node, args.demo)?);
+        children.push(Child::start(node, is_brief(args))?);
     }
     let outcome = tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),
@@ -173,7 +172,7 @@ async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> a
         }
         print_line(format_args!("{} exited: restarting it in {} s", node.name, RESTART_DELAY.as_secs()))?;
         tokio::time::sleep(RESTART_DELAY).await;
-        *child = Child::start(node, args.demo)?;
+        *child = Child::start(node, is_brief(args))?;
         print_line(format_args!("{} restarted: pid {}", node.name, child.pid()))?;
     }
 }
@@ -192,9 +191,6 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::
     }
     if args.demo && !has_own_store(nodes) {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be created")?;
-    }
-    if args.demo && args.browser {
-        make_demo_contacts(args, nodes).await.context("the demo accounts cannot be made contacts")?;
     }
     introduce(args, nodes, pids)?;
     if nodes.len() > 1 {
@@ -287,17 +283,9 @@ async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Resu
     made
 }
 
-/// Lets the demo accounts see each other's names and presence.
-async fn make_demo_contacts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
-    let Some(first) = nodes.first() else { return Ok(()) };
-    let client = AdminClient::connect(&first.config.node.data_dir).await?;
-    let mut client = client.with_context(|| format!("{} has no admin socket", first.name))?;
-    let [alice, bob] = DEMO_USERS.map(|user| format!("{user}@{}", args.domain));
-    for (user, contact, name) in [(&alice, &bob, "Bob"), (&bob, &alice, "Alice")] {
-        let input = serde_json::json!({ "user": user, "contact": contact, "name": name });
-        client.run::<PutContact>(input).await?;
-    }
-    Ok(())
+/// Whether to print only a summary, so that the link to the demo does not scroll away.
+fn is_brief(args: &DevArgs) -> bool {
+    args.demo && args.browser
 }
 
 /// Prints how to log in, and where to find configuration, log, metrics and health checks.
@@ -306,7 +294,7 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::Re
         |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
     for (node, pid) in nodes.iter().zip(pids) {
         let listen = &node.config.listen;
-        if args.demo {
+        if is_brief(args) {
             let (xmpp, log) = (list(&listen.c2s), node.log.display());
             print_line(format_args!("{}  pid {pid}  XMPP {xmpp}  log {log}", node.name))?;
             continue;

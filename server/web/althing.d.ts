@@ -67,7 +67,10 @@ export interface Chat {
 
   /** Adds a listener, and returns a function that removes it. */
   on<Name extends keyof Events>(name: Name, listener: (value: Events[Name]) => void): () => void;
-  /** Lists conversations, newest first, without entering any group. `limit` defaults to 50. */
+  /**
+   * Lists conversations, newest first, without entering any group. `limit` defaults to 50. Chats whose last message is
+   * not archived are added to the top of the first page.
+   */
   conversations(options?: { after?: string | null; limit?: number }): Promise<Page<Conversation>>;
   /** The conversation with a user or group; always the same object. Throws `jid-malformed` for an invalid address. */
   conversation(id: string): Conversation;
@@ -77,7 +80,7 @@ export interface Chat {
   joinGroup(id: string): Promise<Conversation>;
   /** The URL to load a file from. It is the file's `url`, except that it avoids the certificate of `althing dev --browser`. */
   fileUrl(file: Attachment): string;
-  /** Sends a contact request, or accepts one. `name` names a new contact. Needs full access. */
+  /** Sends a contact request, or accepts one. Needs full access. */
   addContact(id: string, name?: string): Promise<void>;
   /** Removes a contact, or declines a request. Needs full access. */
   removeContact(id: string): Promise<void>;
@@ -141,8 +144,12 @@ export interface Conversation {
   addMember(id: string): Promise<void>;
   /** Needs full access, and an owner or admin. */
   removeMember(id: string): Promise<void>;
-  /** Gives up the membership in a group. Needs full access. */
+  /** Needs full access, and an owner. */
+  makeOwner(id: string): Promise<void>;
+  /** Gives up the membership in a group. Needs full access. The last owner gets `conflict`. */
   leave(): Promise<void>;
+  /** Deletes a group and its history for everyone. Needs full access, and an owner. */
+  destroy(): Promise<void>;
 }
 
 export interface Member {

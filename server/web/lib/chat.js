@@ -111,7 +111,9 @@ class Chat {
   /** @type {Api["conversations"]} */
   async conversations({ after, limit = 50 } = {}) {
     const { items, next } = await this.#list.page(after, limit);
-    return { items, next };
+    // Offline messages arrive before the application can listen, so the list is the only way to find the unarchived ones.
+    const archived = items.filter((conversation) => !conversation.endsUnarchived);
+    return { items: after ? archived : [...this.#list.unarchived, ...archived], next };
   }
 
   /** @param {string} id */

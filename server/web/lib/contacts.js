@@ -16,7 +16,7 @@ export class Contacts {
   requests = new Set();
   /** @type {Set<string>} */
   blocked = new Set();
-  /** @type {Map<string, {name: string, isPending: boolean, isApproved: boolean}>} */
+  /** @type {Map<string, {name: string, groups: string[], isPending: boolean, isApproved: boolean}>} */
   #roster = new Map();
   /** By bare and full address. @type {Map<string, Map<string, {presence: Presence, status: string}>>} */
   #devices = new Map();
@@ -96,7 +96,8 @@ export class Contacts {
     const id = attr(item, "jid");
     const subscription = attr(item, "subscription");
     const isApproved = subscription === "from" || subscription === "both";
-    this.#roster.set(id, { name: attr(item, "name"), isPending: Boolean(attr(item, "ask")), isApproved });
+    const groups = children(item, "group").map(text);
+    this.#roster.set(id, { name: attr(item, "name"), groups, isPending: Boolean(attr(item, "ask")), isApproved });
     if (isApproved) this.requests.delete(id);
     if (subscription === "remove") {
       this.#roster.delete(id);
@@ -142,9 +143,11 @@ export class Contacts {
 
   /** @param {string} id @param {string} [name] */
   async add(id, name) {
-    const item = xml`<item jid="${id}"${name && xml` name="${name}"`}/>`;
+    const known = this.#roster.get(id);
+    const label = name ?? known?.name;
+    const item = xml`<item jid="${id}"${label && xml` name="${label}"`}>${known?.groups.map((group) => xml`<group>${group}</group>`)}</item>`;
     // Unlike presence, the request reports a full roster or missing rights.
-    if (!this.#roster.has(id)) await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}">${item}</query>`);
+    await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}">${item}</query>`);
     // §3.4: without a pending request, `subscribed` approves the contact's future one.
     await this.#sendSubscriptions(id, "subscribed", "subscribe");
   }

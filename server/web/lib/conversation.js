@@ -2,11 +2,11 @@
 
 import { readEntry } from "./entry.js";
 import { Feed } from "./feed.js";
-import { Group } from "./group.js";
+import { Group, codesOf } from "./group.js";
 import { Outbox } from "./outbox.js";
 import { Timeline } from "./timeline.js";
 import { ChatError, coalesce, nameOf, parseAddress, randomId, toChatError, tolerate } from "./util.js";
-import { NS, parse, privateItem, stanza, xml } from "./xml.js";
+import { NS, attr, child, parse, privateItem, stanza, xml } from "./xml.js";
 
 /** @import { Conversation as Api, Message, MessageRef } from "../althing.js" */
 /** @import { Entry } from "./entry.js" */
@@ -272,6 +272,16 @@ export class Conversation {
     await this.#requireGroup().affiliate(parseAddress(id), "none");
   }
 
+  /** @param {string} id */
+  async makeOwner(id) {
+    await this.#requireGroup().affiliate(parseAddress(id), "owner");
+  }
+
+  async destroy() {
+    await this.#requireGroup().destroy();
+    this.changed();
+  }
+
   async leave() {
     await this.#requireGroup().leave();
     this.changed();
@@ -286,6 +296,11 @@ export class Conversation {
     await group.join();
     this.#name = await group.readName();
     this.changed();
+  }
+
+  /** Whether the last message is one that the server's list cannot know, such as an invitation through a room. */
+  get endsUnarchived() {
+    return !this.isGroup && this.#timeline.items.at(-1)?.entry.id === "";
   }
 
   #announce = coalesce(() => this.#context.emit("conversation", this));
@@ -369,6 +384,19 @@ export class Conversation {
     this.#hasAskedList = true;
     if (this.#group) this.#group.hasLeft = false;
     if (id) this.#feed.notice(id);
+  }
+
+  /** Handles a message from the room itself. @param {Element} message */
+  receiveNotice(message) {
+    if (!this.#group) return;
+    // XEP-0045: 104 reports a new configuration, and 101 the new affiliation of an absent user.
+    const codes = codesOf(message);
+    const affiliation = attr(child(child(message, "x", NS.mucUser), "item"), "affiliation");
+    if (codes.includes("104")) this.#askList();
+    if (codes.includes("101") && (affiliation === "none" || affiliation === "outcast")) {
+      this.#group.hasLeft = true;
+      this.#announce();
+    }
   }
 
   /** @param {Element} presence */

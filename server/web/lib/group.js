@@ -1,6 +1,6 @@
 // The session's presence in a group, and the group's members (XEP-0045).
 
-import { ChatError, bareOf, coalesce, hasCode, nameOf, resourceOf, retry, sleep, tolerate } from "./util.js";
+import { ChatError, Deferred, bareOf, coalesce, hasCode, nameOf, resourceOf, retry, sleep, tolerate } from "./util.js";
 import { NS, attr, child, children, form, privateItem, stanza, xml } from "./xml.js";
 
 /** Well below the default of `rooms.joined_per_session`. */
@@ -11,13 +11,14 @@ const ROLES = /** @type {const} */ (["owner", "admin", "member"]);
 /** The errors of a group that the user can no longer read. */
 const EXCLUDED = ["forbidden", "registration-required", "item-not-found", "gone"];
 
-/** @param {Element} presence */
-const codesOf = (presence) => children(child(presence, "x", NS.mucUser), "status").map((it) => attr(it, "code"));
+/** The status codes in a room's stanza. @param {Element} element */
+export const codesOf = (element) => children(child(element, "x", NS.mucUser), "status").map((it) => attr(it, "code"));
 
 export class Group {
   /** Set while the session is an occupant. @type {{address: string, isAnonymous: boolean, isMember: boolean} | undefined} */
   visit;
   hasLeft = false;
+  #welcomed = new Deferred();
   #id;
   #context;
   #feed;
@@ -59,6 +60,8 @@ export class Group {
   async #occupy(reserved) {
     const { stream } = this.#context;
     const request = xml`<x xmlns="${NS.muc}"><history maxstanzas="0"/></x>`;
+    // If the session is resumed meanwhile, the room can welcome it without the request's id.
+    const welcomed = (this.#welcomed = new Deferred()).promise;
     const tryNicks = async () => {
       for (let attempt = 1; ; attempt += 1) {
         const to = `${this.#id}/${reserved || nameOf(stream.user)}${attempt > 1 ? ` (${attempt})` : ""}`;
@@ -69,7 +72,7 @@ export class Group {
         }
       }
     };
-    await this.#feed.sync(tryNicks()).catch((error) => {
+    await this.#feed.sync(Promise.race([tryNicks(), welcomed])).catch((error) => {
       if (!this.visit || !hasCode(error, "service-unavailable")) throw error;
       this.exit();
       throw new ChatError("feature-not-implemented", "this group has no archive, so it needs another client");
@@ -105,11 +108,10 @@ export class Group {
     this.#timeline.learn(attr(child(presence, "occupant-id", NS.occupant), "id"), address);
     if (!has("110")) return;
     if (!attr(presence, "type")) {
-      // The user's other devices cause such presence too, but without the room's status codes.
-      if (!attr(presence, "id")) return;
+      // Only the first one has the room's status codes.
       this.visit ??= { address: attr(presence, "from"), isAnonymous: !has("100"), isMember: attr(item, "affiliation") !== "none" };
       this.hasLeft = false;
-      return;
+      return this.#welcomed.resolve();
     }
     this.visit = undefined;
     // Status codes 301, 321 and 322 end the access. 307 is a kick, unless 333 says that the cause was a failure.
@@ -154,6 +156,15 @@ export class Group {
 
   async leave() {
     await this.#request("set", xml`<query xmlns="${NS.register}"><remove/></query>`);
+    await this.#forget();
+  }
+
+  async destroy() {
+    await this.#request("set", xml`<query xmlns="${NS.muc}#owner"><destroy/></query>`);
+    await this.#forget();
+  }
+
+  async #forget() {
     this.hasLeft = true;
     this.exit();
     const removal = xml`<pubsub xmlns="${NS.pubsub}">
@@ -175,7 +186,7 @@ export class Group {
     );
   }
 
-  /** @param {string} user @param {"member" | "none"} affiliation */
+  /** @param {string} user @param {"owner" | "member" | "none"} affiliation */
   async affiliate(user, affiliation) {
     await this.#request("set", xml`<query xmlns="${NS.muc}#admin"><item jid="${user}" affiliation="${affiliation}"/></query>`);
   }

@@ -35,6 +35,10 @@ export class List {
     if (context.roomService) this.#services.add(context.roomService);
   }
 
+  get unarchived() {
+    return [...this.#conversations.values()].filter((conversation) => conversation.endsUnarchived);
+  }
+
   /** @param {string} id */
   find(id) {
     return this.#conversations.get(id);
@@ -88,6 +92,7 @@ export class List {
     } else if (this.#services.has(from)) {
       for (const room of children(child(message, "rai", NS.rai), "activity")) this.get(text(room)).noticeActivity(attr(room, "id"));
     } else {
+      this.find(from)?.receiveNotice(message);
       const entry = readEntry(carbon ?? message, user, this.context.now());
       // An invitation through a local room (XEP-0045 §7.8.2) appears in the chat with the inviter.
       const inviter = bareOf(attr(child(child(carbon ?? message, "x", NS.mucUser), "invite"), "from"));

@@ -262,7 +262,7 @@ export class Timeline {
   /** @param {Item} item @returns {Message} */
   #describe({ entry, position, content, isEdited, reactions, parent }) {
     const isOwn = this.isOwn(entry);
-    const error = this.#errors.get(entry) ?? null;
+    const error = content && (this.#errors.get(entry) ?? null);
     const votes = content ? [...reactions.values()] : [];
     const replyTo = parent
       ? { id: parent.entry.id || parent.entry.key, name: parent.entry.name, body: parent.content?.body ?? "" }

@@ -163,20 +163,29 @@ export function showDetails(app, conversation) {
  */
 async function listMembers(app, group, parent) {
   const members = await group.members();
-  const canManage = !app.isManaged && members.some(({ id, role }) => id === app.chat.user && role !== "member");
+  const ownRole = !app.isManaged && members.find(({ id }) => id === app.chat.user)?.role;
+  const isOwner = ownRole === "owner";
+  const canManage = isOwner || ownRole === "admin";
   /** @type {() => Promise<void>} */
   const reload = () => listMembers(app, group, parent);
   const rows = members.map(({ id, name, role }) => {
     const remove = () => confirmAction(app, `Remove ${id} from the group?`, "Remove", () => group.removeMember(id).then(reload));
+    const promote = () => confirmAction(app, `Make ${id} an owner?`, "Make owner", () => group.makeOwner(id).then(reload));
     return h("li", { class: "title" },
       avatar({ id, title: name }),
       h("div", { class: "grow" }, h("b", { class: "line" }, name), h("small", { class: "line" }, id)),
+      isOwner && role !== "owner" && button("Make owner", promote),
       role === "member" ? canManage && iconButton("close", `Remove ${id}`, remove) : h("small", {}, role),
     );
   });
   const address = canManage && addressField(app, "User name or address");
+  const destroy = () => {
+    parent.closest("dialog")?.close();
+    confirmAction(app, `Delete ${group.title} and its messages for everyone?`, "Delete group", () => group.destroy());
+  };
   fill(parent,
     h("ul", { "aria-label": "Members" }, ...rows),
     address && form("Add member", address.fields, () => group.addMember(address.read()).then(reload)),
+    isOwner && button("Delete group", destroy),
   );
 }

@@ -164,6 +164,50 @@ test("a group is entered despite a taken nickname, again after a failure, and no
   await until(() => team.hasLeft);
 });
 
+test("a group is entered if the room's response has no id, as after a resumption", { timeout: 30_000 }, async (t) => {
+  const server = new Server();
+  const { team } = await server.connect(t);
+  server.intercept = (stanza) => void (child(stanza, "x", NS.muc) && stanza.removeAttribute("id"));
+  assert.equal((await team.send("here")).status, "sent");
+});
+
+test("a group's new name and a removal are noticed, but only from the room", async (t) => {
+  const server = new Server();
+  const { chat, team } = await server.connect(t);
+  const notify = (from, code, item = "") => server.push(`<message from="${from}"><x xmlns="${NS.mucUser}">${item}<status code="${code}"/></x></message>`);
+  const removed = `<item jid="${ANN}" affiliation="none"/>`;
+  server.listed.set(TEAM, 0);
+  notify(`${TEAM}/eve`, 101, removed);
+  notify(TEAM, 101, `<item jid="${ANN}" affiliation="admin"/>`);
+  notify(TEAM, 104);
+  await until(() => team.title === `Name of ${TEAM}`);
+  assert.equal(team.hasLeft, false);
+  notify(TEAM, 101, removed);
+  await chat.conversations();
+  assert.equal(team.hasLeft, true);
+});
+
+test("an invitation that was waiting at login is listed, although it is not archived", async (t) => {
+  const server = new Server();
+  const invitation = `<x xmlns="${NS.mucUser}"><invite from="${BEN}"/></x><x xmlns="${NS.invitation}" jid="${TEAM}"/>`;
+  server.intercept = (stanza) => void (child(stanza, "c", NS.caps) && server.push(`<message from="${TEAM}">${invitation}</message>`));
+  const { chat } = await server.connect(t);
+  const list = async () => (await chat.conversations()).items.map(({ id, lastMessage }) => [id, lastMessage.invitation]);
+  assert.deepEqual(await list(), [[BEN, TEAM]]);
+  server.listed.set(BEN, 0);
+  assert.deepEqual(await list(), [[BEN, TEAM]]);
+});
+
+test("a message that bounces after its commit can be discarded", async (t) => {
+  const server = new Server();
+  const { ben } = await server.connect(t);
+  const sent = await ben.send("far away");
+  server.push(`<message from="${BEN}" id="${sent.key}" type="error">${error("remote-server-not-found")}</message>`);
+  await until(() => ben.lastMessage.status === "failed");
+  await ben.retract(sent);
+  assert.deepEqual([ben.lastMessage.isRetracted, ben.lastMessage.error], [true, null]);
+});
+
 test("forged carbons, results, responses, pushes and positions are ignored", async (t) => {
   const server = new Server();
   const { chat, ben } = await server.connect(t);
@@ -280,6 +324,21 @@ test("contacts have presence, and typing ends with a message", async (t) => {
   server.say(BEN, "done");
   await chat.block(EVE);
   assert.deepEqual([ben.typing, chat.requests, chat.blocked], [[], [], [EVE]]);
+});
+
+test("adding a known contact keeps its name and groups, and fails with a chat token", async (t) => {
+  const server = new Server();
+  const { chat } = await server.connect(t);
+  server.push(`<iq id="p" type="set"><query xmlns="${NS.roster}"><item jid="${BEN}" name="Ben"><group>Work</group></item></query></iq>`);
+  await until(() => chat.contacts.length);
+  let item;
+  server.intercept = (stanza) => {
+    item = child(child(stanza, "query", NS.roster), "item");
+    if (item) server.push(`<iq id="${attr(stanza, "id")}" type="error">${error("forbidden")}</iq>`);
+    return Boolean(item);
+  };
+  await assert.rejects(chat.addContact(BEN), { code: "forbidden" });
+  assert.deepEqual([attr(item, "name"), text(child(item, "group"))], ["Ben", "Work"]);
 });
 
 test("a page that stays open keeps a bounded number of messages, and the unread count", async (t) => {

@@ -172,6 +172,8 @@ async function manageGroup([first, second], benTab) {
   await see(first, (id) => chat.conversation(id).unread === 0, id);
   await benTab.evaluate((id) => chat.conversation(id).removeMember(peer.id), id);
   await see(first, (id) => chat.conversation(id).hasLeft, id);
+  assert.equal(await first.evaluate(() => chat.addContact("kim@localhost").catch((error) => error.code)), "forbidden");
+  assert.equal(await first.evaluate(() => chat.addContact(peer.id).catch((error) => error.code)), "forbidden");
   assert.equal(await first.evaluate(() => chat.createGroup({ title: "No" }).catch((error) => error.code)), "not-allowed");
 }
 

@@ -254,7 +254,18 @@ async function group(alice, bob) {
   await button(alice, "Details").click();
   await button(dialog, "Remove bob@localhost").waitFor();
   await inspect("group");
-  await page.keyboard.press("Escape");
+
+  const confirm = async (label) => {
+    await button(dialog, label).click();
+    const question = page.getByRole("dialog", { name: /\?$/ });
+    await button(question, label).click();
+    await question.waitFor({ state: "detached" });
+  };
+  await confirm("Make owner");
+  await confirm("Leave group");
+  await button(bob, "Details").click();
+  await confirm("Delete group");
+  for (const pane of [alice, bob]) await pane.getByText("You are no longer in this group.").waitFor();
 }
 
 async function killedNode(alice, bob) {

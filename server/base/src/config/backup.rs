@@ -3,6 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
+use ring::rand::SystemRandom;
+
 use super::section::section;
 use super::validate::{Finding, finding};
 
@@ -92,12 +95,23 @@ impl AgeRecipients {
         for text in texts {
             if is_post_quantum {
                 keys.push(Box::new(text.parse::<age::pq::Recipient>().ok()?));
-            } else {
+            } else if yields_shared_secret(text) {
                 keys.push(Box::new(text.parse::<age::x25519::Recipient>().ok()?));
+            } else {
+                return None;
             }
         }
         Some(AgeRecipients { keys, is_post_quantum })
     }
+}
+
+/// Tries a key agreement, which fails for a low-order X25519 key (RFC 7748, section 6.1). age parses such a key, and panics on use.
+fn yields_shared_secret(recipient: &str) -> bool {
+    bech32::decode(recipient).is_ok_and(|(_, point)| {
+        EphemeralPrivateKey::generate(&X25519, &SystemRandom::new())
+            .and_then(|own| agree_ephemeral(own, &UnparsedPublicKey::new(&X25519, point), |_| ()))
+            .is_ok()
+    })
 }
 
 #[cfg(test)]
@@ -117,5 +131,15 @@ mod tests {
         assert_eq!(count("s3://b/c", "23:59:59", 6, KEY), 0);
         assert_eq!(count("https://s3.example/b", "24:00", 5, &KEY.replace("t7", "7t")), 4);
         assert_eq!(count("", "0 3 * * *", 7, "ssh-ed25519 AAAA"), 4);
+    }
+
+    #[test]
+    fn low_order_keys_are_rejected() {
+        for (coordinate, is_valid) in [(0, false), (1, false), (9, true)] {
+            let mut point = [0; 32];
+            point[0] = coordinate;
+            let key = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse("age").unwrap(), &point).unwrap();
+            assert_eq!(AgeRecipients::parse(&[key]).is_some(), is_valid, "{coordinate}");
+        }
     }
 }

@@ -34,6 +34,12 @@ def init(directory, *words, **options):
     return althing("init", "--password-stdin", *places, *words, **options)
 
 
+def test_a_special_file_is_not_replaced(tmp_path):
+    os.mkfifo(file := tmp_path / "althing.toml")
+    refused = init(tmp_path, "example.org", "--replace", *ACME)
+    assert "not a regular file" in refused.stderr and file.is_fifo()
+
+
 def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, run_async, monkeypatch):
     node = Node(tmp_path)
     file, own = tmp_path / "althing.toml", ["--certificate", node.certificate, "--key", "certs/server.key"]

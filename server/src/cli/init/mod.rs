@@ -73,6 +73,8 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let file = &args.config.path;
     let exists = fs::symlink_metadata(file).is_ok();
     ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
+    // Replacing a device such as /dev/null would break the whole machine.
+    ensure!(file.is_file() || !file.exists(), "{} is not a regular file. Use another name", file.display());
     ensure!(
         args.replace || !exists,
         "{} exists. Edit it, or use --replace, which keeps a copy of it",

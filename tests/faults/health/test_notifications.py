@@ -1,5 +1,6 @@
 """Conditions and notifications with their real delays. The full disk needs root."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -53,14 +54,35 @@ def until_recorded(node):
     until(lambda: file.exists() and not any(entry["pending"] for entry in json.loads(file.read_text()).values()))
 
 
-@pytest.fixture
-def disk(tmp_path):
+@contextlib.contextmanager
+def small_disk(path):
     if os.geteuid():
         pytest.skip("mounting a small disk needs root")
-    (path := tmp_path / "disk").mkdir()
+    path.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", path], check=True)
-    yield path
-    subprocess.run(["umount", path], check=True)
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)
+
+
+@pytest.fixture
+def disk(tmp_path):
+    with small_disk(tmp_path / "disk") as path:
+        yield path
+
+
+@pytest.fixture
+def database():
+    if not postgres.is_installed():
+        pytest.skip("PostgreSQL is not installed")
+    with postgres.Postgres(free_address(), "fsync = on") as server:
+        server.sql("CREATE DATABASE chat")
+        yield server
+
+
+def store(database):
+    return f"storage = {{ backend = 'postgres', url = '{database.url('chat')}' }}"
 
 
 def leave_free(disk, mib):
@@ -143,28 +165,44 @@ def test_nodes_without_quorum_notify_once_and_retry(tmp_path, pager):
         until_paged(pager, "quorum", "critical", "resolved")
 
 
-@pytest.mark.skipif(not postgres.is_installed(), reason="PostgreSQL is not installed")
-def test_an_unavailable_and_a_full_database(tmp_path, pager):
-    with postgres.Postgres(free_address(), "fsync = on") as database:
-        database.sql("CREATE DATABASE chat")
-        store = f"storage = {{ backend = 'postgres', url = '{database.url('chat')}' }}"
-        with Node(tmp_path, settings(pager) + store) as node:
-            admin = available(node, *node.add_user(ADMIN))
-            until_condition(node, "database", None)
-            database.stop()
-            assert "waiting for the database" in admin.body()
-            database.start()
-            until_paged(pager, "database", "critical", "resolved")
+def test_an_unavailable_and_a_non_durable_database(tmp_path, pager, database):
+    with Node(tmp_path, settings(pager) + store(database)) as node:
+        admin = available(node, *node.add_user(ADMIN))
+        until_condition(node, "database", None)
+        database.stop()
+        assert "waiting for the database" in admin.body()
+        database.start()
+        until_paged(pager, "database", "critical", "resolved")
 
-            database.sql(
-                "CREATE FUNCTION no_space() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE disk_full; END $$;"
-                "CREATE TRIGGER no_space BEFORE INSERT ON althing_cold FOR EACH ROW EXECUTE FUNCTION no_space()",
-                "chat",
-            )
-            admin.chat(ADMIN.jid, "a note")
-            assert until_condition(node, "database", "critical")["subject"] == "full"
-            database.sql("DROP TRIGGER no_space ON althing_cold", "chat")
+        for fsync, severity in [("off", "warning"), ("on", None)]:
+            database.sql(f"ALTER SYSTEM SET fsync = {fsync}; SELECT pg_reload_conf()")
+            until_condition(node, "database", severity)
+
+
+def test_a_full_database_stays_listed_on_an_idle_server(tmp_path, pager, database):
+    # Only the tables are on this disk: PostgreSQL stops if it cannot write its log.
+    with small_disk(database.directory / "disk") as disk:
+        shutil.chown(disk, database.directory.stat().st_uid)
+        database.sql(f"CREATE TABLESPACE small LOCATION '{disk}'; ALTER DATABASE chat SET default_tablespace = small")
+        with Node(tmp_path, settings(pager) + store(database)) as node:
+            admin, user = available(node, *node.add_user(ADMIN)), available(node, *node.add_user())
+            leave_free(disk, 0)
+            user.chat(ADMIN.jid, os.urandom(10_000).hex())
+            assert user.message().get("type") == "error"
+            assert "The database's disk is full" in admin.body()
+            until_paged(pager, "database", "critical")
+            until_recorded(node)
+
+            failures = lambda: (database.directory / "log").read_text().count("No space left on device")
+            before = failures()
+            until(lambda: failures() >= before + 3, "the node keeps probing")
+            assert node.metric("althing_database_full") == 1
+
+            (disk / "filler").unlink()
             until(lambda: node.operate("get_health")["status"] == "ok", "it clears", LONG_TIMEOUT_S)
+            assert database.sql("SELECT count(*) FROM althing_cold WHERE length(v) = 1024", "chat") == "0"
+            user.chat(ADMIN.jid, "stored again")
+            assert admin.body() == "stored again"
 
 
 def test_a_lagging_webhook(tmp_path):

@@ -8,7 +8,7 @@ use althing_storage::postgres::Status;
 
 use crate::conditions::{Condition, Severity, Topic};
 
-/// A node learns of a full disk only from a rejected write, so the condition must outlast the gaps between writes.
+/// A full disk accepts some writes after each vacuum, so the condition must outlast the gaps between rejections.
 const FULL_PERIOD: Duration = Duration::from_secs(60);
 /// How long lost commits are listed.
 const LOSS_PERIOD: Duration = Duration::from_secs(3600);

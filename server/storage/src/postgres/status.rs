@@ -1,6 +1,6 @@
 //! The state of the connection, the durability of commits, and the counters.
 
-use super::connection::{Call, Connection};
+use super::connection::{BEGIN, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure, optional};
 
 const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), \
@@ -11,6 +11,10 @@ const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_rela
 const AWAITS_STANDBY: &str = "SELECT EXISTS (SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
                               AND datname = current_database() AND application_name = current_setting('application_name') \
                               AND query_start < now() - interval '2 seconds')";
+
+/// Fills several pages, with rows that are too short to be compressed. Random keys keep nodes from waiting for each other.
+const INSERT_FILLER: &str = "INSERT INTO althing_cold (k, v) SELECT decode(md5(random()::text), 'hex'), \
+                             decode(repeat('00', 1024), 'hex') FROM generate_series(1, 64)";
 
 /// The state of the database, as this node sees it. It is updated each second.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -129,6 +133,16 @@ pub(super) fn check_standby(connection: &Connection) -> Result<(), Failure> {
         Some(true) => Err(DatabaseError::NoStandby.into()),
         _ => Ok(()),
     }
+}
+
+/// Whether a trial insert fails for lack of space. It is always rolled back.
+pub(super) fn is_disk_full(connection: &Connection) -> Result<bool, Failure> {
+    connection.query(Call::new(BEGIN))?;
+    let inserted = connection.execute(INSERT_FILLER);
+    let is_full = matches!(inserted, Err(Failure { error: DatabaseError::DiskFull(_), .. }));
+    optional(inserted)?;
+    connection.execute(ROLLBACK)?;
+    Ok(is_full)
 }
 
 /// Asks the server for the size of the rows.

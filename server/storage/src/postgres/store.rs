@@ -47,7 +47,7 @@ pub(super) struct Shared {
     pub(super) backup: Arc<tokio::sync::Mutex<()>>,
     /// Whether the writer has to make the format switch before it writes.
     pub(super) needs_format: AtomicBool,
-    status: watch::Sender<Status>,
+    pub(super) status: watch::Sender<Status>,
     counters: Mutex<Counters>,
 }
 

@@ -280,6 +280,15 @@ impl<'a> Writer<'a> {
 
     /// Shows that the node runs, notices a database that accepts no writes, and updates the status.
     fn check(&mut self, now: Instant) -> Result<(), Failure> {
+        // On an idle server, the absence of rejected changes does not show that there is space again.
+        let was_full = self.shared.status.borrow().is_full;
+        if was_full
+            && now >= self.full_until
+            && let Some(connection) = &self.connection
+            && status::is_disk_full(connection)?
+        {
+            self.full_until = now + FULL_TIME;
+        }
         self.shared.update(|status| status.is_full = now < self.full_until);
         let (Some(connection), Some(writing)) = (self.connection.take(), self.writing) else { return Ok(()) };
         let is_idle = !std::mem::take(&mut self.has_committed) && self.changes.is_empty();

@@ -292,7 +292,7 @@ impl Exchange {
         let config = self.node.config();
         let answer = request::answer(&config, request);
         let Accepted { peer, proxied, is_tls, .. } = self.accepted;
-        let is_local = client.address.is_loopback() && chat::is_local(&config);
+        let is_local = chat::is_local(&config, request, peer);
         let client = Client { secured: client.secured || is_local, ..client };
         let may_log_in = client.secured || config.auth.allow_plaintext;
         if !is_tls

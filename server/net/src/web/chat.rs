@@ -2,6 +2,7 @@
 //!
 //! Users' uploads share this origin, so the content security policy does not trust the origin as a whole.
 
+use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use base64::Engine as _;
@@ -14,7 +15,7 @@ use serde_json::json;
 
 use althing_base::config::Config;
 
-use super::request::{WEBSOCKET_PATH, requested_domain, requested_host};
+use super::request::{WEBSOCKET_PATH, host_of, requested_domain, requested_host};
 
 /// The policy of the pages, without the directives that depend on the configuration.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; worker-src 'none'; base-uri 'none'; \
@@ -23,6 +24,9 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; w
 /// A resource must satisfy every policy (CSP 3 §8.1), so this one narrows `'self'` to a path. Naming the host instead would
 /// fail behind a reverse proxy that rewrites it.
 const PATH_POLICY: &str = "script-src *:*/chat/; style-src *:*/chat/";
+
+/// Headers that reverse proxies add to a request.
+const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"];
 
 /// A file that is compiled into the binary.
 #[derive(Debug)]
@@ -113,9 +117,31 @@ impl Provided {
     }
 }
 
-/// Whether `listen.web` serves the chat to browsers on this machine and not to a proxy, so that its WebSockets need no TLS.
+/// Whether a WebSocket request comes straight from this machine to a development server, and so needs no TLS.
 /// `auth.allow_plaintext` would also make TLS optional for all other clients.
-pub(super) fn is_local(config: &Config) -> bool {
+///
+/// A reverse proxy that is missing from `web.trusted_proxies` connects from loopback too, so the headers must agree.
+pub(super) fn is_local<B>(config: &Config, request: &Request<B>, peer: IpAddr) -> bool {
+    let headers = request.headers();
+    let is_local_page = |origin: &HeaderValue| {
+        let parts = origin.to_str().unwrap_or_default().split_once("://");
+        parts.is_some_and(|(_, authority)| is_loopback(host_of(authority)))
+    };
+    peer.is_loopback()
+        && serves_local_browsers(config)
+        && is_loopback(requested_host(request))
+        && headers.get_all(header::ORIGIN).iter().all(is_local_page)
+        && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Whether a host is a loopback address, or a name that is reserved for one (RFC 6761 §6.3).
+fn is_loopback(host: &str) -> bool {
+    host.rsplit('.').next() == Some("localhost")
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether `listen.web` is configured for browsers on this machine, and not for a proxy.
+fn serves_local_browsers(config: &Config) -> bool {
     let web = &config.web;
     // Without trusted proxies, a valid `listen.web` has only loopback addresses.
     web.chat
@@ -137,13 +163,18 @@ struct Settings<'a> {
 impl<'a> Settings<'a> {
     fn new(config: &'a Config, domain: &'a str) -> Self {
         let origins = config.web.allowed_origins.iter().map(String::as_str);
+        // All nodes use the same port. Other origins belong to applications.
+        let has_web_port =
+            |origin: &str| config.listen.web.iter().any(|own| origin.ends_with(&format!(":{}", own.port())));
         Settings {
             domain,
             websocket_url: config.web.websocket_url.as_deref(),
             upload_url: config.upload_url(domain),
             bucket_url: config.upload.bucket_url.as_deref(),
             demo_nodes: origins
-                .filter(|origin| origin.starts_with("http://127.") && is_local(config))
+                .filter(|origin| {
+                    origin.starts_with("http://127.") && has_web_port(origin) && serves_local_browsers(config)
+                })
                 .collect(),
         }
     }
@@ -218,21 +249,47 @@ mod tests {
     }
 
     #[test]
+    fn a_request_through_a_proxy_is_not_local() {
+        let mut config = Config::default();
+        config.web.chat = true;
+        config.listen.web = vec!["127.0.0.1:5282".parse().unwrap()];
+        config.web.allowed_origins = vec!["http://127.0.0.1:5282".into()];
+        for (name, value, expected) in [
+            ("host", "[::1]:5282", true),
+            ("origin", "http://localhost:3000", true),
+            ("origin", "http://127.0.0.2:5282", true),
+            ("origin", "http://localhost.example", false),
+            ("origin", "null", false),
+            ("host", "chat.example", false),
+            ("x-forwarded-for", "192.0.2.1", false),
+        ] {
+            let mut request = Request::builder().header("host", "127.0.0.1:5282").body(()).unwrap();
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
+            assert_eq!(is_local(&config, &request, IpAddr::from([127, 0, 0, 1])), expected, "{value}");
+            assert!(!is_local(&config, &request, IpAddr::from([192, 0, 2, 1])));
+        }
+    }
+
+    #[test]
     fn only_a_development_server_has_the_demo() {
         let mut config = Config::default();
         config.web.chat = true;
         config.listen.web = vec!["127.0.0.1:5282".parse().unwrap()];
         config.web.allowed_origins = vec!["http://127.0.0.1:3000".into()];
-        assert!(!is_local(&config) && Settings::new(&config, "localhost").demo_nodes.is_empty());
-        config.web.allowed_origins = vec!["http://127.0.0.1:5282".into(), "https://shop.example".into()];
+        assert!(!serves_local_browsers(&config) && Settings::new(&config, "localhost").demo_nodes.is_empty());
+        config.web.allowed_origins = vec![
+            "http://127.0.0.1:5282".into(),
+            "http://127.0.0.1:3000".into(),
+            "https://shop.example".into(),
+        ];
         assert_eq!(
             Settings::new(&config, "localhost").demo_sockets(),
             ["ws://127.0.0.1:5282/xmpp-websocket"]
         );
         config.web.chat = false;
-        assert!(!is_local(&config));
+        assert!(!serves_local_browsers(&config));
         config.web.chat = true;
         config.web.trusted_proxies = vec!["127.0.0.1".into()];
-        assert!(!is_local(&config));
+        assert!(!serves_local_browsers(&config));
     }
 }

@@ -219,7 +219,7 @@ pub(crate) fn is_same_host(own: &str, host: &str) -> bool {
 }
 
 /// The host in `host:port`. An IPv6 address keeps its brackets.
-fn host_of(authority: &str) -> &str {
+pub(super) fn host_of(authority: &str) -> &str {
     match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use super::layout::NodeFiles;
 
 /// Number of log lines that are shown if a node ends unexpectedly.
 const LAST_LINES: usize = 20;
+
+/// The signal of `kill -9`.
+const SIGKILL: i32 = 9;
 
 /// A running node. Dropping it kills the process.
 pub(super) struct Child {
@@ -66,6 +70,11 @@ impl Child {
     /// The time since the node was started.
     pub(super) fn age(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    /// Whether the node has ended because it was killed.
+    pub(super) fn was_killed(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(Some(status)) if status.signal() == Some(SIGKILL))
     }
 
     /// Waits until a node ends that was not asked to. Returns an error with the last lines of its log.

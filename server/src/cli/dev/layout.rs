@@ -138,6 +138,15 @@ fn prepare_node(
         merge_overlay(&mut table, &Table::from_iter([("listen".to_owned(), api)]));
     }
     merge_overlay(&mut table, overlay);
+    // An overlay that allows an application's origin must not lock out the nodes' own pages.
+    if args.browser
+        && let Some(Value::Array(origins)) =
+            table.get_mut("web").and_then(|web| web.get_mut("allowed_origins"))
+    {
+        for node in 0..args.nodes {
+            origins.insert(node, Value::String(format!("http://{}", address(node, WEB)?)));
+        }
+    }
     let from = args.overlay.as_ref().map(|file| format!(" with {} laid over it", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
@@ -155,7 +164,6 @@ fn configuration(
     name: &str,
     certificates: &DevCertificates,
 ) -> anyhow::Result<Table> {
-    let origin = |index: usize| address(index, WEB).map(|address| format!("http://{address}"));
     let has_plain_web = args.plaintext || args.browser;
     let address = |port: u16| address(index, port).map(Value::String);
     let mut sections = vec![
@@ -185,8 +193,7 @@ fn configuration(
     }
     let mut web = vec![("chat", Value::Boolean(true))];
     if args.browser {
-        let origins = (0..args.nodes).map(origin).collect::<anyhow::Result<Vec<String>>>()?;
-        web.push(("allowed_origins", origins.into()));
+        web.push(("allowed_origins", Value::Array(Vec::new())));
     }
     sections.push(("web", section(web)));
     if args.plaintext {
@@ -391,6 +398,15 @@ mod tests {
         assert!(config.web.chat && !config.auth.allow_plaintext && config.warnings().is_empty());
         assert_eq!(config.web.allowed_origins, ["http://127.0.0.1:5282", "http://127.0.0.2:5282"]);
         assert_eq!(config.upload_url("localhost").unwrap(), "https://localhost:5281");
+    }
+
+    #[test]
+    fn an_overlay_adds_to_the_origins_of_the_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let overlay = dir.path().join("overlay.toml");
+        fs::write(&overlay, "web.allowed_origins = ['http://127.0.0.1:5173']").unwrap();
+        let nodes = prepare_with(dir.path(), &["--browser", "--config", overlay.to_str().unwrap()]).unwrap();
+        assert_eq!(nodes[0].config.web.allowed_origins, ["http://127.0.0.1:5282", "http://127.0.0.1:5173"]);
     }
 
     #[test]

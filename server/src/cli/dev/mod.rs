@@ -35,7 +35,7 @@ const MAX_NODES: usize = 9;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a node of a cluster that has ended is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
-/// A node that ends sooner than this after its start is not started again, because it would probably end again.
+/// A node that fails sooner than this after its start is not restarted, because it would probably fail again.
 const LEAST_AGE: Duration = Duration::from_secs(5);
 /// Interval between two attempts to found a cluster from a single node.
 const INIT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -167,7 +167,7 @@ async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> a
             return Err(error);
         };
         // A cluster continues without one of its nodes. Users kill nodes to see this, so the others keep running.
-        if nodes.len() == 1 || child.age() < LEAST_AGE {
+        if nodes.len() == 1 || (child.age() < LEAST_AGE && !child.was_killed()) {
             return Err(error);
         }
         print_line(format_args!("{} exited: restarting it in {} s", node.name, RESTART_DELAY.as_secs()))?;

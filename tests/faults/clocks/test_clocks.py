@@ -135,6 +135,27 @@ def test_a_cluster_outvotes_one_clock_and_follows_a_majority(tmp_path, config):
         until(lambda: not stored(api).keys() & USERS, "pending messages expire", EXPIRY_TIMEOUT_S)
 
 
+def test_a_cluster_whose_clocks_all_differ_expires_nothing(tmp_path):
+    cluster = Cluster(tmp_path, CONFIG)
+    clocks = [give_clock(node) for node in cluster.nodes]
+    with cluster:
+        api = populate(cluster.nodes[0])
+        before = stored(api)
+        for node, clock, days in zip(cluster.nodes, clocks, (20, 15, 0)):
+            node.end()
+            clock.set(days * DAY)
+        cluster.start()
+        until_problems(api, "node-0 disputed", "node-1 disputed", "node-2 disputed")
+        send(api, "meanwhile")
+        until_expiry_has_run(cluster.nodes[0])
+        assert stored(api) == before
+
+        for clock in clocks:
+            clock.set(0)
+        until_problems(api)
+        until(lambda: hours_ahead(api, "meanwhile") == {0}, "the times are lowered")
+
+
 def test_a_node_that_starts_before_time_synchronization_joins_afterwards(tmp_path):
     cluster = Cluster(tmp_path, CONFIG)
     node = cluster.nodes[0]

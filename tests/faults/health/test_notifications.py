@@ -257,3 +257,8 @@ def test_a_backup_that_does_not_fit_leaves_the_server_its_space(tmp_path, disk):
         (disk / "filler").unlink()
         node.run("backup")
         until_condition(node, "backup", "notice")
+
+        node.configure(f"backup.destination = '{tmp_path}/backups'")
+        node.run("reload")
+        node.run("backup")
+        until_condition(node, "backup", None)

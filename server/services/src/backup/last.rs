@@ -71,7 +71,11 @@ pub async fn follow(node: Arc<NodeContext>) {
         if !node.lease.holds() || !node.storage.engine.has_version(version) {
             return Ok(Next::NotReady);
         }
-        refresh(&node).await?;
+        let is_enabled = refresh(&node).await?.history.enabled_at.is_some();
+        // The node that runs the schedule may lack the setting. The missing backups must raise a warning then too.
+        if !is_enabled && has_history(&node) && node.config().backup.destination.is_some() {
+            node.storage.run(ChangeBackupHistory::Enable(node.now())).await?;
+        }
         Ok(Next::Interval)
     };
     Job::new("last_backup", READ_INTERVAL, Scope::EveryNode).run(&node, round).await;

@@ -143,9 +143,11 @@ def test_a_restore_does_not_replace_offline_messages(tmp_path):
         node.run("backup", tmp_path / "backup")
         ann = node.add_user("ann")
         Api(node).post("/v1/messages", {"from": ann.jid, "to": ADMIN.jid, "body": "not archived"})
-        node.configure(f"xmpp.admins = ['{ADMIN.jid}', '{ann.jid}']")
+        folder = tmp_path / "data/backups"
+        node.configure(f"xmpp.admins = ['{ADMIN.jid}', '{ann.jid}']\nbackup.destination = '{folder}'")
         node.run("reload")
-        assert "has messages" in node.run("restore", tmp_path / "backup", fails=True)
+        refusal = node.run("restore", tmp_path / "backup", fails=True)
+        assert "has messages" in refusal and f"Move the backups in {folder}" in refusal
 
 
 def test_a_stopped_server_recovers_from_an_interrupted_restore(node, tmp_path):

@@ -77,16 +77,16 @@ test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health 
 	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
 
 .PHONY: test-backup
-test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow the disaster recovery guide (needs weed and age 1.3, or micromamba)
+test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## run the recovery drill and the backup fault tests (needs weed and age 1.3, or micromamba)
 	export PATH="$(CURDIR)/target/backup-tools/bin:$$PATH"; \
 	{ command -v weed && age-keygen -pq; } >/dev/null 2>&1 || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 age=1.3 && \
-	$(VENV)/bin/python -m pytest -q tests/interop/backup
+	$(VENV)/bin/python -m pytest -q -rs tests/interop/backup tests/faults/backup
 
 .PHONY: test-clocks
 test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
 	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks
 
-ALL_TESTS := test test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients web web-test http-test ops
+ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients web web-test http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)

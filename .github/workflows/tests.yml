@@ -37,6 +37,11 @@ jobs:
           node-version: 20
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+      # `make test-backup` installs its S3 server with it.
+      - uses: mamba-org/setup-micromamba@v2
+        if: ${{ !cancelled() && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') }}
+        with:
+          init-shell: none
       - run: make test-all
         if: ${{ !cancelled() && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') }}
       - uses: actions/upload-artifact@v4

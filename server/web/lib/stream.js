@@ -73,6 +73,8 @@ export class Stream {
 
   async #run() {
     let hasConnected = false;
+    /** The reason why the last established connection has ended. @type {unknown} */
+    let ending;
     for (let failures = 0; !this.#isClosed; failures += 1) {
       let connectedAt = Infinity;
       try {
@@ -83,9 +85,13 @@ export class Stream {
         connectedAt = performance.now();
         await this.#serve(socket, isResumed);
       } catch (error) {
+        if (this.state === "online") ending = error;
+        const hasNoToken = hasConnected && !(error instanceof ChatError);
         // The first login tries each URL, and has a spare attempt for an expired token.
         if (error instanceof LoginRefused || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
-        else if (hasConnected && !(error instanceof ChatError)) this.#handler.onError(error);
+        // A back end gets no token for a disabled or deleted account, so the server never has a login to refuse.
+        else if (hasNoToken && hasCode(ending, "not-authorized")) this.close(toChatError(ending));
+        else if (hasNoToken) this.#handler.onError(error);
       }
       this.#socket?.drop();
       if (this.#isClosed) return;

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
+import { connect } from "../althing.js";
 import { NS, attr, child, children, text } from "../lib/xml.js";
 import { ANN, BEN, EVE, ROOMS, Server, TEAM, bodies, error, forwarded, until } from "./server.js";
 
@@ -298,6 +299,20 @@ test("each connection gets a fresh token, until the account is refused", async (
     await until(() => states.length === count);
   }
   assert.deepEqual([states, chat.error.code], [["reconnecting", "online", "reconnecting", "closed"], "not-authorized"]);
+});
+
+test("a failing token function is retried, unless the server has revoked the session", async (t) => {
+  const server = new Server();
+  const tokens = ["secret", null, "secret"];
+  const chat = await connect({ url: "ws://up", user: ANN, token: () => tokens.shift() ?? Promise.reject(new Error("status 500")) });
+  t.after(() => chat.close());
+  const errors = [];
+  chat.on("error", (error) => errors.push(error.cause.message));
+  server.cut();
+  await until(() => !tokens.length && chat.state === "online");
+  server.socket.onmessage({ data: `<error xmlns="${NS.stream}"><not-authorized xmlns="urn:ietf:params:xml:ns:xmpp-streams"/></error>` });
+  await until(() => chat.state === "closed");
+  assert.deepEqual([errors, chat.error.code], [["status 500"], "not-authorized"]);
 });
 
 test("a device token replaces the password, and logging out revokes it", async (t) => {

@@ -75,6 +75,7 @@ export class Stream {
     let hasConnected = false;
     /** The reason why the last established connection has ended. @type {unknown} */
     let ending;
+    let hasRenewed = false;
     for (let failures = 0; !this.#isClosed; failures += 1) {
       let connectedAt = Infinity;
       try {
@@ -82,9 +83,16 @@ export class Stream {
         const isResumed = await within(LOGIN_TIMEOUT_MS, this.#negotiate(socket));
         if (this.#isClosed) return;
         hasConnected = true;
+        hasRenewed = false;
         connectedAt = performance.now();
         await this.#serve(socket, isResumed);
       } catch (error) {
+        // A cached token expires during a long outage. The server is back, so a fresh one does not wait for the backoff.
+        if (!hasRenewed && hasCode(error, "credentials-expired") && !(error instanceof LoginRefused)) {
+          hasRenewed = true;
+          this.#socket?.drop();
+          continue;
+        }
         if (this.state === "online") ending = error;
         const hasNoToken = hasConnected && !(error instanceof ChatError);
         // The first login tries each URL, and has a spare attempt for an expired token.
@@ -104,7 +112,8 @@ export class Stream {
       }
       if (performance.now() - connectedAt > STABLE_MS) failures = 0;
       this.#wake = new Deferred();
-      await Promise.race([backOff(failures), this.#wake.promise]);
+      // The first attempt on a new network often fails, and must not be followed by the longest pause.
+      if (await Promise.race([backOff(failures), this.#wake.promise.then(() => true)])) failures = 0;
     }
   }
 

@@ -301,6 +301,14 @@ test("each connection gets a fresh token, until the account is refused", async (
   assert.deepEqual([states, chat.error.code], [["reconnecting", "online", "reconnecting", "closed"], "not-authorized"]);
 });
 
+test("an expired token is replaced on the same URL, but only once in a row", async (t) => {
+  const server = new Server();
+  for (const [tokens, url] of [[["expired", "secret"], "ws://first"], [["expired", "expired", "secret"], "ws://second"]]) {
+    const { chat } = await server.connect(t, { url: ["ws://first", "ws://second"], token: () => tokens.shift() });
+    assert.equal(chat.url, url);
+  }
+});
+
 test("a failing token function is retried, unless the server has revoked the session", async (t) => {
   const server = new Server();
   const tokens = ["secret", null, "secret"];

@@ -114,15 +114,20 @@ impl<'a> Reader<'a> {
     /// Marks a message of this conversation and all earlier ones as read. Returns whether the position has moved.
     pub(crate) async fn advance(&self, id: StanzaId) -> Result<bool, StorageError> {
         let storage = &self.node.storage;
-        if self.kind == ConversationKind::Chat {
+        let stored = GetReadPosition { user: self.user.clone(), with: self.with.clone() };
+        let check = CheckReadPosition { change: self.change_to(id) };
+        let inbox = GetInboxSummary { user: self.user.clone() };
+        let ((stored, is_forward), inbox) = storage.ask(((stored, check), inbox)).await?;
+        if self.kind == ConversationKind::Chat && inbox.messages > 0 {
             // First, so that a retry after a failure still moves the position and publishes it.
             self.release_pending(id).await?;
         }
-        if !storage.ask(CheckReadPosition { change: self.change_to(id) }).await? {
+        if !is_forward {
             return Ok(false);
         }
         // An upgrade or import leaves the position only in the PEP item, which is about to be replaced.
-        if let ReadPositions { stored: None, published: Some(published) } = self.positions().await?
+        if stored.is_none()
+            && let Some(published) = self.positions().await?.published
             && let Some(message) = self.find(&published).await?
         {
             storage.run(self.change_to(message.id)).await?;
@@ -145,8 +150,7 @@ impl<'a> Reader<'a> {
 
     async fn release_pending(&self, id: StanzaId) -> Result<(), StorageError> {
         let storage = &self.node.storage;
-        let inbox = storage.ask(GetInboxSummary { user: self.user.clone() }).await?;
-        let mut next = (inbox.messages > 0).then_some(0);
+        let mut next = Some(0);
         while let Some(after) = next {
             let live = self.node.routes.locate_account(self.user).iter().map(|route| route.index).collect();
             next = storage.run(ReleaseReadMessages { user: self.user.clone(), id, live, after }).await?.next;

@@ -137,10 +137,8 @@ fn is_marker_enough(node: &NodeContext, session: &SessionState, marker: &Stanza,
         return false;
     }
     if is_room(node, with) {
-        // Rooms send no carbon copies to sessions that have not joined.
-        return is_archived_in_room(marker.element())
-            && session.occupancy(with).is_some()
-            && node.routes.locate_account(session.account()).len() <= 1;
+        // The room reports the marker as activity to the user's sessions that have not joined.
+        return is_archived_in_room(marker.element()) && session.occupancy(with).is_some();
     }
     let gets_pending = session.presence().and_then(Stanza::priority) >= Some(0) && !session.fetches();
     gets_pending && with.node().is_some() && storage_policy(node, marker).archive

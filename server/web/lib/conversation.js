@@ -346,7 +346,9 @@ export class Conversation {
     const outgoing = this.#outbox.confirm(entry.clientId);
     // A message that has failed with a timeout can still be committed.
     if (this.#unsent.delete(entry.clientId)) entry.key = entry.clientId;
-    const isUnplaced = entry.marks && timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks);
+    // Outside an anonymous group, only the server knows which markers are the user's.
+    const isUnattributed = !timeline.addressOf(entry) && !this.#group?.visit;
+    const isUnplaced = entry.marks && (isUnattributed || (timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks)));
     if ((entry.retracts || isUnplaced) && this.unread) this.#askList();
     const message = timeline.append(entry);
     this.changed();

@@ -138,6 +138,18 @@ test("a group is followed without entering it", async (t) => {
   assert.ok(server.received.some((it) => attr(it, "to") === ROOMS && child(it, "rai", NS.rai)));
 });
 
+test("a marker from another device counts in an anonymous group that is not entered", async (t) => {
+  const server = new Server();
+  server.say(`${TEAM}/ben`, "old");
+  server.listed.set(TEAM, 1);
+  const { chat, team } = await server.connect(t);
+  await chat.conversations();
+  assert.equal(team.unread, 1);
+  server.listed.set(TEAM, 0);
+  server.commit(`${TEAM}/phone`, mark(team.lastMessage.id));
+  await until(() => team.unread === 0);
+});
+
 test("a corrected and retracted group message leaves one tombstone, which is not news", async (t) => {
   const server = new Server();
   const tombstone = `<retracted xmlns="${NS.retraction}" id="r"/>`;

@@ -11,7 +11,7 @@ from harness.node import Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
 from harness.released import RELEASED, SWITCHED, ReleasedNode
 from harness.wait import until
-from harness.xmpp import outcome
+from harness.xmpp import PING, outcome
 
 CONFIG = API + 'xmpp.domains = ["localhost", "other.localhost"]\nrooms.messages_per_minute = 0\n'
 # Low enough for tests to exceed.
@@ -39,7 +39,7 @@ class User:
 
     def __init__(self, api):
         self.api, self.client = api, Client(api.node).open()
-        account = register(self.client)
+        account = self.account = register(self.client)
         self.client.log_in(account)
         self.jid, self.path = account.jid, f"/v1/users/{account.jid}"
 
@@ -388,6 +388,54 @@ def test_a_marker_counts_even_if_it_cannot_be_delivered(api, ann, ben):
     for to, kind, id in ((ben.jid, "chat", in_chat), (room, "groupchat", in_room)):
         ann.client.send(f"<message to='{to}' type='{kind}'>{marker(id)}</message>")
     until(lambda: not ann.conversations(unread_only=True), "both conversations are read")
+
+
+def test_a_marker_in_a_room_is_activity_for_its_author_only(api, ann, ben):
+    room = User(api).create_room(ann, ben)
+    ann.enter(room, "ann")
+    outside = Client(api.node).open().log_in(ann.account)
+    for client in (outside, ben.client):
+        client.send("<presence/>", "<presence to='conference.localhost'><rai xmlns='urn:xmpp:rai:0'/></presence>")
+        client.ask("get", PING)
+
+    def next_id(client):
+        return client.wait_for("{*}rai/{*}activity[@id]").find("*/{*}activity").get("id")
+
+    first = post(api, room, room, "1")
+    assert next_id(outside) == next_id(ben.client) == first
+    ann.send(room, marker(first), kind="groupchat")
+    assert next_id(outside) == api.items(f"/v1/rooms/{room}/messages")[-1]["id"] != first
+    assert post(api, room, room, "2") == next_id(ben.client)
+    assert ann.conversations() == [(room, "2", 1)]
+
+
+def test_read_positions_survive_a_restore(tmp_path):
+    with Node(tmp_path / "old", CONFIG) as old:
+        api = Api(old)
+        ann, ben = User(api), User(api)
+        room = ben.create_room(ann)
+        ben.affiliate(ben.create_room(), ann, "member")
+        for chat, to in ((ben.jid, ann.jid), (room, room)):
+            first, _ = (post(api, ben.jid, to, text) for text in "12")
+            assert ann.mark_read(chat, id=first)
+            # This leaves only the stored position.
+            ann.publish_position(chat, "unknown")
+        old.run("backup", tmp_path / "backup")
+    with Node(tmp_path / "new", CONFIG) as new:
+        new.run("restore", tmp_path / "backup")
+        ann.api = Api(new)
+        assert set(ann.conversations()) == {(ben.jid, "2", 1), (room, "2", 1)}
+
+
+def test_a_recreated_account_has_no_conversations_or_stored_positions(api, ann, ben):
+    room = ben.create_room(ann)
+    for chat, to in ((ben.jid, ann.jid), (room, room)):
+        assert ann.mark_read(chat, id=post(api, ben.jid, to, "hello"))
+    api.delete(ann.path)
+    until(lambda: api.request("PUT", ann.path, {}).status == 200)
+    assert ann.conversations() == []
+    api.put(f"/v1/rooms/{room}/members/{ann.jid}", {})
+    assert ann.conversations() == [(room, "hello", 1)]
 
 
 def test_the_position_of_a_private_chat_in_a_room_does_not_read_the_room(api, ann, ben):

@@ -5,11 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use althing_base::rules::delivery_rules::is_receipt;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::Element;
 
 use super::Room;
+use crate::inbox::unread::marked_id;
 
 /// After a takeover, a last message of up to this age is reported again, because the previous node may have failed first.
 const REPEATED_ACTIVITY_AGE: Duration = Duration::from_secs(30);
@@ -17,10 +20,26 @@ const REPEATED_ACTIVITY_AGE: Duration = Duration::from_secs(30);
 /// The activity since the last report.
 #[derive(Default)]
 pub(super) struct Activity {
-    /// The last archived message that is more than a receipt or marker.
-    pub(super) last: Option<StanzaId>,
-    /// The members for whom the room is a new conversation.
-    listed: BTreeSet<BareJid>,
+    /// The last archived message that concerns any member.
+    last: Option<StanzaId>,
+    /// Whether all members are notified.
+    is_for_all: bool,
+    /// Otherwise only these are: the room is a new conversation for them, or they have marked a message as read.
+    users: BTreeSet<BareJid>,
+}
+
+impl Activity {
+    /// Records an archived message. A marker concerns only its author, whose other sessions update their unread counts.
+    pub(super) fn record(&mut self, id: StanzaId, message: &Element, author: Option<&BareJid>) {
+        if !is_receipt(message) {
+            self.is_for_all = true;
+        } else if marked_id(message).is_some() {
+            self.users.extend(author.cloned());
+        } else {
+            return;
+        }
+        self.last = Some(id);
+    }
 }
 
 /// Activity, and the members to notify of it.
@@ -41,6 +60,7 @@ impl Room {
         let last = self.history.back().map(|message| &message.archived);
         self.activity.last =
             last.filter(|it| self.facts.now.since(it.stamp) < REPEATED_ACTIVITY_AGE).map(|it| it.id);
+        self.activity.is_for_all = self.activity.last.is_some();
     }
 
     /// Hides the room from the conversations of a new member.
@@ -57,18 +77,18 @@ impl Room {
     pub(super) fn list_for(&mut self, user: &BareJid) {
         if self.unlisted.as_mut().is_some_and(|unlisted| unlisted.remove(user)) {
             self.draft.unlisted.insert(user.clone(), false);
-            self.activity.listed.insert(user.clone());
+            self.activity.users.insert(user.clone());
         }
     }
 
     /// Whether there is activity to report.
     pub(crate) fn has_activity(&self) -> bool {
-        self.activity.last.is_some() || !self.activity.listed.is_empty()
+        self.activity.is_for_all || !self.activity.users.is_empty()
     }
 
     /// Takes the activity, for those members who list the room and pass `is_wanted`.
     pub(crate) fn take_activity(&mut self, is_wanted: impl Fn(&Room, &BareJid) -> bool) -> Report {
-        let Activity { last, listed } = std::mem::take(&mut self.activity);
+        let Activity { last, is_for_all, users } = std::mem::take(&mut self.activity);
         let room = &*self;
         let is_readable = room.is_archived() && room.settings.is_readable_by_members();
         let is_recipient = |user: &&BareJid| {
@@ -76,10 +96,10 @@ impl Room {
                 && room.unlisted.as_ref().is_some_and(|unlisted| !unlisted.contains(*user))
                 && room.affiliation(user) >= Affiliation::Member
         };
-        let members = match last {
+        let members = match is_for_all {
             _ if !is_readable => Vec::new(),
-            Some(_) => room.members.keys().filter(is_recipient).cloned().collect(),
-            None => listed.iter().filter(is_recipient).cloned().collect(),
+            true => room.members.keys().filter(is_recipient).cloned().collect(),
+            false => users.iter().filter(is_recipient).cloned().collect(),
         };
         Report { last, members }
     }

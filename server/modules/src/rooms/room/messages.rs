@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use althing_base::rules::delivery_rules::{is_archived_in_room, is_receipt};
+use althing_base::rules::delivery_rules::is_archived_in_room;
 use althing_base::rules::own_xml;
 use althing_base::rules::shared_stanza::SharedStanza;
 use althing_cluster::routes::BindIndex;
@@ -219,8 +219,8 @@ impl Room {
             true => RoomMessage::id_for(self.head.messages.end, self.unique_id().as_bytes()),
             false => self.unique_id(),
         };
-        if is_stored && !is_receipt(&element) {
-            self.activity.last = Some(id);
+        if is_stored {
+            self.activity.record(id, &element, author.map(|author| &author.user));
         }
         // An application, which posts from a bare address, learns only this id. Its corrections must be able to name it (XEP-0308 §4).
         if element.attr("id").is_none() && author.is_some_and(|author| author.jid.is_bare()) {

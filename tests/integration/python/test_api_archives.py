@@ -370,12 +370,16 @@ def test_retracting_a_reply_makes_nothing_unread(ann, ben):
     assert ann.conversations() == [(ben.jid, "question", 0)]
 
 
-def test_retracting_a_marked_message_makes_nothing_unread(ann, ben):
+@pytest.mark.parametrize("remover", ["author", "operator"])
+def test_retracting_a_marked_message_makes_nothing_unread(api, ann, ben, remover):
     ann.client.send("<presence/>")
     ann.client.sync()
     _, id = ben.send(ann.jid, "first", "<body>second</body><origin-id xmlns='urn:xmpp:sid:0' id='origin'/>")
     ann.send(ben.jid, marker("origin"))
-    ben.send(ann.jid, retraction(id))
+    if remover == "author":
+        ben.send(ann.jid, retraction(id))
+    else:
+        api.delete(f"{ann.path}/messages/{ann.messages()[1]['id']}")
     assert ann.conversations() == [(ben.jid, "first", 0)]
 
 

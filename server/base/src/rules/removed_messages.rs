@@ -32,6 +32,11 @@ pub fn tombstone(xml: &[u8], owner: &BareJid, now: Timestamp) -> Stanza {
     for id in original.element().children().filter(is_own_id) {
         element.append_child(id.clone());
     }
+    // In a chat, a read marker can name the message by this id.
+    let origin = original.element().get_child("origin-id", ns::STANZA_ID).and_then(|it| it.attr("id"));
+    if let Some(id) = origin.filter(|id| kind != MessageType::Groupchat && Some(*id) != original.id()) {
+        element.append_child(Element::builder("origin-id", ns::STANZA_ID).set(name!("id"), id).build());
+    }
     // The mark of a private message in a room (XEP-0045 §7.5).
     if kind == MessageType::Chat && original.element().has_child("x", ns::MUC_USER) {
         element.append_child(muc::user_element([], &[]));

@@ -146,7 +146,7 @@ test("a marker from another device counts in an anonymous group that is not ente
   await chat.conversations();
   assert.equal(team.unread, 1);
   server.listed.set(TEAM, 0);
-  server.commit(`${TEAM}/phone`, mark(team.lastMessage.id));
+  server.commit(`${TEAM}/phone`, mark(team.lastMessage.id), { user: "" });
   await until(() => team.unread === 0);
 });
 

@@ -89,7 +89,7 @@ export class Server {
     const [archive, archiveId] = [isGroup ? TEAM : ANN, `a${(this.#count += 1)}`];
     const occupant = isGroup ? `<occupant-id xmlns="${NS.occupant}" id="of-${user}"/>` : "";
     const start = `from="${from}" to="${to}" id="${id}" type="${isGroup ? "groupchat" : "chat"}">${content}${occupant}`;
-    const author = isGroup ? `<x xmlns="${NS.mucUser}"><item jid="${user}/phone"/></x>` : "";
+    const author = isGroup && user ? `<x xmlns="${NS.mucUser}"><item jid="${user}/phone"/></x>` : "";
     const peer = from.startsWith(ANN) ? to : from.split("/")[0];
     this.archives[archive].push({ id: archiveId, peer, time: this.#tick(), xml: `<message xmlns="${NS.client}" ${start}${author}</message>` });
     const rest = `${start}<stanza-id xmlns="${NS.ids}" by="${archive}" id="${archiveId}"/></message>`;

@@ -351,6 +351,8 @@ export class Conversation {
     const isUnplaced = entry.marks && (isUnattributed || (timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks)));
     if ((entry.retracts || isUnplaced) && this.unread) this.#askList();
     const message = timeline.append(entry);
+    // After a reconnection, the message that ends the typing can come from the archive.
+    if (message) this.#setTypist(entry, false);
     this.changed();
     // A group's feed can start at the list's last message, which skips retracted ones.
     const isOld = entry.tombstone && entry.time < this.#context.startTime;

@@ -3,7 +3,7 @@
 import { confirmAction } from "./dialogs.js";
 import { fill, h, iconButton } from "./dom.js";
 import { isEditable } from "./message.js";
-import { summary } from "./text.js";
+import { authorOf, summary } from "./text.js";
 
 /** @import { Conversation, Message } from "../althing.js" */
 /** @import { App } from "./element.js" */
@@ -93,7 +93,8 @@ export class Composer {
   #setTarget(message, isEdit) {
     this.#clearTarget();
     this.#target = { message, isEdit, draft: this.#input.value };
-    const title = h("b", { class: "line" }, isEdit ? "Editing" : `Replying to ${message.name}`);
+    const author = message.isOwn ? "yourself" : authorOf(this.#conversation, message);
+    const title = h("b", { class: "line" }, isEdit ? "Editing" : `Replying to ${author}`);
     fill(this.#quote,
       h("blockquote", { class: "grow" }, title, h("bdi", { class: "line" }, summary(message))),
       iconButton("close", "Cancel", () => this.#clearTarget()),

@@ -12,13 +12,14 @@ const { domain, demoNodes, uploadUrl } = settings;
 /**
  * @param {string} name
  * @param {string} partner
- * @param {number} node the index of the node to try first
+ * @param {0 | 1} node the index of the node to try first
  */
 function pane(name, partner, node) {
   const element = new AlthingChat();
   const status = h("span", { class: "node" }, "connecting…");
   element.setAttribute("upload-url", uploadUrl ?? "");
-  const url = [...demoNodes.slice(node), ...demoNodes.slice(0, node)];
+  // The partner's node comes last, so that the two are still on different nodes after a failover.
+  const url = [demoNodes[node], ...demoNodes.slice(2), demoNodes[1 - node]].flatMap((address) => address ?? []);
   connect({ url, user: `${name.toLowerCase()}@${domain}`, password: PASSWORD }).then((chat) => {
     const showNode = () => {
       const place = demoNodes.length > 1 ? `on dev-${demoNodes.indexOf(chat.url)}` : "online";

@@ -137,11 +137,11 @@ export function showDetails(app, conversation) {
   const { chat, isManaged } = app;
   const { id, title, isGroup, hasLeft } = conversation;
   const contact = chat.contacts.find((known) => known.id === id);
-  /** @type {(label: string, question: string, action: () => Promise<void>) => HTMLElement} */
-  const offer = (label, question, action) => button(label, () => {
+  /** @type {(label: string, question: string, action: () => Promise<void>, style?: string) => HTMLElement} */
+  const offer = (label, question, action, style = "danger") => button(label, () => {
     dialog.close();
     confirmAction(app, question, label, action);
-  });
+  }, style);
   const members = h("div", { class: "members" });
   const dialog = show(app, title,
     h("small", {}, id),
@@ -149,7 +149,7 @@ export function showDetails(app, conversation) {
     members,
     h("small", {}, "For calls and end-to-end encryption (OMEMO), use ", link(APPS_URL, "an XMPP app"), " with the same account."),
     !isManaged && isGroup && !hasLeft && offer("Leave group", `Leave ${title}?`, () => conversation.leave()),
-    !isManaged && !isGroup && !contact && offer("Add contact", `Share your online status with ${id}?`, () => chat.addContact(id)),
+    !isManaged && !isGroup && !contact && offer("Add contact", `Share your online status with ${id}?`, () => chat.addContact(id), "primary"),
     !isManaged && contact && offer("Remove contact", `Remove ${id} from your contacts?`, () => chat.removeContact(id)),
     !isGroup && !chat.blocked.includes(id) && offer("Block", `Block all messages from ${id}?`, () => chat.block(id)),
   );
@@ -174,7 +174,7 @@ async function listMembers(app, group, parent) {
     return h("li", { class: "title" },
       avatar({ id, title: name }),
       h("div", { class: "grow" }, h("b", { class: "line" }, name), h("small", { class: "line" }, id)),
-      isOwner && role !== "owner" && button("Make owner", promote),
+      isOwner && role !== "owner" && iconButton("owner", "Make owner", promote),
       role === "member" ? canManage && iconButton("close", `Remove ${id}`, remove) : h("small", {}, role),
     );
   });
@@ -186,6 +186,6 @@ async function listMembers(app, group, parent) {
   fill(parent,
     h("ul", { "aria-label": "Members" }, ...rows),
     address && form("Add member", address.fields, () => group.addMember(address.read()).then(reload)),
-    isOwner && button("Delete group", destroy),
+    isOwner && button("Delete group", destroy, "danger"),
   );
 }

@@ -1,8 +1,8 @@
 // One message: its bubble, reactions and actions.
 
 import { confirmAction, pickReaction, showPicture } from "./dialogs.js";
-import { button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
-import { APPS_URL, clock, fileName, isOwnUpload, splitLinks, summary } from "./text.js";
+import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
+import { APPS_URL, authorOf, clock, fileName, isEmojiOnly, isOwnUpload, splitLinks, summary } from "./text.js";
 
 /** @import { Attachment, Conversation, Message } from "../althing.js" */
 /** @import { Composer } from "./composer.js" */
@@ -15,25 +15,39 @@ import { APPS_URL, clock, fileName, isOwnUpload, splitLinks, summary } from "./t
  */
 export function renderMessage(context, message) {
   const { replyTo, status, time, isOwn } = message;
-  const author = context.conversation.isGroup && !isOwn
+  const { conversation } = context;
+  const showsAuthor = conversation.isGroup && !isOwn;
+  const author = showsAuthor
     ? tinted(h("bdi", { class: "author", title: message.from }, message.name), message.from)
-    : spoken(isOwn ? "You:" : `${context.conversation.title}:`);
-  const meta = h("span", { class: "meta" },
+    : spoken(`${authorOf(conversation, message)}:`);
+  const meta = h("bdi", { class: "meta" },
     message.isEdited && !message.isRetracted && "edited ",
     h("time", { datetime: time.toISOString(), title: time.toLocaleString() }, clock(time)),
     isOwn && status !== "failed" && h("span", { role: "img", "aria-label": status, title: status }, icon(status)),
   );
   return [
     h("div", { class: "bubble" },
+      showsAuthor && avatar({ id: message.from, title: message.name }),
       author,
-      replyTo && h("blockquote", {}, h("b", { class: "line" }, replyTo.name), h("bdi", { class: "line" }, replyTo.body)),
-      ...content(context.app, message),
-      meta,
+      replyTo && quotation(conversation, replyTo),
+      h("div", { class: "body", dir: "auto" }, ...content(context.app, message), meta),
       (status === "sent" || status === "read") && !message.isRetracted && actions(context, message),
     ),
     message.reactions.length > 0 && reactions(context, message),
     status === "failed" && failure(context, message),
   ];
+}
+
+/**
+ * @param {Conversation} conversation
+ * @param {NonNullable<Message["replyTo"]>} replyTo
+ */
+function quotation(conversation, { id, name, body }) {
+  const original = conversation.messages.findLast((message) => message.id === id);
+  return h("blockquote", {},
+    h("b", { class: "line" }, original ? authorOf(conversation, original) : name),
+    h("bdi", { class: "line" }, original ? summary(original) : body),
+  );
 }
 
 /** @param {Message} message */
@@ -58,7 +72,7 @@ function content(app, message) {
     return [h("p", { class: "text", title: invitation }, text), !message.isOwn && button("Join group", join, "primary")];
   }
   const parts = splitLinks(body).map((part, index) => (index % 2 ? link(part, part) : part));
-  return [file && attachment(app, file), body !== file?.url && h("bdi", { class: "text" }, ...parts)];
+  return [file && attachment(app, file), body !== file?.url && h("span", { class: isEmojiOnly(body) ? "text large" : "text" }, ...parts)];
 }
 
 /**

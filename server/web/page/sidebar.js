@@ -80,7 +80,9 @@ export class Sidebar {
     const presences = new Map(chat.contacts.map(({ id, presence }) => [id, presence]));
     const items = [...shown].map((conversation, index) => this.#renderRow(conversation, presences.get(conversation.id), index === 0));
     arrange(this.#list, items);
-    fill(this.#empty, this.#isComplete && shown.size === 0 && (query ? "No matches." : "No chats yet."));
+    const isEmpty = this.#isComplete && shown.size === 0;
+    const hint = () => (query ? ["No matches."] : ["No chats yet.", button("Start a chat", () => startChat(this.#app), "primary")]);
+    update(this.#empty, [isEmpty, query], () => (isEmpty ? hint() : []));
     const requests = isManaged ? [] : chat.requests.slice(0, MAX_REQUESTS);
     update(this.#requests, requests, () => requests.map((id) => this.#renderRequest(id)));
     this.#loadIfNeeded();

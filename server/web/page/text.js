@@ -1,6 +1,6 @@
 // Wording of times, previews and errors, and the rules for addresses and links.
 
-/** @import { Chat, Message } from "../althing.js" */
+/** @import { Chat, Conversation, Message } from "../althing.js" */
 
 export const APPS_URL = "https://xmpp.org/software/";
 
@@ -17,6 +17,7 @@ const ERRORS = {
   timeout: "The server did not respond. Try again.",
 };
 
+const EMOJIS = new RegExp(String.raw`^\p{RGI_Emoji}{1,3}$`, "v");
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const SHORT_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "short" });
 const LONG_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
@@ -69,6 +70,16 @@ export const shortTime = (time) => (time.toDateString() === new Date().toDateStr
  * @param {string} name
  */
 export const fileName = (name) => name.replace(/\p{Bidi_Control}/gu, "");
+
+/**
+ * The author's name as the list and the header show it.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+export const authorOf = ({ isGroup, title }, { isOwn, name }) => (isOwn ? "You" : isGroup ? name : title);
+
+/** Whether a text consists of up to three emojis. @param {string} text */
+export const isEmojiOnly = (text) => EMOJIS.test(text);
 
 /**
  * A one-line description of a message.

@@ -22,7 +22,8 @@ export class Thread {
   #title = h("div", { class: "title" });
   #top = h("div", { class: "note" });
   #list = h("ol");
-  #scroller = h("div", { class: "messages", tabindex: "0", role: "group", "aria-label": "Messages" }, this.#top, this.#list);
+  #typing = h("div", { class: "typing", "aria-hidden": "true" }, h("i"), h("i"), h("i"));
+  #scroller = h("div", { class: "messages", tabindex: "0", role: "group", "aria-label": "Messages" }, this.#top, this.#list, this.#typing);
   #jump = iconButton("down", "Go to the newest message", () => this.#follow());
   #notice = h("div", { class: "note" });
   #resizes = new ResizeObserver(() => this.render());
@@ -43,7 +44,7 @@ export class Thread {
     const { app, conversation, composer } = context;
     this.#context = context;
     this.conversation = conversation;
-    this.element = h("div", { class: "thread" },
+    this.element = h("div", { class: conversation.isGroup ? "thread in-group" : "thread" },
       h("div", { class: "bar" },
         iconButton("back", "Back to chats", () => app.open(null)),
         this.#title,
@@ -84,6 +85,7 @@ export class Thread {
     const anchor = [...this.#rows.values()].find((row) => bottomOf(row) > scroller.scrollTop);
     const before = anchor ? bottomOf(anchor) : 0;
     this.#renderMessages(older);
+    this.#typing.hidden = this.conversation.typing.length === 0;
     if (this.#isFollowing) scroller.scrollTop = scroller.scrollHeight;
     else if (anchor?.isConnected && bottomOf(anchor) !== before) scroller.scrollTop += bottomOf(anchor) - before;
     this.#onScroll();

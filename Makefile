@@ -298,8 +298,8 @@ clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Pro
 web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)
 	cd server/web && npm run --silent lint && npm test --silent
 
-web-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the browser library, its tutorial and the web chat in Chromium, with a failing node (root; installs it)
-	tests/interop/clients/run library page
+web-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the browser library in Chromium, with a failing node (root; installs it)
+	tests/interop/clients/run library
 
 server/web/node_modules/.package-lock.json: server/web/package-lock.json
 	cd server/web && npm ci --silent --ignore-scripts

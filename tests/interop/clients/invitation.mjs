@@ -76,6 +76,7 @@ try {
     assert.ok(await page.getByRole("link", { name: "App Store" }).isVisible());
   });
 
+  let chatUrl;
   await open(url, phone("Mozilla/5.0 (Linux; Android 15)", 390), async (page, shoot) => {
     await shoot("android");
     assert.ok(await page.getByRole("link", { name: "F-Droid" }).isVisible());
@@ -91,6 +92,7 @@ try {
       await page.getByRole("heading", { name: title }).waitFor();
       await shoot(shot);
     }
+    chatUrl = await page.getByRole("link", { name: "Chat in your browser" }).evaluate(({ href }) => href);
     await page.goto(url);
     await page.getByRole("heading", { name: "already used" }).waitFor();
     await shoot("used");
@@ -111,8 +113,6 @@ try {
     assert.ok(await page.getByText("Gajim").first().isVisible());
   });
 
-  await browser.end();
-
   const service = `xmpp://${node.address}:${node.c2s}`;
   const inviter = new XmppJs(service, user, password, fail);
   const invitee = new XmppJs(service, "invitee", "a long password", fail);
@@ -120,9 +120,19 @@ try {
   await invitee.arrive();
   await inviter.presence(invitee.jid, undefined);
   await invitee.leave();
+
+  const chat = await browser.newPage({ ...phone("Mozilla/5.0 (Linux; Android 15)", 390), hasTouch: true });
+  await chat.goto(chatUrl);
+  await chat.getByLabel("Password").fill("a long password");
+  await chat.getByRole("button", { name: "Log in" }).tap();
+  await chat.getByTitle(inviter.bare).tap();
+  await chat.getByRole("textbox", { name: "Message" }).fill("Thanks for inviting me");
+  await chat.getByRole("button", { name: "Send" }).tap();
+  assert.equal((await inviter.message()).body, "Thanks for inviting me");
+  await browser.end();
   await inviter.leave();
   rmSync(temporary, { recursive: true });
-  console.log("invitation: the QR codes, the page and its form are fine");
+  console.log("invitation: the QR codes, the page, its form and the link to the web chat are fine");
   process.exit(0);
 } catch (error) {
   fail(error);

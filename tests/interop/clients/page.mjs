@@ -42,7 +42,7 @@ const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
   args: ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update"],
 });
-const context = await browser.newContext({ viewport: WIDE });
+const context = await browser.newContext({ viewport: WIDE, reducedMotion: "reduce" });
 context.setDefaultTimeout(60_000);
 context.on("weberror", (error) => fail(error.error()));
 context.on("dialog", (dialog) => {
@@ -57,6 +57,7 @@ const button = (scope, name) => scope.getByRole("button", { name, exact: true })
 const input = (scope) => scope.getByRole("textbox", { name: "Message", exact: true });
 const message = (scope, text) => scope.locator(".messages li").filter({ hasText: text }).last();
 const chatRow = (scope, text) => scope.locator("nav .row").filter({ hasText: text });
+const waitForPicture = (scope) => until("the picture", () => scope.getByAltText("console.png").evaluate(({ naturalWidth }) => naturalWidth > 0));
 const dialog = page.getByRole("dialog");
 
 async function say(scope, text) {
@@ -235,7 +236,7 @@ async function sideBySide(alice, bob) {
   await button(dialog, "👍").click();
   await button(alice, "👍 1").waitFor();
   await alice.locator("input[type=file]").setInputFiles(join(import.meta.dirname, "../../../docs/images/console.png"));
-  await until("the picture", () => bob.getByAltText("console.png").evaluate((picture) => picture.naturalWidth > 0));
+  await waitForPicture(bob);
   await inspect("demo");
   await act(message(alice, "Lunch"), "Delete");
   await button(dialog, "Delete").click();
@@ -268,15 +269,38 @@ async function group(alice, bob) {
   for (const pane of [alice, bob]) await pane.getByText("You are no longer in this group.").waitFor();
 }
 
+/** An application on another origin shows a single conversation. */
+async function embedded(alice) {
+  const html = `<!doctype html><althing-chat managed conversation="${ALICE}"></althing-chat><script type="module">
+    import { connect } from "${ORIGIN}/chat/althing.js";
+    import "${ORIGIN}/chat/page/element.js";
+    const options = { url: "ws://127.0.0.1:5282/xmpp-websocket", user: "bob@localhost", password: "${PASSWORD}" };
+    document.querySelector("althing-chat").chat = await connect(options);</script>`;
+  const application = createServer((_, response) => response.setHeader("Content-Type", "text/html").end(html));
+  await once(application.listen(0, "127.0.0.1"), "listening");
+  const tab = await context.newPage();
+  await tab.goto(`http://localhost:${application.address().port}/`);
+  await say(tab, "Hello from the shop");
+  await message(alice, "Hello from the shop").waitFor();
+  await waitForPicture(tab);
+  await button(tab, "Details").click();
+  await button(tab, "Block").waitFor();
+  assert.equal(await tab.locator("nav").or(button(tab, "Remove contact")).count(), 0);
+  await tab.close();
+}
+
 async function killedNode(alice, bob) {
   await alice.getByTitle("bob@localhost").first().click();
   await bob.getByTitle(ALICE).first().click();
+  await input(bob).fill("Still");
+  await alice.locator(".typing").waitFor();
   process.kill(Number(/^dev-0 +pid (\d+)/m.exec(output)[1]), "SIGKILL");
   await say(alice, "Still there?");
   await say(bob, "Still here.");
   await message(bob, "Still there?").waitFor();
   await message(alice, "Still here.").waitFor();
   for (const pane of [alice, bob]) assert.equal(await pane.locator(".text", { hasText: "Still" }).count(), 2);
+  await until("the end of the typing", () => alice.locator(".typing").isHidden());
 }
 
 try {
@@ -292,7 +316,7 @@ try {
   await eve.leave();
 
   const panes = await openDemo();
-  for (const step of [sideBySide, group, killedNode]) await step(...panes);
+  for (const step of [sideBySide, embedded, group, killedNode]) await step(...panes);
   server.kill();
   await panes[0].getByText("Offline. Reconnecting").waitFor();
 } catch (error) {

@@ -53,7 +53,9 @@ export class AlthingChat extends HTMLElement {
       this.#root.hidden = false;
       this.#render();
     };
-    const style = h("link", { rel: "stylesheet", href: new URL("./chat.css", import.meta.url).href, load, error: load });
+    // Vite's development server moves a package's scripts to its cache, but not the other files.
+    const href = new URL("./chat.css", import.meta.url).href.replace("/.vite/deps/", "/althing/page/");
+    const style = h("link", { rel: "stylesheet", href, load, error: load });
     this.attachShadow({ mode: "open" }).append(style, this.#root);
   }
 

@@ -58,6 +58,7 @@ export class Context {
 
   /** Uploads a file (XEP-0363), and returns its URL. @param {File} file @param {AbortSignal} [signal] */
   async upload(file, signal) {
+    if (!file.size) throw new ChatError("bad-request", "the file is empty");
     if (!this.uploadService) await this.discover();
     if (!this.uploadService) throw new ChatError("service-unavailable", "this server does not accept files");
     const type = file.type || "application/octet-stream";

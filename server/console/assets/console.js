@@ -3,11 +3,13 @@
 (() => {
   "use strict";
   const REFRESH_MS = 5000;
-  const CHART_HEIGHT = 180;
+  const CHART_HEIGHT = 140;
   const root = document.documentElement;
   const all = (selector, within = document) => [...within.querySelectorAll(selector)];
   const parse = (text) => new DOMParser().parseFromString(text, "text/html");
   const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const clockTime = (seconds) => new Date(seconds * 1000).toLocaleTimeString([], { timeStyle: "short" });
+  const shortNumber = (value) => value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 3 });
   const charts = new Map();
   const recolour = () => charts.forEach((chart) => chart.redraw(false, true));
 
@@ -37,9 +39,15 @@
     const points = { show: false, size: 5, fill: "#4a7df0", filter: isolatedPoints };
     const options = {
       ...size(),
-      axes: [{ ...axis, space: 80 }, axis],
+      axes: [
+        { ...axis, space: 80, size: 24, values: (_chart, times) => times.map(clockTime) },
+        { ...axis, size: 44, values: (_chart, values) => values.map(shortNumber) },
+      ],
       scales: { y: { range: (_chart, _min, max) => [0, max > 0 ? max * 1.1 : 1] } },
-      series: [{}, { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2, points }],
+      series: [
+        { value: (_chart, time) => (time ? clockTime(time) : "") },
+        { label: "Value", stroke: "#4a7df0", fill: "#4a7df022", width: 2, points },
+      ],
     };
     const chart = new uPlot(options, data, place);
     new ResizeObserver(() => chart.setSize(size())).observe(place);

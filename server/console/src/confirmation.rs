@@ -41,6 +41,5 @@ pub(crate) fn ask(visit: &Visit, subject: &str, consequences: &[Consequence], ba
     for consequence in consequences {
         form = form.hidden(CONFIRMED, consequence.name);
     }
-    let body = html! { (ui::card(subject, form.inline(visit))) p { a href=(back) { "Cancel" } } };
-    Some(Reply::page("Confirm the change", body))
+    Some(Reply::page("Confirm the change", ui::card(subject, form.cancel_to(back).inline(visit))))
 }

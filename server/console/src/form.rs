@@ -14,6 +14,7 @@ pub(crate) struct Form {
     command: String,
     options: Vec<&'static str>,
     question: Option<String>,
+    back: Option<String>,
 }
 
 impl Form {
@@ -44,6 +45,11 @@ impl Form {
     /// Marks a change that cannot be undone, and asks this first.
     pub(crate) fn confirm(self, question: impl AsRef<str>) -> Self {
         Form { question: Some(question.as_ref().to_owned()), ..self }
+    }
+
+    /// Adds a Cancel link to an inline form.
+    pub(crate) fn cancel_to(self, back: &str) -> Self {
+        Form { back: Some(back.to_owned()), ..self }
     }
 
     /// A button that opens the form.
@@ -100,6 +106,7 @@ impl Form {
                 div.actions {
                     @if is_dialog { button.quiet.cancel type="button" { "Cancel" } }
                     button.danger[self.question.is_some()] type="submit" { (self.label) }
+                    @if let Some(back) = &self.back { a href=(back) { "Cancel" } }
                 }
             }
         }

@@ -26,8 +26,13 @@ const [WIDE, PHONE] = [{ width: 1280, height: 800 }, { width: 360, height: 740 }
 const temporary = mkdtempSync(join(tmpdir(), "althing-console-"));
 const picture = (name) => join(process.env.SCREENSHOTS ?? temporary, `${name}.png`);
 const run = (program, ...words) => execFileSync(program, words, { encoding: "utf8" });
-const problems = [];
-const fail = (error) => problems.push(String(error.stack ?? error));
+let hasFailed = false;
+
+/** Prints at once, so that a run that hits its time limit still shows its problems. */
+function fail(error) {
+  console.log(String(error.stack ?? error));
+  hasFailed = true;
+}
 
 // Each method has its own turns, so that forms reach all nodes.
 const turns = {};
@@ -72,6 +77,8 @@ const eventually = (text) =>
 /** Checks the present page in both sizes and both themes. */
 async function inspect(name) {
   assert.equal(await page.locator(".markup").count(), 0, `${name} has the markup of a user`);
+  const unguarded = await main.locator("button.danger[type=submit]:visible").allTextContents();
+  if (name !== "confirmation") assert.deepEqual(unguarded, [], `${name} has a destructive action that does not ask first`);
   await page.evaluate(axe.source);
   const looks = [["wide", WIDE, "light"], ["phone", PHONE, "dark"]];
   const others = process.env.SCREENSHOTS ? [["wide", WIDE, "dark"], ["phone", PHONE, "light"]] : [];
@@ -199,6 +206,8 @@ async function rooms(ann, friend) {
   await submit("Kick", {}, row(MARKUP));
   await friend.presence(`${ROOM}/${MARKUP}`, "unavailable");
   await see("Occupant kicked.");
+  await submit("Remove a user's messages", { user: friend.bare });
+  await see("Messages removed.");
   await submit("Save options", { description: MARKUP, moderated: true });
   await see("Options saved.");
   assert.equal(await main.locator("[name=description]").inputValue(), MARKUP);
@@ -236,12 +245,12 @@ async function invitations() {
 async function moderation(friend) {
   await friend.send("message", { to: ANN, type: "chat" }, { body: `casino ${MARKUP}` });
   await go("Moderation");
-  await submit("Ban", { network: "192.0.2.0/24", reason: MARKUP });
+  await submit("Ban a network", { network: "192.0.2.0/24", reason: MARKUP });
   await see("Network banned.");
   await eventually(`casino ${MARKUP}`);
   await see("report: 1");
   await inspect("moderation");
-  await submit("Close");
+  await submit("Close report");
   await see("There are no open reports.");
   await submit("Lift ban");
   await see("No networks are banned.");
@@ -317,5 +326,5 @@ try {
 }
 await browser.close();
 rmSync(temporary, { recursive: true });
-console.log(problems.length > 0 ? problems.join("\n") : "console: the tasks and the pages are fine");
-process.exit(problems.length > 0 ? 1 : 0);
+if (!hasFailed) console.log("console: the tasks and the pages are fine");
+process.exit(hasFailed ? 1 : 0);

@@ -68,7 +68,7 @@ async fn show(visit: Visit) -> Answer {
             td { code { (text("operation")) } }
             td { @for target in targets.filter_map(Value::as_str) { div { (target) } } }
             td { (text("outcome")) }
-            td { (text("node")) }
+            td.name { (text("node")) }
         }
     });
     let older = (end > bounds.first.number).then(|| end.to_string());

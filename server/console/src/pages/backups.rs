@@ -38,9 +38,10 @@ async fn show(visit: Visit) -> Answer {
 }
 
 fn start_form(BackupSchedule { destination, keep, .. }: &BackupSchedule) -> Form {
-    Form::new(PATH, "Back up now").command("althing backup").confirm(format!(
+    let question = format!(
         "Back up to {destination} now? Once the new backup is verified, all but the newest {keep} will be deleted."
-    ))
+    );
+    Form::new(PATH, "Back up now").command("althing backup").fields(html! { p { (question) } })
 }
 
 fn describe(backups: &Backups) -> Markup {
@@ -79,7 +80,7 @@ fn row(run: &ListedBackup) -> Markup {
     html! {
         td { (time(Some(run.began))) }
         td.value { (ui::badge(tone, result)) @if let Some(problem) = &run.problem { " " (ui::prose(problem)) } }
-        td { (run.node) }
+        td.name { (run.node) }
         td { @if is_written {
             (size(run.bytes)) @if run.is_encrypted { ", encrypted" }
             div.muted { "Accounts: " (run.accounts) ", files: " (run.files) }

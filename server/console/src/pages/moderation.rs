@@ -28,7 +28,9 @@ async fn show(visit: Visit) -> Answer {
         filters(visit).map(Ok),
     )?;
     let ban_rows = bans.items.iter().map(|ban| {
-        let lift = post_form("/console/moderation", "unban", "Lift ban").hidden("network", &ban.network);
+        let lift = post_form("/console/moderation", "unban", "Lift ban")
+            .hidden("network", &ban.network)
+            .confirm(format!("Lift the ban of {}? Its clients will be able to connect again.", ban.network));
         html! {
             td { (ban.network) }
             td { (text_time(Some(&ban.since))) }
@@ -38,7 +40,7 @@ async fn show(visit: Visit) -> Answer {
         }
     });
     let durations = [("3600", "1 hour"), ("86400", "1 day"), ("604800", "7 days"), ("", "Until lifted")];
-    let ban = post_form("/console/moderation", "ban", "Ban")
+    let ban = post_form("/console/moderation", "ban", "Ban a network")
         .fields(html! {
             (ui::required("IP address or network", "network", "text")) (hint("Such as 192.0.2.0/24"))
             (ui::select("Duration", "duration_s", &durations, "86400"))
@@ -58,16 +60,16 @@ async fn show(visit: Visit) -> Answer {
             (ui::card("Bans", html! {
                 (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No networks are banned. To keep one user out, disable the account."))
                 (more(visit, "/console/moderation", &[], "bans", bans.next.as_deref()))
+                div.actions { (ban.dialog(visit)) }
             }))
-            @if visit.may_change() { (ui::card("New ban", ban.inline(visit))) }
         },
     ))
 }
 
 fn report_row(visit: &Visit, report: &Report) -> Markup {
-    let close = post_form("/console/moderation", "close", "Close")
+    let close = post_form("/console/moderation", "close", "Close report")
         .hidden("id", &report.id)
-        .confirm("Close this report? It will be deleted.")
+        .confirm("Close this report? It will be permanently deleted, with any text that it quotes.")
         .command("althing report close {id}");
     html! {
         td { (time(Some(report.time))) }

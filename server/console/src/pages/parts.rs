@@ -86,7 +86,7 @@ pub(super) fn text_time(text: Option<&str>) -> Markup {
 
 /// The result of a form, with a link back.
 pub(super) fn shown_once(title: &str, content: &Markup, back: &str) -> Reply {
-    Reply::page(title, html! { (content) p { a href=(back) { "Back" } } })
+    Reply::page(title, html! { section.card { (content) } p { a href=(back) { "Back" } } })
 }
 
 pub(super) fn secret(about: &Markup, secret: &str) -> Markup {

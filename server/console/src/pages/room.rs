@@ -36,15 +36,15 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let add = form(room, "affiliate", "Set affiliation")
         .fields(html! {
             (ui::required("User", "user", "text")) (hint("An address. A ban can also be for a domain."))
-            (ui::select("Rights", "affiliation", &[("member", "Member"), ("admin", "Admin"), ("owner", "Owner"), ("outcast", "Banned")], ""))
+            (ui::select("Affiliation", "affiliation", &[("member", "Member"), ("admin", "Admin"), ("owner", "Owner"), ("outcast", "Banned")], ""))
         })
         .command("althing room affiliate {room} {user} {affiliation}");
-    let purge = form(room, "purge", "Remove messages")
+    let purge = form(room, "purge", "Remove a user's messages")
         .fields(html! {
             (ui::required("Author", "user", "text")) (hint("The user's real address. Ban the user first to prevent further posts."))
             (ui::input("Reason (optional)", "reason", "text", "")) (hint("Shown to the occupants."))
         })
-        .confirm("Remove all messages by this user from the room? This cannot be undone.")
+        .confirm("Remove all messages by this author from the room and its archive? This cannot be undone.")
         .command("althing room purge {room} {user}")
         .options(&["--reason {reason}"]);
     let options = &found.options;
@@ -61,23 +61,22 @@ pub(super) async fn show(visit: Visit) -> Answer {
                     ("Occupants", html! { (found.occupants) }),
                     ("Members", html! { (found.members) }),
                     ("Messages", html! { (found.messages) }),
-                    ("Password", html! { @if options.has_password { "needed" } @else { "none" } }),
+                    ("Password", html! { @if options.has_password { "required" } @else { "none" } }),
                 ]))
-                .actions { (destroy.dialog(visit)) }
+                .actions { (purge.dialog(visit)) (destroy.dialog(visit)) }
             }))
             (ui::card("Occupants", html! {
-                (listing(&["Nickname", "Role", "Clients", ""], occupants.items.iter().map(|it| occupant_row(visit, room, it)), "Nobody is in the room now."))
+                (listing(&["Nickname", "Role", "Clients", ""], occupants.items.iter().map(|it| occupant_row(visit, room, it)), "The room is empty."))
                 (more(visit, "/console/room", &["room"], "occupants", occupants.next.as_deref()))
             }))
             (ui::card("Members and bans", html! {
-                (listing(&["User", "Rights", "Nickname", "Reason", ""], members.items.iter().map(|it| member_row(visit, room, it)), "The room has no members. Add one below."))
+                (listing(&["User", "Affiliation", "Nickname", "Reason", ""], members.items.iter().map(|it| member_row(visit, room, it)), "The room has no members. Add one below."))
                 (more(visit, "/console/room", &["room"], "members", members.next.as_deref()))
             }))
             @if visit.may_change() { (ui::card("Add a member or a ban", add.inline(visit))) }
             (ui::card("Options", html! {
                 @if visit.may_change() { (configure.inline(visit)) } @else { (room_options::list(options)) }
             }))
-            @if visit.may_change() { (ui::card("Remove a user's messages", purge.inline(visit))) }
         },
     ))
 }
@@ -85,7 +84,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
 fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Markup {
     let kick = form(room, "kick", "Kick")
         .hidden("nick", &occupant.nick)
-        .confirm(format!("Kick {} out of the room?", occupant.nick))
+        .confirm(format!("Kick {} out of the room? They can join again.", occupant.nick))
         .command("althing room kick {room} {nick}");
     let ban = occupant.clients.first().and_then(|client| client.split('/').next()).map(|user| {
         form(room, "affiliate", "Ban")

@@ -86,7 +86,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
             }))
             (ui::card("Push notifications", push(visit, user, &delivery)))
             (ui::card("Sessions", if_read(&sessions, listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected."))))
-            (ui::card("Devices", if_read(&devices, listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with a password appear only as sessions."))))
+            (ui::card("Devices", if_read(&devices, listing(&["Device", "Client", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with a password appear only as sessions."))))
             (ui::card("Contacts", html! {
                 (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group get each other as contacts."))
                 (next("contacts", &contacts.next))
@@ -114,7 +114,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
     let switch = match account.disabled {
         true => form(user, "enable", "Enable").command("althing user enable {user}"),
         false => form(user, "disable", "Disable")
-            .confirm(format!("Disable {user}? All their sessions will be closed. Their data will be kept."))
+            .confirm(format!("Disable {user}? Their sessions will be closed, and their login tokens and reset link revoked. Their data will be kept."))
             .command("althing user disable {user}"),
     };
     let delete = form(user, "delete", "Delete")
@@ -204,7 +204,7 @@ fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Markup {
     let rows = delivery.push.iter().map(|push| {
         let remove = form(user, "remove-push", "Remove")
             .hidden("id", &push.id)
-            .confirm("Remove this push registration? An app that can still log in can register again.")
+            .confirm("Remove this push registration? The app will get no notifications until it logs in and registers again.")
             .command("althing user remove-push {user} {id}");
         html! {
             td { (push.service) }
@@ -240,7 +240,7 @@ fn session_row(visit: &Visit, session: &Session) -> Markup {
                 Some(false) => { (session.ip.as_deref().unwrap_or_default()) " " (word(&session.transport)) },
             }
         }
-        td { (session.node) }
+        td.name { (session.node) }
         td { @if session.since.is_some() { (time(session.since)) } }
         td { (kick.dialog(visit)) }
     }
@@ -281,9 +281,9 @@ fn offer_transfer(visit: &Visit, user: &str, owned: &[OwnedItem], back: &str) ->
     let content = html! {
         p { "The user has not been deleted yet, and is the only owner of these rooms and pubsub nodes." }
         (listing(&["Room or node", "Without a new owner"], rows, ""))
-        (delete.inline(visit))
+        (delete.cancel_to(back).inline(visit))
     };
-    shown_once(&format!("Delete {user}"), &ui::card("Ownership", content), back)
+    Reply::page(format!("Delete {user}"), ui::card("Ownership", content))
 }
 
 pub(super) async fn act(visit: Visit) -> Answer {

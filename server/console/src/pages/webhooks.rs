@@ -67,7 +67,7 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Markup {
         ]))
         .actions {
             (form("test", "Test").button(visit))
-            (form("replay", "Replay").confirm("Resend all events that are still in the log?").dialog(visit))
+            (form("replay", "Replay").confirm("Resend all events that are still in the log? The endpoint will receive duplicates.").dialog(visit))
             @if webhook.oldest.is_some() { (form("skip", "Skip").confirm("Skip all pending events? The endpoint will not receive them.").dialog(visit)) }
             (form("rotate", "New secret").confirm("Replace the secret? The old one stays valid for 24 hours.").dialog(visit))
             (form("remove", "Remove").confirm(format!("Remove {name}? Pending events will not be sent.")).dialog(visit))

@@ -83,7 +83,7 @@ fn row(run: &ListedBackup) -> Markup {
         td.name { (run.node) }
         td { @if is_written {
             (size(run.bytes)) @if run.is_encrypted { ", encrypted" }
-            div.muted { "Accounts: " (run.accounts) ", files: " (run.files) }
+            div.muted.name { "Accounts: " (run.accounts) } div.muted.name { "Files: " (run.files) }
         } }
         td.value { (run.location) }
     }

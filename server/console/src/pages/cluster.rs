@@ -95,8 +95,8 @@ fn node(visit: &Visit, status: &ClusterStatus, member: &MemberStatus) -> Markup 
                     @if group.leader.as_ref() == Some(name) { (ui::badge(Tone::Plain, format!("leads {}", group.name))) }
                 }
             }
-            p { strong.figure { (member.sessions) } " sessions" }
-            meter value=(member.sessions) max=(status.sessions.max(1)) aria-label="Share of all sessions" {}
+            p { strong.figure { (member.sessions) } @if member.sessions == 1 { " session" } @else { " sessions" } }
+            progress value=(member.sessions) max=(status.sessions.max(1)) aria-label="Share of all sessions" {}
             p.muted { (member.address) }
             @if member.role.is_some() {
                 div.actions { @if member.state == MemberState::Up { (drain.dialog(visit)) } (remove.dialog(visit)) }

@@ -140,7 +140,7 @@ fn backup(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Mar
 
 fn describe_duration(seconds: u64) -> String {
     match seconds / HOUR_S {
-        0 => format!("{} min", seconds / 60),
+        0 => format!("{} min", (seconds / 60).max(1)),
         hours @ 1..48 => format!("{hours} h"),
         _ => format!("{} days", seconds / DAY_S),
     }

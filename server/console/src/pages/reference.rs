@@ -54,7 +54,7 @@ fn operation(document: &Value, spec: &Spec) -> Markup {
             @if body["example"].as_object().is_some_and(|example| !example.is_empty()) {
                 p { "Example request body: " code { (body["example"].to_string()) } }
             }
-            (ui::table(&["Answer", "Type", "Meaning"], fields(document, answer, "", false), html! {}))
+            (ui::table(&["Response", "Type", "Meaning"], fields(document, answer, "", false), html! {}))
         }
     }
 }

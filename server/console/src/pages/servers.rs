@@ -18,7 +18,9 @@ async fn show(visit: Visit) -> Answer {
     let list = match visit.read(ListServers { domain: visit.optional("domain") }).await {
         Ok(report) => list(report),
         Err(error) if error.kind == ErrorKind::Conflict => {
-            return Ok(Reply::page(SECTION.title, ui::empty("Federation is disabled", &error.detail)));
+            let advice = "Set `federation.enabled = true` to exchange messages with remote servers.";
+            let body = html! { section.card { (ui::empty("Federation is disabled", advice)) } };
+            return Ok(Reply::page(SECTION.title, body));
         }
         Err(error) => ui::failure(&error),
     };

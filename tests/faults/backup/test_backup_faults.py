@@ -3,6 +3,7 @@
 import os
 import pathlib
 import signal
+import subprocess
 import time
 
 import pytest
@@ -114,6 +115,8 @@ def test_the_schedule_starts_after_a_rolling_upgrade_and_rotates_earlier_backups
 @needs_release
 @pytest.mark.parametrize("store", ["embedded", "postgres"])
 def test_a_stopped_server_restores_the_backup_of_an_earlier_release(tmp_path, store):
+    if b" 0.3." in subprocess.check_output([RELEASED, "--version"]):
+        pytest.skip("needs the HTTP API of 0.4.0")
     backup, room = tmp_path / "backup", f"team@conference.{DOMAIN}"
     config = UPLOADS + API + "rooms.service = true\n"
     with ReleasedNode(tmp_path / "old", config) as old:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import os
 import pathlib
 import shutil
 import signal
@@ -54,7 +55,7 @@ class Server(Postgres):
         self.write("server.key", (ca.directory / "server.key").read_text())
         self.write("postgresql.auto.conf", "unix_socket_directories = '..'\n")
         rules = (self.directory / "data/pg_hba.conf").read_text()
-        self.write("pg_hba.conf", f"host all chat samenet scram-sha-256\n{rules}")
+        self.write("pg_hba.conf", f"local peers all peer\nhost all chat samenet scram-sha-256\n{rules}")
 
     def create(self, options="OWNER chat"):
         """Creates a database and returns its name."""
@@ -221,6 +222,18 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
     node.until_metric("althing_database_up", lambda n: n == 1)
     node.until_metric("althing_database_changes_total", lambda n: n > 20)
     assert "ok: this server" in run(node, "check", "database")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_checks_peer_authentication_as_the_owner_of_the_data_directory(postgres, nodes, monkeypatch):
+    owner = postgres.directory.owner()
+    if owner != SUPERUSER:
+        postgres.sql(f"CREATE ROLE {owner} LOGIN")
+    postgres.sql(f"CREATE DATABASE peers OWNER {owner}")
+    node = use(nodes(), f"host={postgres.directory} user={owner} dbname=peers", "")
+    assert list(findings(node, "failed")) == ["login"]
+    monkeypatch.setenv("ALTHING__NODE__DATA_DIR", str(postgres.directory))
+    assert findings(node, "failed") == {}
 
 
 def test_data_moves_to_postgresql_and_back(postgres, nodes, run_async, tmp_path):

@@ -118,9 +118,10 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         None => match options.node_options.connect().await {
             Ok(node) => (node, None),
             Err(error) if only == Some(Part::Database) && options.node_options.socket.is_none() => {
-                let postgres =
-                    Config::load(&options.node_options.config.path)?.storage.postgres().ok_or(error)?;
-                return Box::pin(database::check_alone(&postgres, options.format)).await;
+                let config = Config::load(&options.node_options.config.path)?;
+                let postgres = config.storage.postgres().ok_or(error)?;
+                return Box::pin(database::check_alone(&postgres, &config.node.data_dir, options.format))
+                    .await;
             }
             Err(error) => return Err(error),
         },

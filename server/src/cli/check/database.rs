@@ -1,9 +1,11 @@
 //! The part of `althing check` for PostgreSQL: connections, TLS, rights, a commit, owner and durability.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use anyhow::{bail, ensure};
 use serde_json::json;
+use tokio::runtime::Builder;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
@@ -15,6 +17,7 @@ use althing_storage::postgres::{FORMAT, PostgresOptions};
 use super::finding::{Finding, Verdict};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::console::Format;
+use crate::cli::node_user::NodeUser;
 
 /// A change takes two or three round trips. Above this time, in microseconds, users notice them.
 const SLOW_ROUND_TRIP_US: u64 = 20_000;
@@ -26,8 +29,20 @@ pub(super) async fn check(node: &mut AdminClient) -> anyhow::Result<Vec<Finding>
 }
 
 /// Tests the database of a node that does not run, and prints the result. Returns an error if a step has failed.
-pub(super) async fn check_alone(options: &PostgresOptions, format: Format) -> anyhow::Result<()> {
-    let findings = findings(&DatabaseReport::read(options, |_| Ownership::Unknown).await?);
+pub(super) async fn check_alone(
+    options: &PostgresOptions,
+    data_dir: &Path,
+    format: Format,
+) -> anyhow::Result<()> {
+    let read = || DatabaseReport::read(options, |_| Ownership::Unknown);
+    // Peer authentication and file permissions depend on the system user.
+    let report = match NodeUser::of_data_dir(data_dir) {
+        Some(user) => {
+            user.run(|| Ok(Builder::new_current_thread().enable_all().build()?.block_on(read())?))?
+        }
+        None => read().await?,
+    };
+    let findings = findings(&report);
     let works = findings.iter().all(|finding| finding.verdict != Verdict::Failed);
     format.print(&json!({ "works": works, "checks": findings }), || {
         let lines: Vec<String> = findings.iter().map(Finding::lines).collect();

@@ -46,6 +46,17 @@ impl Config {
             if self.sources.has(domain) && !before.sources.has(domain) {
                 let what = format!("disables SCRAM for {domain}: {DOWNGRADE}");
                 found.push(finding("sources", what, "another domain for the source, or tell the users"));
+                let is_affected = |admin: &&String| {
+                    admin.ends_with(&format!("@{domain}")) && !self.sources.local_accounts.contains(admin)
+                };
+                for admin in self.xmpp.admins.iter().filter(is_affected) {
+                    let what = format!("disables the local password of the administrator {admin}");
+                    found.push(finding(
+                        "sources",
+                        what,
+                        "an entry in the source or in sources.local_accounts",
+                    ));
+                }
             }
         }
         found
@@ -200,12 +211,16 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
 mod tests {
     use super::*;
 
-    /// The warnings about a configuration with which a node starts.
-    fn warnings(text: &str) -> Vec<String> {
+    fn load(text: &str) -> Config {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("althing.toml");
         std::fs::write(&file, format!("tls = {{ certificate = \"c\", key = \"k\" }}\n{text}\n")).unwrap();
-        Config::load_with(&file, []).unwrap().warnings().iter().map(ToString::to_string).collect()
+        Config::load_with(&file, []).unwrap()
+    }
+
+    /// The warnings about a configuration with which a node starts.
+    fn warnings(text: &str) -> Vec<String> {
+        load(text).warnings().iter().map(ToString::to_string).collect()
     }
 
     fn assert_one(text: &str, expected: &str) {
@@ -223,6 +238,17 @@ mod tests {
 
     fn component(domain: &str) -> String {
         format!("components.external = [{{ domain = '{domain}', secret_file = 'f', upload = true }}]\n")
+    }
+
+    #[test]
+    fn a_new_source_names_the_administrators_who_lose_their_password() {
+        let after = load(
+            "xmpp.admins = ['ann@localhost', 'bot@localhost']\nsources.local_accounts = ['bot@localhost']\n\
+             sources.http = [{ domain = 'localhost', url = 'https://a.example/login', secret_file = 'f' }]",
+        );
+        let found: String = after.weaker_logins_than(&load("")).iter().map(ToString::to_string).collect();
+        assert!(found.contains("ann@localhost") && !found.contains("bot@localhost"), "{found}");
+        assert!(after.weaker_logins_than(&after).is_empty());
     }
 
     #[test]

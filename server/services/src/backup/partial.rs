@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 
 /// A file that gets its final name when it is complete. Until then it has another name, and it is removed if this value is
 /// dropped.
@@ -55,6 +55,12 @@ impl PartialFile {
             .create_new(true)
             .mode(0o600)
             .open(&part)
+            .map_err(|error| match error.kind() {
+                ErrorKind::ReadOnlyFilesystem => {
+                    anyhow!("{error}. Under systemd, add the folder to ReadWritePaths with `systemctl edit althing`")
+                }
+                _ => error.into(),
+            })
             .with_context(cannot)?;
         // Some file systems have no locks. The backup continues without one.
         let _ = file.try_lock();

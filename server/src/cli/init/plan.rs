@@ -14,12 +14,17 @@ use althing_services::backup::file::Head;
 use super::InitArgs;
 
 /// The lost server may have had higher limits, so the defaults could delete restored messages at the first start.
-const KEEP_ARCHIVES: &str =
-    "# Keeps all restored messages. Set your previous limits, or remove this section for the defaults.
+/// The first key continues the section `[rooms]`.
+const KEEP_ARCHIVES: &str = "
+# The next four settings keep all restored history. Set your previous limits, or remove them for the defaults.
+archive_messages = 1000000000
+
 [archive]
 retention_days = 0
 max_bytes_per_user = 0
 
+[events]
+audit_retention_days = 36500
 ";
 
 /// The settings of the new server.
@@ -33,7 +38,7 @@ pub(super) struct Plan {
     pub(super) admins: Vec<String>,
     /// The folder for backups, as TOML.
     backups: String,
-    /// The section `[archive]`, or nothing.
+    /// [`KEEP_ARCHIVES`], or nothing.
     archive: &'static str,
     /// The section `[node]`, or nothing.
     node: String,
@@ -135,7 +140,7 @@ account_bytes_per_second = 131072
 destination = {backups}
 keep = 3
 
-{archive}# Pictures and files.
+# Pictures and files.
 [upload]
 enabled = true
 
@@ -146,7 +151,7 @@ chat = true
 # Group chats.
 [rooms]
 service = true
-
+{archive}
 # Chat with users of other servers.
 [federation]
 enabled = true

@@ -381,11 +381,15 @@ pub fn delayed(stanza: &Stanza, account: &BareJid, stamp: Timestamp) -> Stanza {
     if stanza.element().children().any(says_when) {
         return stanza.clone();
     }
-    let delay = Element::builder("delay", ns::DELAY)
+    stanza.with_child(delay_element(domain, stamp))
+}
+
+/// The `<delay/>` with which `domain` states the time of arrival.
+pub(crate) fn delay_element(domain: &str, stamp: Timestamp) -> Element {
+    Element::builder("delay", ns::DELAY)
         .set(name!("from"), domain)
         .set(name!("stamp"), stamp.to_xep0082())
-        .build();
-    stanza.with_child(delay)
+        .build()
 }
 
 impl Reader {

@@ -18,6 +18,7 @@ use althing_proto::stream::management::{self, Count, Request};
 use althing_proto::stream::second_bind;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::writer;
 
 use super::background::IncomingStanza;
 use super::{Session, Shutdown};
@@ -28,7 +29,7 @@ use crate::core::screening::Screening;
 use crate::core::{message_entry, pipeline};
 use crate::routing;
 use crate::routing::filters;
-use crate::routing::messages::inbox::delayed;
+use crate::routing::messages::inbox::{delay_element, delayed};
 use crate::session::handle::{EndReason, Work};
 use crate::session::outbox::{Entry, Full};
 use crate::session::stream_management::handover;
@@ -403,14 +404,28 @@ fn unanswered(stanza: &Stanza, account: &BareJid) -> Option<Effect> {
 /// Adds the time of delivery to a message that the client receives over another connection (XEP-0203 §2).
 pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, now: Timestamp) {
     let Some(since) = left.since.take().filter(|_| left.bytes.starts_with(b"<message")) else { return };
-    let Some(stanza) = own_xml::read_stanza(&left.bytes) else { return };
-    // Messages from the store have a time already, and so do results of an archive query.
-    let says_when = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::MAM);
-    if !stanza.element().children().any(says_when) {
-        let waited = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let at = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
-        left.bytes = delayed(&stanza, &jid.to_bare(), at).to_bytes();
+    let waited = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let at = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
+    if let Some(bytes) = with_delay(&left.bytes, jid, at) {
+        left.bytes = bytes;
     }
+}
+
+/// The serialized message with a `<delay/>`. `None` if it has a time already, as messages from the store and archive results do.
+fn with_delay(message: &[u8], jid: &FullJid, at: Timestamp) -> Option<Bytes> {
+    const END: &str = "</message>";
+    // Parsing a burst of megabytes would block the thread, so it is avoided where no child can have a time.
+    if let Ok(text) = str::from_utf8(message)
+        && let Some(content) = text.strip_suffix(END)
+        && !content.contains(ns::DELAY)
+        && !content.contains(ns::MAM)
+    {
+        let delay = writer::to_string(&delay_element(jid.domain().as_str(), at), ns::CLIENT);
+        return Some([content, &delay, END].concat().into());
+    }
+    let stanza = own_xml::read_stanza(message)?;
+    let has_time = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::MAM);
+    (!stanza.element().children().any(has_time)).then(|| delayed(&stanza, &jid.to_bare(), at).to_bytes())
 }
 
 impl Session {
@@ -480,7 +495,7 @@ impl Session {
 }
 
 #[cfg(test)]
-mod client_state_tests {
+mod tests {
     use althing_proto::jid::BareJid;
 
     use super::*;
@@ -525,5 +540,21 @@ mod client_state_tests {
             inactive_entry(&stanza("<iq xmlns='jabber:client' type='get' id='1' from='b@c/d'><q/></iq>")),
             None
         );
+    }
+
+    #[test]
+    fn a_resent_message_gets_one_delay_whatever_its_text() {
+        let (jid, at) = ("a@localhost/r".parse::<FullJid>().unwrap(), Timestamp::from_millis(1_000));
+        for xml in [
+            "<message/>",
+            "<message><body>é &lt;/message&gt;</body></message>",
+            "<message><body>urn:xmpp:delay</body></message>",
+        ] {
+            let expected = delayed(&Stanza::from_own(xml.as_bytes()).unwrap(), &jid.to_bare(), at);
+            let resent = with_delay(xml.as_bytes(), &jid, at).unwrap();
+            assert_eq!(Stanza::from_own(&resent).unwrap().element(), expected.element());
+            assert_eq!(with_delay(&resent, &jid, at), None);
+        }
+        assert_eq!(with_delay(b"<message><result xmlns='urn:xmpp:mam:2'/></message>", &jid, at), None);
     }
 }

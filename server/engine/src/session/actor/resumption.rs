@@ -308,9 +308,11 @@ impl Session {
         };
         let unacknowledged = self.outbox.unacknowledged_stanzas();
         let messages =
-            unacknowledged.iter().filter_map(|bytes| notified_message(&own_xml::read_stanza(bytes)?));
-        let news = messages.filter(|message| !is_own_text(message));
-        match news.max_by_key(|message| is_alert_for(self.state.account(), message)) {
+            unacknowledged.iter().rev().filter_map(|bytes| notified_message(&own_xml::read_stanza(bytes)?));
+        let mut news = messages.filter(|message| !is_own_text(message)).peekable();
+        let newest = news.peek().cloned();
+        // Parsing stops at the newest alert.
+        match news.find(|message| is_alert_for(self.state.account(), message)).or(newest) {
             Some(message) => self.announce_waiting(Some(&message)),
             None if self.outbox.has_unreceived() => self.announce_waiting(None),
             None => {}

@@ -81,10 +81,12 @@ def gateway(nodes):
         yield gateway
 
 
-def flush(gateway):
+def flush(gateway, recipient):
     """Waits until the server has routed all stanzas of the gateway. None may be refused."""
     assert xmpp.outcome(gateway.ask("get", xmpp.PING, DOMAIN)) == "result"
-    assert not [it for it in gateway.skipped if it.get("type") == "error"]
+    # Sessions of earlier tests return their unread messages when they end.
+    refused_by = [it.get("from").partition("/")[0] for it in gateway.skipped if it.get("type") == "error"]
+    assert recipient.jid.partition("/")[0] not in refused_by
 
 
 def result(request, payload=""):
@@ -128,7 +130,7 @@ def test_avatars_from_a_gateway_arrive(nodes, gateway, transport):
 def test_a_gateway_does_not_wait_for_the_recipient_of_a_burst(nodes, gateway, transport):
     phone = Phone(nodes[0], transport)
     gateway.send(*room_texts(phone.jid, 1_500, 1_500))
-    flush(gateway)
+    flush(gateway, phone)
     assert numbers(phone.read(1_500)) == list(range(1_500))
 
 
@@ -136,7 +138,7 @@ def test_a_stream_is_resumed_during_a_burst(nodes, gateway):
     phone = Phone(nodes[0])
     texts = room_texts(phone.jid, 101, 50_000)
     gateway.send(*texts[:100])
-    flush(gateway)
+    flush(gateway, phone)
     # This round trip shows that the session has queued the burst.
     phone.send(xmpp.iq("get", xmpp.PING, GATEWAY))
     gateway.next("iq")
@@ -151,7 +153,7 @@ def test_a_session_that_is_too_large_to_move_ends_visibly(cluster):
     with attached(cluster.nodes[0]) as gateway:
         phone = Phone(cluster.nodes[0])
         gateway.send(*room_texts(phone.jid, 100, 50_000))
-        flush(gateway)
+        flush(gateway, phone)
         phone.send(f"<presence to='room@{GATEWAY}/me'/>")
         gateway.next("presence")
         # BOSH is not relayed, so the session has to move.
@@ -166,7 +168,7 @@ def test_a_client_has_time_to_read_the_window_before_it_acknowledges(tmp_path):
     with Node(tmp_path) as node, attached(node) as gateway:
         phone = Phone(node, bytes_per_second=250_000)
         gateway.send(*room_texts(phone.jid, 22, 50_000))
-        flush(gateway)
+        flush(gateway, phone)
         node.configure("limits.ack_timeout_s = 2")
         node.run("reload")
         # A resumption writes a whole window at once.
@@ -182,7 +184,7 @@ def test_a_client_that_is_reading_a_burst_does_not_count_as_silent(tmp_path):
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
         for text in room_texts(client.jid, 240, 50_000):
             gateway.send(text)
-            flush(gateway)
+            flush(gateway, client)
             client.send(" ")
         for _ in range(240):
             while xmpp.name(stanza := client.next("message", "iq")) == "iq":
@@ -206,7 +208,7 @@ def test_a_client_can_send_while_it_is_behind(single):
     with attached(single) as gateway:
         phone = Phone(single)
         gateway.send(*room_texts(phone.jid, 60, 50_000))
-        flush(gateway)
+        flush(gateway, phone)
         phone.send(xmpp.iq("get", xmpp.PING, DOMAIN), xmpp.chat(f"friend@{GATEWAY}", "hello"))
         assert gateway.message().findtext("{*}body") == "hello"
         assert xmpp.outcome(phone.read(61)[-1]) == "result"
@@ -252,7 +254,7 @@ def test_archive_results_do_not_become_offline_messages(single):
         phone.send(xmpp.iq("set", f"<query xmlns='{MAM}'/>", f"room@{GATEWAY}"))
         request = gateway.next("iq")
         gateway.send(page(request))
-        flush(gateway)
+        flush(gateway, phone)
         phone.stream.close()
         gateway.chat(phone.account.jid, "hello")
         later = Client(single).open().log_in(phone.account)
@@ -330,7 +332,7 @@ def test_a_gateway_brings_a_full_roster_and_others_can_still_subscribe(nodes, ga
         f"type='subscribe' to='{phone.account.jid}'",
     )
     gateway.send(*(f"<presence {request} from='{contact}'/>" for contact in contacts))
-    flush(gateway)
+    flush(gateway, phone)
     assert {it.get("from") for it in phone.read(1_000)} == contacts
     friend.send(f"<presence {request}/>")
     assert phone.read(1)[0].get("from") == friend.account.jid

@@ -146,7 +146,9 @@ def test_a_retraction_removes_all_versions_and_nothing_else(nodes, api, sender, 
         assert [message.find(RETRACT).get("id") for message in delivered[1:]] == ["a", "a"]
 
 
-def test_a_correction_is_found_beyond_the_first_page(api, sender, ann, ben):
+def test_a_correction_is_found_beyond_the_first_page(nodes, api, ann, ben):
+    # Without presence, each marker would search the archive for its message.
+    sender = online(nodes[0], ann)
     write(sender, ben.jid, ("a", body("secret")), *receipts(520), ("b", body("secret") + replace("a")))
     assert str(archive(api, ben)[-1]).count("secret")
     write(sender, ben.jid, ("r", retraction("a")))

@@ -77,20 +77,24 @@ impl<'a> Reader<'a> {
             stanza.from().is_some_and(|from| from.to_bare() == *self.with)
                 && client_ids(stanza).contains(&Some(id))
         };
-        self.find_recent(&is_named).await
+        // Letters and digits are never escaped.
+        let word = id.split(|it: char| !it.is_ascii_alphanumeric()).max_by_key(|word| word.len());
+        self.find_recent(word.unwrap_or_default(), &is_named).await
     }
 
     /// The last message. Clients may ignore a position that names a receipt or reaction, so those are the second choice.
     pub(crate) async fn find_last(&self) -> Result<Option<ArchivedMessage>, StorageError> {
         let is_shown = |stanza: &Stanza| is_content(self.kind, stanza.element());
-        match self.find_recent(&is_shown).await? {
-            None => self.find_recent(&|_: &Stanza| true).await,
+        match self.find_recent("", &is_shown).await? {
+            None => self.find_recent("", &|_: &Stanza| true).await,
             found => Ok(found),
         }
     }
 
+    /// Parses only the messages whose XML contains `word`.
     async fn find_recent(
         &self,
+        word: &str,
         is_wanted: &(dyn Fn(&Stanza) -> bool + Sync),
     ) -> Result<Option<ArchivedMessage>, StorageError> {
         let mut before = None;
@@ -100,7 +104,9 @@ impl<'a> Reader<'a> {
                 self.node.storage.ask(CountUnread { user, with, kind: self.kind, before, limit }).await?;
             for message in page.rows {
                 before = Some(message.archived.id);
-                if own_xml::read_stanza(&message.archived.xml).is_some_and(|stanza| is_wanted(&stanza)) {
+                let xml = &message.archived.xml;
+                let may_match = str::from_utf8(xml).map_or(true, |text| text.contains(word));
+                if may_match && own_xml::read_stanza(xml).is_some_and(|stanza| is_wanted(&stanza)) {
                     return Ok(Some(message.archived));
                 }
             }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use figment::providers::{Format, Serialized, Toml};
+use figment::providers::Serialized;
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider, Source};
 
@@ -28,11 +28,27 @@ pub(super) fn read(
         return Err(ConfigError::new(problems));
     }
 
-    let figment =
-        Figment::from(Serialized::defaults(Config::default())).merge(Toml::file_exact(file)).merge(variables);
+    let defaults = Serialized::defaults(Config::default());
+    let figment = Figment::from(defaults).merge(ParsedFile { path: file, table }).merge(variables);
     match figment.extract::<Config>() {
         Ok(config) => Ok((config, figment)),
         Err(errors) => Err(ConfigError::new(errors.into_iter().map(|error| problem(&error)).collect())),
+    }
+}
+
+/// A configuration file as a layer. figment's own provider would read the file again, with a second TOML parser.
+struct ParsedFile<'a> {
+    path: &'a Path,
+    table: toml::Table,
+}
+
+impl Provider for ParsedFile<'_> {
+    fn metadata(&self) -> Metadata {
+        Metadata::from("TOML file", self.path)
+    }
+
+    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
+        Serialized::defaults(&self.table).data()
     }
 }
 

@@ -251,6 +251,7 @@ def test_requests_beyond_the_privileges_are_refused(gateway, home, ann):
     assert outcome(gateway.ask_as(ann.jid, "get", "<vCard xmlns='vcard-temp'/>")) == "forbidden"
     assert outcome(gateway.ask_as(ann.jid, "set", BOOKMARK, attributes=f"from='{ADMIN.jid}'")) == "forbidden"
     assert outcome(gateway.ask_as(DOMAIN, "get", xmpp.PING)) == "forbidden"
+    assert outcome(gateway.ask_as(ann.jid, "get", xmpp.PING, f"team@conference.{DOMAIN}")) == "forbidden"
     other_type = f"<iq xmlns='jabber:client' type='set' id='inner'>{BOOKMARK}</iq>"
     for inner in ("", other_type):
         assert (

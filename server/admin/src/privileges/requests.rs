@@ -8,6 +8,7 @@ use althing_engine::core::own_requests::NoAnswer;
 use althing_engine::routing::components::privileges::PRIVILEGE;
 use althing_engine::routing::drive;
 use althing_engine::routing::messages::submission::SendError;
+use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
@@ -49,6 +50,10 @@ pub(super) async fn forward(
         return Err(forbidden(
             "for an administrator, a component can only use the account's own nodes, and uploads",
         ));
+    }
+    // A room responds only to sessions, so it would act on the request and leave the component waiting.
+    if is_room(node, &to) {
+        return Err(forbidden("a request to a local room needs a session of the user"));
     }
     check_sender(node, user, &to, inner.kind()).await?;
 

@@ -142,11 +142,16 @@ fn sanitize(text: &str) -> String {
 
 /// The conditions that the services of this node have reported.
 #[derive(Default)]
-pub(crate) struct Reported(Mutex<BTreeMap<Topic, Vec<Condition>>>);
+pub(crate) struct Reported(Mutex<BTreeMap<(Topic, &'static str), Vec<Condition>>>);
 
 /// Replaces this node's conditions of `topic`. An empty list clears them.
 pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
-    node.state::<Reported>().0.lock().insert(topic, conditions);
+    set_part(node, topic, "", conditions);
+}
+
+/// As [`set`], for an additional task that reports on `topic`. Each `part` replaces only its own conditions.
+pub fn set_part(node: &NodeContext, topic: Topic, part: &'static str, conditions: Vec<Condition>) {
+    node.state::<Reported>().0.lock().insert((topic, part), conditions);
 }
 
 /// The conditions that are [`set`] on this node.

@@ -10,6 +10,7 @@ pub mod directory;
 pub mod domains;
 pub mod erasure;
 pub mod events;
+pub mod file_systems;
 pub mod health;
 pub mod history;
 pub mod identity;

@@ -55,11 +55,11 @@ def until_recorded(node):
 
 
 @contextlib.contextmanager
-def small_disk(path):
+def small_disk(path, *options):
     if os.geteuid():
         pytest.skip("mounting a small disk needs root")
     path.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", path], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", ",".join(["size=256m", *options]), "tmpfs", path], check=True)
     try:
         yield path
     finally:
@@ -109,6 +109,31 @@ def test_a_full_disk_is_announced_within_a_minute_and_resolved_after_a_restart(t
         until_recorded(node)
         assert available(node, *ADMIN).body().startswith("RESOLVED"), "it was stored for the absent administrator"
         assert report(node)["status"] == "ok"
+
+
+def test_a_full_upload_disk(tmp_path, disk):
+    with Node(tmp_path, UPLOADS + f"storage.reserve_mib = 32\nupload.directory = '{disk}/uploads'") as node:
+        user = available(node, *node.add_user())
+        leave_free(disk, 70)
+        with pytest.raises(OSError):
+            upload(user, bytes(10 << 20))
+        assert until_condition(node, "disk", "warning")["subject"] == "uploads"
+        (disk / "filler").unlink()
+        until_condition(node, "disk", None)
+        upload(user, bytes(10 << 20))
+
+
+def test_a_disk_with_free_space_but_few_inodes(tmp_path):
+    with (
+        small_disk(tmp_path / "disk", "nr_inodes=2000") as disk,
+        Node(tmp_path, f"storage.reserve_mib = 16\nnode.data_dir = '{disk}/data'") as node,
+    ):
+        (disk / "other").mkdir()
+        for number in range(os.statvfs(disk).f_favail - 100):
+            (disk / "other" / str(number)).touch()
+        assert until_condition(node, "disk", "warning")["subject"] == "data_inodes"
+        shutil.rmtree(disk / "other")
+        until_condition(node, "disk", None)
 
 
 def test_a_disconnected_session_does_not_swallow_an_unstored_notification(tmp_path, disk, pager):

@@ -93,7 +93,9 @@ pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Ma
     // Rounded, so that the rows of similar replicas do not swap places at each refresh.
     disks.sort_by_key(|(name, disk)| (disk.free_bytes >> 30, *name));
     let rows = disks.into_iter().map(|(name, disk)| {
-        let problem = report.conditions.iter().find(|found| found.is(Topic::Disk) && found.node.as_ref() == Some(name));
+        // Conditions with a subject are not about the free space in this table.
+        let mut problems = report.conditions.iter().filter(|found| found.is(Topic::Disk) && found.subject.is_none());
+        let problem = problems.find(|found| found.node.as_ref() == Some(name));
         let used = disk.total_bytes.saturating_sub(disk.free_bytes);
         let percent = (100.0 * used as f64 / disk.total_bytes.max(1) as f64).round();
         html! {

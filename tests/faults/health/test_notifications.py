@@ -230,6 +230,18 @@ def test_a_full_database_stays_listed_on_an_idle_server(tmp_path, pager, databas
             assert admin.body() == "stored again"
 
 
+def test_a_server_that_can_notify_nobody_says_so(tmp_path, pager):
+    with Node(tmp_path, f"xmpp.admins = ['{ADMIN.jid}']") as node:
+        assert until_condition(node, "notification", "notice")["subject"] == "recipients"
+        node.add_user(ADMIN)
+        until_condition(node, "notification", None)
+        node.run("user", "disable", ADMIN.jid)
+        until_condition(node, "notification", "notice")
+        node.configure(settings(pager))
+        node.run("reload")
+        until_condition(node, "notification", None)
+
+
 def test_a_lagging_webhook(tmp_path):
     with Receiver() as application, Node(tmp_path) as node:
         application.answer = lambda _: 503

@@ -57,7 +57,8 @@ def test_a_failing_heartbeat_is_listed_without_its_path(node):
         summary = until_condition(node, "notification", "warning")["summary"]
         assert "404" in summary and "secret-token" not in summary + node.log
         monitor.answer = lambda _: 200
-        until_condition(node, "notification", None)
+        # This server has no administrator, which is a notice.
+        until_condition(node, "notification", "notice")
         assert monitor.requests[-1].path == "/hook/secret-token"
         node.configure()
         node.run("reload")

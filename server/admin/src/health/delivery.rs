@@ -30,7 +30,7 @@ use althing_proto::xml::{Element, name};
 use althing_services::conditions::{self, Condition, SENDER_RESOURCE, Severity, Topic};
 use althing_services::values::Time;
 use althing_services::webhooks::endpoint::new_client;
-use althing_storage::SendKey;
+use althing_storage::{GetAccountStatus, SendKey, StorageError};
 
 use super::exchange::state;
 use super::ledger::{Notification, Recipient, Step};
@@ -42,6 +42,8 @@ const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(2), Duration::fro
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between two checks that a notification would reach anybody.
+const RECIPIENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Limits the recipients if a directory's `admin_group` is huge.
 const MAX_DIRECTORY_ADMINS: usize = 50;
 
@@ -60,6 +62,40 @@ fn administrators(node: &NodeContext) -> BTreeSet<String> {
 pub(super) fn recipients(node: &NodeContext) -> BTreeSet<Recipient> {
     let url = node.config().health.notify_url.is_some().then_some(Recipient::Url);
     administrators(node).into_iter().map(Recipient::Admin).chain(url).collect()
+}
+
+/// Lists a notice while a notification would reach nobody. Never returns.
+pub(super) async fn watch_recipients(node: &NodeContext) {
+    const SUBJECT: &str = "recipients";
+    loop {
+        while !node.lease.holds() {
+            sleep(CHECK_INTERVAL).await;
+        }
+        // An unavailable store has its own condition.
+        if let Ok(is_reachable) = has_recipient(node).await {
+            let summary = "Nobody is notified of problems: no administrator has an enabled account.";
+            let fix = "Create or enable an account in xmpp.admins, or set health.notify_url.";
+            let notice = Condition::new(Topic::Notification, Severity::Notice, summary, fix).about(SUBJECT);
+            let found = if is_reachable { Vec::new() } else { vec![notice] };
+            conditions::set_part(node, Topic::Notification, SUBJECT, found);
+        }
+        sleep(RECIPIENT_CHECK_INTERVAL).await;
+    }
+}
+
+async fn has_recipient(node: &NodeContext) -> Result<bool, StorageError> {
+    if node.config().health.notify_url.is_some() {
+        return Ok(true);
+    }
+    for admin in administrators(node) {
+        let Ok(user) = BareJid::new(&admin) else { continue };
+        let status = node.storage.ask(GetAccountStatus { user }).await?;
+        // A directory provides a missing account when the first message arrives.
+        if status.map_or(node.config().sources.has_lookups(), |status| status.disabled.is_none()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The notification that this node should send to `recipient` now.

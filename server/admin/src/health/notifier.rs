@@ -33,6 +33,7 @@ pub async fn run(node: Arc<NodeContext>) {
         Box::pin(persist(&node)),
         Box::pin(delivery::send_chats(&node)),
         Box::pin(delivery::send_requests(&node)),
+        Box::pin(delivery::watch_recipients(&node)),
     );
 }
 

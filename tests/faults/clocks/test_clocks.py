@@ -9,6 +9,7 @@ import pytest
 from harness.api import API, Api
 from harness.certificates import server_names
 from harness.clock import FakeClock
+from harness.health import until_condition
 from harness.node import Cluster, Node
 from harness.postgres import store_config
 from harness.wait import TIMEOUT_S, eventually, until
@@ -237,3 +238,14 @@ def test_future_times_of_unknown_origin_are_lowered_after_a_confirmation(single)
     node.run("clock", "confirm", date())
     until_problems(api)
     assert hours_ahead(api, "meanwhile") == {0}
+
+
+def test_a_backup_that_is_older_than_two_days_is_a_warning(tmp_path):
+    node = Node(tmp_path)
+    clock = give_clock(node)
+    with node:
+        node.run("backup", tmp_path / "first")
+        restart(node, clock, 49 * HOUR)
+        assert "more than two days" in until_condition(node, "backup", "warning")["summary"]
+        node.run("backup", tmp_path / "second")
+        until(lambda: node.operate("get_health")["status"] == "ok", "the warning clears")

@@ -242,6 +242,40 @@ def test_a_server_that_can_notify_nobody_says_so(tmp_path, pager):
         until_condition(node, "notification", None)
 
 
+def test_draining_the_only_node_is_critical(tmp_path):
+    with Node(tmp_path) as node:
+        node.run("drain")
+        until_condition(node, "node", "critical")
+        assert report(node)["status"] == "critical"
+        node.end()
+        node.start()
+        until_condition(node, "node", None)
+
+
+def test_too_few_replicas_and_a_removed_node(tmp_path):
+    with Cluster(tmp_path, size=4) as cluster:
+        first, last = cluster.nodes[0], cluster.nodes[3]
+        last.end()
+        assert until_condition(first, "node", "notice")["node"] == "node-3"
+        first.run("cluster", "remove", "node-3")
+        until_condition(first, "node", None)
+        cluster.nodes[2].end()
+        until_condition(first, "replicas", "warning")
+        first.run("cluster", "remove", "node-2")
+        until_condition(first, "replicas", "notice")
+        last.start()
+        until_condition(first, "replicas", None)
+
+
+def test_a_setting_without_effect(tmp_path):
+    with Node(tmp_path, "web.websocket_url = 'wss://chat.example/ws'") as node:
+        subjects = lambda: " ".join(found["subject"] or "" for found in report(node)["conditions"])
+        assert "upload.url" in subjects()
+        node.configure(UPLOADS)
+        node.run("reload")
+        assert "upload.url" not in subjects()
+
+
 def test_a_lagging_webhook(tmp_path):
     with Receiver() as application, Node(tmp_path) as node:
         application.answer = lambda _: 503

@@ -267,6 +267,13 @@ def test_too_few_replicas_and_a_removed_node(tmp_path):
         until_condition(first, "replicas", None)
 
 
+def test_all_nodes_soon_learn_of_a_scheduled_backup(tmp_path):
+    with Cluster(tmp_path, f"backup.destination = '{tmp_path}/backups'") as cluster:
+        first = cluster.nodes[0]
+        first.run("backup")
+        until(lambda: "not made a backup" not in first.run("health"), "the notice clears", timeout_s=20)
+
+
 def test_a_setting_without_effect(tmp_path):
     with Node(tmp_path, "web.websocket_url = 'wss://chat.example/ws'") as node:
         subjects = lambda: " ".join(found["subject"] or "" for found in report(node)["conditions"])

@@ -16,6 +16,8 @@ use crate::conditions::{self, Condition, Severity, Topic};
 
 /// Interval at which a node looks for backups that were made through other nodes.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
+/// The same with a schedule. Until every node has read a new result, the health list still has the old problem.
+const SCHEDULE_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// The same limit as in the alert `AlthingBackupOld`.
 const MAX_AGE: Duration = Duration::from_secs(48 * 3_600);
 
@@ -72,11 +74,12 @@ pub async fn follow(node: Arc<NodeContext>) {
             return Ok(Next::NotReady);
         }
         let is_enabled = refresh(&node).await?.history.enabled_at.is_some();
+        let has_schedule = node.config().backup.destination.is_some();
         // The node that runs the schedule may lack the setting. The missing backups must raise a warning then too.
-        if !is_enabled && has_history(&node) && node.config().backup.destination.is_some() {
+        if !is_enabled && has_history(&node) && has_schedule {
             node.storage.run(ChangeBackupHistory::Enable(node.now())).await?;
         }
-        Ok(Next::Interval)
+        Ok(if has_schedule { Next::After(SCHEDULE_READ_INTERVAL) } else { Next::Interval })
     };
     Job::new("last_backup", READ_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }

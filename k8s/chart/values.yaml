@@ -1,78 +1,78 @@
-# The domain of the accounts: example.org for alice@example.org. Required.
+# The XMPP domain: example.org for alice@example.org. Required.
 domain: ""
-# Further domains.
+# Additional domains.
 extraDomains: []
-# Those of `domain` and `extraDomains` that are cut off from all other domains and servers.
+# Domains from `domain` and `extraDomains` to isolate from all other domains and servers.
 isolatedDomains: []
 
-# For kind or minikube: the three pods may share a node and request little, and the Service needs no load balancer.
+# For kind or minikube: the three pods can share a node and have low resource requests, and the Service needs no load balancer.
 singleNode: false
 
-# For a cluster whose pods have no IPv4 addresses.
+# Set this if pods have no IPv4 addresses.
 ipv6Only: false
 
-# The user and group of the pods. `null` leaves the choice to the platform, as OpenShift requires.
+# The pods' user and group ID. `null` lets the platform assign it, as OpenShift requires.
 userId: 10001
 
-# The number of pods of a new installation, and their minimum until the first upgrade. Afterwards, use `kubectl scale` or `autoscaling`.
+# The initial pod count, which is also the minimum until the first upgrade. Afterwards, use `kubectl scale` or `autoscaling`.
 initialPods: 3
 
 # `make image` builds althing:dev.
 image:
   repository: althing
   tag: dev
-  # sha256:..., to pin the content of the tag.
+  # sha256:..., to pin the image.
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Replaces RELEASE-althing in all names. The nodes know each other by name, so it cannot be changed later.
+# Replaces RELEASE-althing in all names. Node names are derived from it, so it cannot be changed later.
 fullnameOverride: ""
 
-# Further keys of althing.toml, by section: docs/reference/config.md. They win over those that the chart sets.
-# A change restarts the pods one at a time. Example: { xmpp: { admins: [alice@example.org] } }
+# Additional althing.toml keys, by section: docs/reference/config.md. They override the chart's settings.
+# A change triggers a rolling restart. Example: { xmpp: { admins: [alice@example.org] } }
 config: {}
-# Secrets whose keys become the files /etc/althing/secrets/SECRET/KEY, for keys such as `secret_file` and `events.webhook_ca`.
+# Secrets to mount as /etc/althing/secrets/SECRET/KEY, for keys such as `secret_file` and `events.webhook_ca`.
 extraSecrets: []
-# Further environment variables of the servers and jobs.
+# Additional environment variables for the servers and jobs.
 extraEnv: []
-# Further volumes of the servers and jobs, and their mounts.
+# Additional volumes and mounts for the servers and jobs.
 extraVolumes: []
 extraVolumeMounts: []
 
-# The account of all pods. It needs no permissions.
+# The service account for all pods. It needs no permissions.
 serviceAccount:
   create: true
   # Empty: RELEASE-althing.
   name: ""
   annotations: {}
 
-# The certificate for clients. Without a Secret or an issuer, the chart makes a self-signed one for a trial.
+# The client-facing certificate. Without a Secret or an issuer, the chart generates a self-signed one for testing.
 tls:
   # A Secret with tls.crt and tls.key.
   existingSecret: ""
   certManager:
-    # The name of an issuer of cert-manager.
+    # The name of a cert-manager issuer.
     issuer: ""
     kind: ClusterIssuer
 
-# Connections to other XMPP servers: docs/operators/federation.md. The Service gets the ports 5269 and 5270, the certificate gets the
-# names conference.DOMAIN and pubsub.DOMAIN, and the pods may connect to public addresses. Further keys go to `config.federation`.
+# Connections to other XMPP servers: docs/operators/federation.md. Adds ports 5269 and 5270 to the Service, adds the
+# names conference.DOMAIN and pubsub.DOMAIN to the certificate, and allows egress to public addresses. Set other keys in `config.federation`.
 federation:
   enabled: true
 
-# The CA with which the nodes authenticate each other. The chart makes it once, and keeps it after an uninstall.
+# The CA for mutual TLS between nodes. The chart generates it once, and keeps it after an uninstall.
 clusterCA:
-  # Your own Secret. With `helm template` and Argo CD, the chart makes no Secrets.
+  # Your own Secret. With `helm template` and Argo CD, the chart generates no Secrets.
   existingSecret: ""
   certificateKey: ca.pem
   privateKeyKey: ca.key
 
-# Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate of the cluster's CA.
+# Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate from the cluster CA.
 remoteAdmin: true
 
 # Keeps the data in your PostgreSQL database instead of the volumes: docs/operators/postgresql.md. The pods still need their volumes.
-# An installation cannot change its store by an upgrade: restore a backup into a new one.
+# An upgrade cannot switch the storage backend: restore a backup into a new installation.
 postgresql:
   # postgresql://USER@HOST/DATABASE, without the password. Several hosts: USER@HOST-1,HOST-2.
   url: ""
@@ -80,39 +80,39 @@ postgresql:
   urlSecret: { name: "", key: uri }
   # A Secret with the password. A change needs no restart.
   passwordSecret: { name: "", key: password }
-  # A Secret with the CA of the database's certificate. With it, the pods require TLS and check the host name.
+  # A Secret with the database's CA certificate. If set, the pods require TLS and verify the host name.
   caSecret: { name: "", key: ca.crt }
-  # The NetworkPolicy opens this port, and those in `url`. Behind a Service, it is the port of the database's pods.
+  # The NetworkPolicy opens this port, and those in `url`. If the database is behind a Service, use its target port.
   port: 5432
 
-# The volume of each pod. Kubernetes does not allow changing these values later.
+# Each pod's data volume. Kubernetes does not allow changing these values later.
 persistence:
   size: 20Gi
   # Empty: the default class.
   storageClass: ""
 
 # Empty: 1 CPU and 2Gi of memory, or less with `singleNode`. Set no CPU limit: a throttled node misses heartbeats.
-# With resources of your own, set config.limits.connections to 10,000 for each GiB, and config.storage.cache_mib to a quarter of the memory.
+# If you set resources, set config.limits.connections to 10,000 per GiB, and config.storage.cache_mib to a quarter of the memory.
 resources: {}
 
-# `required`: each pod needs a node of its own, and stays Pending without one.
-# `preferred`: pods share a node if necessary. The loss of that node can then stop the service.
+# `required`: each pod needs its own Kubernetes node, and stays Pending without one.
+# `preferred`: pods share a node if necessary. Losing that node can then break quorum.
 antiAffinity: required
-# For the servers. A podAntiAffinity in it replaces that of `antiAffinity`.
+# For the server pods. A podAntiAffinity here overrides `antiAffinity`.
 affinity: {}
-# Empty: the servers are spread over the zones if possible.
+# Empty: the servers are spread across zones if possible.
 topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# For the servers.
+# For the server pods.
 podAnnotations: {}
 # For the servers and jobs.
 podLabels: {}
 
-# How long a pod that has to stop first goes on serving, until the load balancer has noticed. `null`: 30, or 2 with `singleNode`.
+# How long a terminating pod keeps serving while the load balancer takes it out of rotation. `null`: 30, or 2 with `singleNode`.
 drainDelaySeconds: null
-# How long it then waits until the cluster can spare it. After that, it stops anyway.
+# How long it then waits until it can stop without breaking quorum. After that, it stops anyway.
 drainTimeoutSeconds: 900
 
 podDisruptionBudget:
@@ -124,28 +124,28 @@ autoscaling:
   # At least the replica count, which is 3 unless you raise it with `althing cluster replicas`.
   minPods: 3
   maxPods: 9
-  # In percent of the requested CPU.
+  # Target utilization, as a percentage of the CPU request.
   cpuPercent: 70
-  # Metrics of autoscaling/v2 to use instead of CPU.
+  # autoscaling/v2 metrics to use instead of CPU.
   metrics: []
-  # Set this if an autoscaler of your own, such as KEDA, scales the StatefulSet. Otherwise the chart has one that keeps the minimum.
+  # Set this if your own autoscaler, such as KEDA, scales the StatefulSet. Otherwise the chart adds one that enforces the minimum.
   external: false
 
-# The Service for clients: ports 5222, 5223 and 5281. With `federation`, also 5269 and 5270 for other servers.
+# The Service for clients: ports 5222, 5223 and 5281. With `federation`, also 5269 and 5270 for remote servers.
 service:
   # Empty: LoadBalancer, or ClusterIP with `singleNode`.
   type: ""
   annotations: {}
   labels: {}
-  # The address that the DNS records name. Some providers take it from an annotation instead.
+  # The address that your DNS records point to. Some providers take it from an annotation instead.
   loadBalancerIP: ""
   loadBalancerClass: ""
-  # `Local` keeps the addresses of clients, if the load balancer does.
+  # `Local` preserves client IP addresses, if the load balancer does.
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []
 
 proxyProtocol:
-  # The networks of a load balancer that sends a PROXY header. Every connection from there must begin with one.
+  # The load balancer's source networks. Every connection from them must start with a PROXY header.
   trustedNetworks: []
 
 # Serve the web chat and its library at /chat/: docs/operators/web-chat.md.
@@ -157,9 +157,9 @@ ingress:
   className: ""
   # Empty: the domain.
   host: ""
-  # Empty: the certificate for clients.
+  # Empty: the certificate from `tls`.
   tlsSecret: ""
-  # The controller must allow bodies of 100 MiB and idle WebSockets.
+  # The controller must allow 100 MiB request bodies and idle WebSockets.
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: 100m
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
@@ -167,13 +167,13 @@ ingress:
   # The networks of the controller's pods. Their X-Forwarded headers are trusted.
   trustedProxies: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, "fc00::/7"]
 
-# The HTTP API for applications: docs/developers/api.md. It gets the Service RELEASE-althing-api, which has no outside address.
+# The HTTP API for applications: docs/developers/api.md. It is exposed by the cluster-internal Service RELEASE-althing-api.
 api:
   enabled: false
   # Port 5285 without TLS instead of port 5286, for a cluster whose service mesh encrypts the traffic.
   plaintext: false
 
-# Uploaded files are on the volumes of the pods, unless there is a bucket: docs/operators/upload.md.
+# Uploaded files are stored on the pods' volumes, unless you set a bucket: docs/operators/upload.md.
 upload:
   bucket:
     # https://BUCKET.HOST or https://HOST/BUCKET
@@ -193,7 +193,7 @@ backup:
   volume:
     size: 50Gi
     storageClass: ""
-    # Your own claim. The one that the chart makes stays after an uninstall.
+    # Your own claim. The chart's default claim is kept after an uninstall.
     existingClaim: ""
   bucket:
     # s3://BUCKET/PREFIX
@@ -201,7 +201,7 @@ backup:
     # Empty: Amazon S3.
     endpoint: ""
     region: us-east-1
-    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty: the role of the service account.
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty: the service account's role.
     existingSecret: ""
   resources:
     requests: { cpu: 100m, memory: 128Mi }
@@ -215,24 +215,24 @@ restore:
 
 networkPolicy:
   enabled: true
-  # The namespace that may read the metrics.
+  # The namespace that may scrape the metrics.
   monitoringNamespace: monitoring
   # The namespace of the Ingress controller. Empty: all namespaces.
   ingressNamespace: ""
-  # The pods that may call the API, as `from` of a NetworkPolicy. Empty: all pods of the release's namespace.
+  # The pods that may call the API, in NetworkPolicy `from` syntax. Empty: all pods in the release's namespace.
   apiClients: []
-  # Further rules. The ports of the buckets and of PostgreSQL are open already.
+  # Additional rules. The bucket and PostgreSQL ports are already allowed.
   extraIngress: []
   extraEgress: []
 
 # PodMonitor, PrometheusRule and the dashboard. They need the Prometheus operator.
 monitoring:
   enabled: false
-  # The labels by which your Prometheus selects PodMonitors and rules.
+  # The labels that your Prometheus uses to select PodMonitors and rules.
   labels: {}
   interval: 15s
-  # The address of the page deploy/alerts/README.md, to which each alert links.
+  # The URL of your copy of deploy/alerts/README.md, for the alerts' runbook links.
   runbookUrl: https://example.invalid/althing/deploy/alerts/README.html
-  # The labels by which Grafana finds dashboards.
+  # The labels that Grafana uses to discover dashboards.
   dashboardLabels:
     grafana_dashboard: "1"

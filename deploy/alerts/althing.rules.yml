@@ -144,7 +144,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1% of the commits in the Raft group {{ $labels.group }} take more than 0.5 s"
-          description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the panels 'Store time' and 'Link queues' of the replicas."
+          description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the 'Store time' and 'Link queues' panels across the replicas."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
           runbook: deploy/alerts/README.md#althingraftproposalslow
 
@@ -257,7 +257,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The nodes of {{ $labels.job }} are rejecting more than 1% of the tasks from other nodes"
-          description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
+          description: "A node is suspended (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
           runbook: deploy/alerts/README.md#althingtasksrefused
       - alert: AlthingRoutesDiffer
@@ -413,7 +413,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1% of the logins to {{ $labels.job }} take more than 2.5 s"
-          description: "This resolves by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
+          description: "This resolves on its own if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
           runbook: deploy/alerts/README.md#althingsessionsetupslow
       - alert: AlthingMessagesSlow
@@ -437,7 +437,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "More than 10% of the connections to {{ $labels.job }} are replaced each second"
-          description: "Clients keep reconnecting. Often the idle timeout of a load balancer is shorter than the interval between pings."
+          description: "Clients keep reconnecting. A common cause is a load balancer idle timeout shorter than the ping interval."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionchurn
           runbook: deploy/alerts/README.md#althingconnectionchurn
       - alert: AlthingConnectionsRejected
@@ -476,7 +476,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
-          description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is saturated."
+          description: "A few slow clients are normal, usually phones with poor reception. Many at the same time indicate that the server's uplink is saturated."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
           runbook: deploy/alerts/README.md#althingslowconsumers
       - alert: AlthingRoomRequestsWait
@@ -541,7 +541,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The client-facing certificate on {{ $labels.instance }} expires in less than 7 days"
-          description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
+          description: "Clients and remote servers will refuse to connect when it expires. Its renewal has failed or is due."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
           runbook: deploy/alerts/README.md#althingcertificateexpires
       - alert: AlthingClusterCertificateExpires
@@ -551,7 +551,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The cluster certificate on {{ $labels.instance }} expires in less than 14 days"
-          description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
+          description: "Peers will reject this node once it expires. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
           runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
@@ -575,7 +575,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The store is not responding to {{ $labels.instance }}"
-          description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
+          description: "Reads and writes on this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
           runbook: deploy/alerts/README.md#althingstorageunavailable
       - alert: AlthingStorageFull
@@ -630,7 +630,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The last backup of {{ $labels.job }} is more than 2 days old"
-          description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
+          description: "No backup has succeeded for two days. Run althing health, or check the log of your timer or CronJob."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
           runbook: deploy/alerts/README.md#althingbackupold
       - alert: AlthingDirectoryFailing
@@ -640,7 +640,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} cannot synchronize with a directory"
-          description: "Users who have left may keep their sessions and rights. althing directory status shows the cause."
+          description: "Users who have left may keep their sessions and permissions. althing directory status shows the cause."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdirectoryfailing
       - alert: AlthingFileCopiesMissing
         # A new replica may copy for hours. That is healthy while the number falls.
@@ -650,7 +650,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is missing copies of uploaded files and is not catching up"
-          description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
+          description: "Some uploaded files are under-replicated. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
           runbook: deploy/alerts/README.md#althingfilecopiesmissing
       - alert: AlthingFilesUnavailable
@@ -729,7 +729,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No node of {{ $labels.job }} can use its database"
-          description: "Nobody can log in, and no message is stored. The log of each node says why."
+          description: "Logins are failing and messages cannot be stored. Each node logs the reason."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
           runbook: deploy/alerts/README.md#althingdatabaseunavailable
       - alert: AlthingNodeWithoutDatabase
@@ -760,7 +760,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The database of {{ $labels.job }} has lost acknowledged data"
-          description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
+          description: "The database has lost committed transactions: a lagging standby was promoted, a backup was restored, or it crashed before flushing."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
           runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - alert: AlthingDatabaseNotDurable
@@ -771,7 +771,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A database crash or failover could lose data that {{ $labels.job }} has acknowledged"
-          description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
+          description: "Nothing is lost yet. fsync or synchronous_commit is off, or all standbys are asynchronous; the log says which."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
           runbook: deploy/alerts/README.md#althingdatabasenotdurable
       - alert: AlthingDatabaseRetries

@@ -215,7 +215,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "1% of the commits in the Raft group routes take more than 0.5 s"
-              description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the panels 'Store time' and 'Link queues' of the replicas."
+              description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link in the quorum: compare the 'Store time' and 'Link queues' panels across the replicas."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
               runbook: deploy/alerts/README.md#althingraftproposalslow
 
@@ -412,7 +412,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "The nodes of althing are rejecting more than 1% of the tasks from other nodes"
-              description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
+              description: "A node is suspended (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
               runbook: deploy/alerts/README.md#althingtasksrefused
 
@@ -674,7 +674,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "1% of the logins to althing take more than 2.5 s"
-              description: "This resolves by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
+              description: "This resolves on its own if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
               runbook: deploy/alerts/README.md#althingsessionsetupslow
 
@@ -712,7 +712,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "More than 10% of the connections to althing are replaced each second"
-              description: "Clients keep reconnecting. Often the idle timeout of a load balancer is shorter than the interval between pings."
+              description: "Clients keep reconnecting. A common cause is a load balancer idle timeout shorter than the ping interval."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionchurn
               runbook: deploy/alerts/README.md#althingconnectionchurn
 
@@ -779,7 +779,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
-              description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is saturated."
+              description: "A few slow clients are normal, usually phones with poor reception. Many at the same time indicate that the server's uplink is saturated."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
               runbook: deploy/alerts/README.md#althingslowconsumers
 
@@ -819,7 +819,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The client-facing certificate on a expires in less than 7 days"
-              description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
+              description: "Clients and remote servers will refuse to connect when it expires. Its renewal has failed or is due."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
               runbook: deploy/alerts/README.md#althingcertificateexpires
 
@@ -836,7 +836,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The cluster certificate on a expires in less than 14 days"
-              description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
+              description: "Peers will reject this node once it expires. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
               runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
@@ -871,7 +871,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The store is not responding to a"
-              description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
+              description: "Reads and writes on this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
               runbook: deploy/alerts/README.md#althingstorageunavailable
 
@@ -959,7 +959,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a is missing copies of uploaded files and is not catching up"
-              description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
+              description: "Some uploaded files are under-replicated. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
               runbook: deploy/alerts/README.md#althingfilecopiesmissing
 
@@ -1013,7 +1013,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing can use its database"
-              description: "Nobody can log in, and no message is stored. The log of each node says why."
+              description: "Logins are failing and messages cannot be stored. Each node logs the reason."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
               runbook: deploy/alerts/README.md#althingdatabaseunavailable
       - { eval_time: 16m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
@@ -1033,7 +1033,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing can use its database"
-              description: "Nobody can log in, and no message is stored. The log of each node says why."
+              description: "Logins are failing and messages cannot be stored. Each node logs the reason."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
               runbook: deploy/alerts/README.md#althingdatabaseunavailable
 
@@ -1086,7 +1086,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
+              description: "The database has lost committed transactions: a lagging standby was promoted, a backup was restored, or it crashed before flushing."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
               runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - eval_time: 1h
@@ -1095,7 +1095,7 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              description: "The database came back without some committed changes: a lagging standby was promoted, a backup was restored, or it crashed without having flushed."
+              description: "The database has lost committed transactions: a lagging standby was promoted, a backup was restored, or it crashed before flushing."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
               runbook: deploy/alerts/README.md#althingdatabaselostcommits
       - { eval_time: 70m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
@@ -1114,7 +1114,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "A database crash or failover could lose data that althing has acknowledged"
-              description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
+              description: "Nothing is lost yet. fsync or synchronous_commit is off, or all standbys are asynchronous; the log says which."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
               runbook: deploy/alerts/README.md#althingdatabasenotdurable
 
@@ -1316,7 +1316,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "The last backup of althing is more than 2 days old"
-              description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
+              description: "No backup has succeeded for two days. Run althing health, or check the log of your timer or CronJob."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
               runbook: deploy/alerts/README.md#althingbackupold
 
@@ -1332,7 +1332,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing cannot synchronize with a directory"
-              description: "Users who have left may keep their sessions and rights. althing directory status shows the cause."
+              description: "Users who have left may keep their sessions and permissions. althing directory status shows the cause."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdirectoryfailing
 
   - name: "AlthingMemoryNearLimit: b knows no limit"

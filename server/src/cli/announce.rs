@@ -18,10 +18,10 @@ use super::{NodeOptions, OTHER_ANSWER};
 pub(super) struct AnnounceArgs {
     /// The message; if omitted, it is read from standard input
     text: Option<String>,
-    /// Only to the sessions of this account: user@domain
+    /// Send only to this account's sessions: user@domain
     #[arg(long, conflicts_with = "domain")]
     user: Option<String>,
-    /// Only to the users of this domain
+    /// Send only to this domain's users
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]

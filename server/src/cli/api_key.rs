@@ -47,10 +47,10 @@ pub(super) struct NameArgs {
 pub(super) struct CreateArgs {
     #[command(flatten)]
     key: NameArgs,
-    /// What the key may do; repeat the option, or separate scopes by commas
+    /// The key's permissions; repeat the option, or separate scopes with commas
     #[arg(long = "scope", value_name = "SCOPE", required = true, value_delimiter = ',', value_parser = scopes())]
     scopes: Vec<String>,
-    /// Only for this domain and its rooms; can be repeated
+    /// Restrict the key to this domain and its rooms; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
     domains: Vec<String>,
     /// How long the key is valid, such as 12h or 90d; by default, until revoked

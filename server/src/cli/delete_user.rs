@@ -17,7 +17,7 @@ pub(super) struct DeleteArgs {
     config: AccountOptions,
     /// Address of the account: user@domain
     jid: String,
-    /// First give this account the rooms and pubsub nodes that have no other owner
+    /// First transfer rooms and pubsub nodes that have no other owner to this account
     #[arg(long, value_name = "JID")]
     transfer_to: Option<String>,
 }

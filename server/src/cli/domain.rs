@@ -42,7 +42,7 @@ pub(super) struct SettingsArgs {
     /// Archive retention for its users and rooms in days, 0 for unlimited; initially archive.retention_days
     #[arg(long, value_name = "DAYS")]
     retention_days: Option<u32>,
-    /// Cut it off from all other domains and servers; this ends existing subscriptions with them
+    /// Isolate it from all other domains and servers; this ends existing subscriptions with them
     #[arg(long)]
     isolated: bool,
     #[command(flatten)]

@@ -157,7 +157,7 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Restore a backup atomically into a new, unused server
     Restore(restore::RestoreArgs),
-    /// Import users from another server's data or from XEP-0227 files; exit code 3 if some data is broken
+    /// Import users from another server's data or from XEP-0227 files; exit code 3 if some data is corrupt
     Import(moving::ImportArgs),
     /// Export accounts, rooms or groups with their data to a XEP-0227 file
     Export(moving::ExportArgs),

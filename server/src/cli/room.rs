@@ -58,7 +58,7 @@ pub(super) enum RoomCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Replace the titles that clients show beside the nickname of a member (XEP-0317)
+    /// Replace the titles that clients show beside a member's nickname (XEP-0317)
     Hats {
         #[command(flatten)]
         target: Target,
@@ -93,7 +93,7 @@ pub(super) enum RoomCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Remove one message from the archive of a room, and from the clients (XEP-0425)
+    /// Remove one message from a room's archive and from clients (XEP-0425)
     RemoveMessage(super::erase::RoomMessageArgs),
     /// Destroy a room with its archive
     Destroy {

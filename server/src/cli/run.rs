@@ -26,7 +26,7 @@ const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct RunArgs {
     #[command(flatten)]
     config: ConfigFile,
-    /// End when standard input is closed, so that no node outlives the process that started it
+    /// Exit when standard input is closed, so that no node outlives the process that started it
     #[arg(long, hide = true)]
     exit_with_parent: bool,
 }

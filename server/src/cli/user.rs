@@ -29,17 +29,17 @@ const PASSWORD_LINE_BYTES: u64 = 32 * 1024;
 pub(super) enum UserCommand {
     /// Create an account
     Add(Secret),
-    /// Set the password of an account, and revoke the login tokens of its devices
+    /// Set an account's password, and revoke its device tokens
     Passwd(NewPassword),
     /// Create a single-use password reset link
     ResetLink(super::reset_link::ResetLinkArgs),
     /// List all accounts: a table on a terminal, otherwise one address per line
     List(UserListArgs),
-    /// Show the state of an account, and how much data it has
+    /// Show an account's state and storage usage
     Show(UserShowArgs),
     /// List the devices of an account that have login tokens
     Devices(super::devices::ListArgs),
-    /// Revoke the login tokens of one device or of all, and end their sessions and push registrations
+    /// Revoke the login tokens of one or all devices, and end their sessions and push registrations
     Revoke(super::devices::RevokeArgs),
     /// List the push registrations of an account
     Push(super::push::PushArgs),
@@ -138,7 +138,7 @@ pub(super) struct NewPassword {
 pub(super) struct Secret {
     #[command(flatten)]
     account: AccountArgs,
-    /// Read the password from the first line of standard input instead of asking for it
+    /// Read the password from the first line of standard input instead of prompting
     #[arg(long)]
     password_stdin: bool,
 }

@@ -72,13 +72,13 @@ pub struct NodeStatus {
     pub name: String,
     /// How often the node has started or lost its lease.
     pub incarnation: u64,
-    /// Whether the node may act.
+    /// Whether the node may serve clients.
     pub standing: Standing,
     /// Remaining lease time, in milliseconds. Null if the node needs no lease.
     pub lease_remaining_ms: Option<u64>,
 }
 
-/// Whether a node may act.
+/// Whether a node may serve clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "NodeStanding")]

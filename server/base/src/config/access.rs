@@ -19,7 +19,7 @@ section! {
         /// SASL mechanisms that the server offers. The -PLUS variants need TLS. PLAIN is offered only over TLS, see
         /// `allow_plaintext`.
         mechanisms: Vec<String> = MECHANISMS.iter().map(|name| (*name).to_owned()).collect();
-        /// PBKDF2 iterations for passwords that are set from now on (RFC 5802 §5.1). RFC 7677 requires at least 4096.
+        /// PBKDF2 iterations for new passwords (RFC 5802 §5.1). RFC 7677 requires at least 4096.
         scram_iterations: u32 = 10_000, in 4096..=1000000;
         /// Whether clients can log in without TLS. This requires that all addresses of `listen.c2s` and `listen.web` are
         /// loopback addresses.
@@ -32,17 +32,17 @@ section! {
         sasl1_downgrade_protection: bool = false;
         /// Failed login attempts after which a stream is closed.
         max_failures: u32 = 5, in 1..=100;
-        /// Rate limit for wrong passwords from one IP address, per hour and node. Above this rate, logins from the
+        /// Rate limit for failed logins from one IP address, per hour and node. Above this rate, logins from the
         /// address are delayed, and then refused with the stream error `policy-violation`.
         wrong_passwords_per_ip_per_hour: u32 = 1_800, in 1..=1000000;
         /// Burst size for `wrong_passwords_per_ip_per_hour`.
         wrong_passwords_per_ip_burst: u32 = 100, in 1..=1000000;
-        /// Rate limit for wrong passwords for one account, per hour and node. Each address that the account has logged in
+        /// Rate limit for failed logins to one account, per hour and node. Each address that the account has logged in
         /// from has its own allowance. Below 360, one device with an outdated password can lock out the others.
         wrong_passwords_per_account_per_hour: u32 = 360, in 1..=1000000;
         /// Burst size for `wrong_passwords_per_account_per_hour`.
         wrong_passwords_per_account_burst: u32 = 20, in 1..=1000000;
-        /// Addresses or networks (`10.0.0.0/8`) exempt from the per-IP limit on wrong passwords, such as a proxy that hides
+        /// Addresses or networks (`10.0.0.0/8`) exempt from the per-IP limit on failed logins, such as a proxy that hides
         /// client addresses. The per-account limit still applies.
         shared_addresses: Vec<String> = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
         /// Lifetime of a login token (XEP-0484), in seconds. A device that logs in gets a new token daily, or after half of
@@ -87,8 +87,8 @@ section! {
 }
 
 section! {
-    /// Search for users by the names in their vCards (XEP-0055). Users whose vCard has the CLASS PRIVATE or CONFIDENTIAL
-    /// are not found.
+    /// Search for users by the names in their vCards (XEP-0055). Users whose vCard CLASS is PRIVATE or
+    /// CONFIDENTIAL are excluded.
     Search = "search" {
         /// Whether users of this server can search. They can then find out who has an account.
         enabled: bool = false;

@@ -23,10 +23,10 @@ section! {
         /// use StartTLS unless `starttls = false`. The server binds as `bind_dn` with the password in `bind_password_file`, or
         /// anonymously. It searches below `base` for the entry whose `name_attribute` (default `uid`) is the user name or the
         /// JID, and that matches `filter`. An account belongs to the entry with the same value of `id_attributes` (default
-        /// `["objectGUID", "entryUUID"]`; the first that the entry has). With a table `[sources.ldap.sync]`, one node reads the
+        /// `["objectGUID", "entryUUID"]`; the first one present). With a table `[sources.ldap.sync]`, one node reads the
         /// directory every `interval_s` (default 300): it creates accounts, disables the accounts of departed users, and copies
-        /// names and photos unless `profiles = false`. Of the groups below `group_base` (default `base`), those that match the
-        /// filter `roster_groups` become shared roster groups, the members of the DN `admin_group` become administrators, and
+        /// names and photos unless `profiles = false`. Groups below `group_base` (default `base`) that match the `roster_groups`
+        /// filter become shared roster groups, the members of the DN `admin_group` become administrators, and
         /// the table `rooms` maps room addresses to group DNs.
         ldap: Vec<LdapSource> = Vec::new();
         /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` provides the keys, as JWKs or in

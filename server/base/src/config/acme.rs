@@ -18,7 +18,7 @@ section! {
     /// Automatic certificate issuance and renewal (ACME, RFC 8555). Keep the section the same on all nodes of a cluster,
     /// except for `listen`.
     Acme = "acme" {
-        /// Whether the server orders a certificate for each of its names. `tls.certificate` and `tls.key` are optional then.
+        /// Whether the server orders a certificate for each of its names. `tls.certificate` and `tls.key` are then optional.
         enabled: bool = false;
         /// ACME directory URL of the certificate authority (CA). The default is Let's Encrypt.
         directory: String = LETS_ENCRYPT.to_owned();

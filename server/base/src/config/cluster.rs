@@ -26,7 +26,7 @@ section! {
         /// used.
         advertise: Option<String> = None, like "\"node-3.althing.internal:5275\"";
         /// The nodes that bootstrap the cluster, as `name=host:port`. The list is the same on all nodes. A node with an
-        /// empty disk uses it to find the cluster, so it must name a running member besides the node itself.
+        /// empty disk uses it to find the cluster, so it must include at least one other running member.
         initial: Vec<String> = Vec::new();
         /// PEM file with the certificate of the cluster's CA. Anyone with a certificate from this CA can join the
         /// cluster.
@@ -39,9 +39,9 @@ section! {
         certificate: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.pem\"";
         /// PEM file with the private key of `certificate`. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.key\"";
-        /// Whether a node with too many sessions moves disconnected ones, and closes connections of idle clients so that
+        /// Whether an overloaded node rebalances: it moves disconnected sessions, and disconnects idle clients so that
         /// they resume their streams (XEP-0198) on other nodes. Turn it off if clients always reach the same node, or if
-        /// the nodes are of different size.
+        /// the nodes differ in size.
         balance: bool = true;
         /// Interval between leader heartbeats, in milliseconds.
         heartbeat_ms: u64 = 250, in 10..=10000;
@@ -53,7 +53,7 @@ section! {
         /// Milliseconds without quorum before a node disconnects its clients. It must exceed `suspend_ms` by at least
         /// two elections (4 times `election_ms`), so that an election disconnects nobody.
         close_ms: u64 = 8_000, in 200..=600000;
-        /// Milliseconds without contact after which the other nodes declare a node down, so that its clients can log in
+        /// Milliseconds without contact before the other nodes declare a node down, so that its clients can log in
         /// elsewhere with the same addresses. It must be greater than `close_ms` by at least 2000, so that the node has
         /// closed their streams by then.
         down_ms: u64 = 12_000, in 400..=900000;

@@ -5,10 +5,10 @@ use super::section::section;
 use super::validate::{Finding, finding};
 
 section! {
-    /// Contact addresses of this service, which service discovery shows (XEP-0157). Each key has a list of URIs, such as
+    /// Contact addresses published through service discovery (XEP-0157). Each key takes a list of URIs, such as
     /// `mailto:abuse@example.org` or `xmpp:admin@example.org`.
     Contact = "contact" {
-        /// For complaints about abuse from this server. Addresses that begin with `xmpp:` also get the reports of XEP-0377.
+        /// For complaints about abuse from this server. Addresses that begin with `xmpp:` also receive XEP-0377 reports.
         abuse: Vec<String> = Vec::new();
         /// For messages to the administrators.
         admin: Vec<String> = Vec::new();

@@ -15,7 +15,7 @@ section! {
         /// Maximum size of the events, and separately of the audit log, in bytes. Beyond it the oldest are deleted, whether or not
         /// they were read. A message event takes about 150 bytes.
         max_bytes: u64 = 1_073_741_824, in 4096..=1099511627776;
-        /// Seconds after which a message that has not reached a user causes the event `message.undelivered`.
+        /// Seconds after which a message that has not reached a user generates a `message.undelivered` event.
         undelivered_after_s: u32 = 10, in 1..=3600;
         /// PEM file with CA certificates that are trusted for webhook endpoints, in addition to the system CAs.
         webhook_ca: Option<PathBuf> = None, like "\"/etc/althing/tls/webhook-ca.pem\"";

@@ -12,7 +12,7 @@ use super::{Config, network};
 section! {
     /// Server-to-server connections (RFC 6120 §3.2). Keep the section the same on all nodes of a cluster.
     Federation = "federation" {
-        /// Whether users can reach other servers, and be reached from them.
+        /// Whether federation with remote servers is enabled.
         enabled: bool = false, example "true";
         /// Listen addresses for server-to-server connections with STARTTLS. TLS is required.
         listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 5269))];
@@ -28,7 +28,7 @@ section! {
         /// can have several entries. These addresses may be private. Use `example.net=tls://192.0.2.1:5270` for direct TLS.
         hosts: Vec<String> = Vec::new();
         /// Private, loopback and other special addresses or networks that remote domains may resolve to, such as `10.1.0.0/16`.
-        /// All others of that kind are refused, so that outsiders cannot make the server connect into your network (SSRF).
+        /// All other such addresses are refused, so that outsiders cannot make the server connect into your network (SSRF).
         private_targets: Vec<String> = Vec::new();
         /// PEM file with CAs to trust for remote servers, in addition to the system's and those in `SSL_CERT_FILE`.
         ca: Option<PathBuf> = None, like "\"/etc/althing/tls/partners.pem\"";
@@ -55,7 +55,7 @@ section! {
         outbox_messages: u32 = 100_000, in 1..=10000000;
         /// Maximum number of messages in one outbox from one account or room. Across all servers, the limit is ten times as high.
         outbox_messages_per_sender: u32 = 10_000, in 1..=10000000;
-        /// Maximum size of one outbox, in MiB. One sender can use a quarter of it, and this much across all servers.
+        /// Maximum size of one outbox, in MiB. One sender can use a quarter of it, and the full amount across all servers.
         outbox_mib: u64 = 128, in 4..=65536;
         /// Maximum number of active outgoing domain pairs per node. Messages for additional pairs wait in the store, and other
         /// stanzas are refused with `resource-constraint`. A domain with all its subdomains gets an eighth.

@@ -14,7 +14,7 @@ section! {
         /// Whether any user's invitation can create an account. If false, only invitations from `althing invite` and
         /// `xmpp.admins` can, and other users can only invite existing accounts as contacts.
         by_users: bool = true;
-        /// Days for which an invitation is valid.
+        /// Lifetime of an invitation, in days.
         valid_days: u32 = 7, in 1..=365;
         /// Invitations that a user can create within `valid_days`. Some clients create one each time they show the user's QR
         /// code. The limit does not apply to `xmpp.admins`.

@@ -15,11 +15,11 @@ section! {
         /// Maximum size of an element before login, in bytes. RFC 6120 §13.12 requires at least 10000. With `sources.jwt`, at
         /// least 32768 bytes are permitted, so that tokens fit.
         stanza_bytes_before_login: usize = 10_240, in 10000..=16777216;
-        /// Maximum depth of nested elements, including the stanza itself.
+        /// Maximum nesting depth, including the stanza itself.
         depth: usize = 64, in 8..=1024;
         /// Maximum number of attributes of an element, including namespace declarations.
         attributes: usize = 64, in 16..=4096;
-        /// Maximum number of elements in a stanza, on all levels.
+        /// Maximum number of elements in a stanza, at any depth.
         children: usize = 4_096, in 64..=1048576;
         /// Login timeout in seconds, from connecting until resource binding, including the TLS handshake. An HTTP
         /// connection is closed if its next request is not complete in this time.
@@ -53,7 +53,7 @@ section! {
         mailbox_stanzas: usize = 1_024, in 16..=1048576;
         /// Maximum number of bytes queued for a session. Overflow is handled as for `mailbox_stanzas`.
         mailbox_bytes: usize = 1_048_576, in 65536..=1073741824;
-        /// Maximum number of sessions of an account. At the limit, a login evicts a disconnected session. If all are connected, it
+        /// Maximum number of sessions per account. At the limit, a login evicts a disconnected session. If all are connected, it
         /// is refused with `resource-constraint`.
         sessions_per_account: usize = 100, in 1..=100000;
         /// Rate limit in stanzas per second, across an account's sessions on one node. Excess traffic is throttled, not
@@ -69,12 +69,12 @@ section! {
         binds_at_once: usize = 64, in 1..=100000;
         /// Maximum number of clients waiting to bind a resource. Additional clients get `resource-constraint`.
         binds_waiting: usize = 20_000, in 1..=10000000;
-        /// Seconds of silence after which the kernel checks whether the client's host is still reachable (TCP keepalive). A
+        /// Idle time in seconds before the kernel sends TCP keepalive probes. A
         /// change applies to new connections.
         tcp_keepalive_s: u64 = 120, in 5..=86400;
-        /// Seconds of silence after which the server sends a ping to the client (XEP-0199). 0: no pings. The server
-        /// announces this time to clients (XEP-0478). After a change, an open stream first waits for the old time, or for
-        /// up to 10 minutes if it was 0.
+        /// Idle time in seconds before the server pings the client (XEP-0199). 0: no pings. The server
+        /// announces this time to clients (XEP-0478). A change reaches an open stream after the old interval, or
+        /// within 10 minutes if that was 0.
         client_ping_s: u64 = 180, in 0..=86400;
         /// Ping timeout in seconds. If the client sends nothing in this time, its stream ends with
         /// `connection-timeout`.
@@ -94,11 +94,11 @@ section! {
         /// Maximum size of an account's private XML in bytes, across all namespaces. One namespace can have 65536 bytes
         /// at most.
         private_bytes: usize = 262_144, in 1024..=16777216;
-        /// Maximum number of pubsub nodes of an account (XEP-0163). Movim creates one for the comments on each post.
+        /// Maximum number of pubsub nodes per account (XEP-0163). Movim creates one for the comments on each post.
         pubsub_nodes: usize = 5_000, in 10..=10000;
         /// Maximum number of items in a pubsub node. Publishing more deletes the oldest.
         pubsub_items: usize = 1_000, in 1..=10000;
-        /// Maximum size of the items in all pubsub nodes of an account, in bytes, with their names and about 200 bytes for each.
+        /// Maximum size of the items in all pubsub nodes of an account, in bytes, including their names and about 200 bytes of overhead each.
         /// The subscriptions to these nodes may use as much again.
         pubsub_bytes: usize = 8_388_608, in 65536..=1073741824;
         /// Maximum number of blocked addresses per privacy list. Adding more fails with `resource-constraint`.

@@ -26,12 +26,12 @@ section! {
         /// Like `web_tls` but without TLS, on loopback addresses or behind a reverse proxy in `web.trusted_proxies` that
         /// terminates TLS. May be empty.
         web: Vec<SocketAddr> = Vec::new();
-        /// The HTTP API for applications over TLS, with the certificate for clients; usually port 5286. See `[api]`. May be empty.
+        /// The HTTP API for applications over TLS, with the client-facing certificate; usually port 5286. See `[api]`. May be empty.
         api_tls: Vec<SocketAddr> = Vec::new();
         /// The HTTP API without TLS, on loopback addresses unless `api.allow_plaintext` is true; usually port 5285. May be empty.
         api: Vec<SocketAddr> = Vec::new();
         /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their connections to `c2s`, `c2s_tls`,
-        /// `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with its header, which has the client's address. Anyone
+        /// `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with a PROXY header, which carries the client's address. Anyone
         /// in these networks can claim any address.
         proxy_protocol: Vec<String> = Vec::new();
         /// Metrics and health checks over HTTP, without TLS or authentication. Anyone who can reach the address can read
@@ -62,7 +62,7 @@ words! {
 }
 
 section! {
-    /// The certificate for clients. It must contain all domains of this node.
+    /// The client-facing certificate. It must cover all domains of this node.
     Tls = "tls" {
         /// PEM file with the certificate, followed by the chain to the certificate authority. Required if a listener uses
         /// TLS, unless `acme.enabled` is true.
@@ -70,9 +70,9 @@ section! {
         /// PEM file with the private key of the certificate. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.key\"";
         /// Certificates for additional domains, each in a table `[[tls.certificates]]` with the keys `certificate` and
-        /// `key`. A client or server gets the one with the name that it asks for (SNI), and otherwise `tls.certificate`.
+        /// `key`. A client or server gets the one that matches its SNI, and otherwise `tls.certificate`.
         certificates: Vec<CertificateFiles> = Vec::new();
-        /// The oldest TLS version that is accepted.
+        /// Minimum TLS version.
         min_version: TlsVersion = TlsVersion::V1_2;
     }
 }

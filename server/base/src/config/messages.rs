@@ -132,7 +132,7 @@ section! {
     Push = "push" {
         /// Whether clients can register push services. Most apps use a remote push service, which needs `federation.enabled`.
         enabled: bool = true;
-        /// Maximum number of push services of an account. Each pubsub node of a service counts separately.
+        /// Maximum number of push registrations per account. Each pubsub node of a service counts separately.
         registrations: usize = 10, in 1..=100;
         /// Whether a notification contains the sender of the last message. Third parties can read it.
         sender: bool = false;
@@ -155,15 +155,15 @@ section! {
         /// Maximum number of pending messages per user. Above it, senders get `resource-constraint`. Delivery receipts
         /// and chat markers have a separate quota of the same size.
         messages: u32 = 1_000, in 1..=100000;
-        /// Maximum size of the pending messages of a user, in bytes.
+        /// Maximum size of a user's pending messages, in bytes.
         bytes: u64 = 16_777_216, in 65536..=1073741824;
-        /// Percentage of `messages` and `bytes` that one sender can fill while the user is offline. For a stranger, it is a
-        /// percentage of the strangers' share.
+        /// Percentage of `messages` and `bytes` that one sender can fill while the user is offline. For a stranger, it is
+        /// a percentage of `strangers_percent`.
         sender_percent: u32 = 50, in 1..=100;
         /// Percentage of the quota that all strangers together can fill. Strangers are senders that are not in the user's
-        /// roster. Senders behind a component have the share of a contact.
+        /// roster. Senders behind a component get the same quota as a contact.
         strangers_percent: u32 = 40, in 1..=100;
-        /// Maximum number of different users to whom an account can write in an hour without a subscription, whether they are
+        /// Maximum number of distinct users that an account can message per hour without a subscription, whether they are
         /// online or offline. Counted per node. Administrators and components have no limit. 0: no limit.
         strangers_per_hour: u32 = 1_000, in 0..=1000000;
         /// Days after which a pending message is deleted.
@@ -180,14 +180,14 @@ section! {
 }
 
 section! {
-    /// Receipts with which clients confirm each message to the server (`urn:althing:receipts:0`), in addition to XEP-0198
+    /// Per-message receipts from clients to the server (`urn:althing:receipts:0`), in addition to XEP-0198
     /// and XEP-0184.
     Receipts = "receipts" {
         /// Whether clients can use these receipts. This requires `offline.enabled`, and a domain with
         /// `messages.durability = "commit"`. On other domains, the server refuses them.
         enabled: bool = false;
-        /// Seconds in which a client must send a receipt. Otherwise, its session ends, and the messages without a receipt
-        /// wait for the next session.
+        /// Receipt timeout in seconds. When it expires, the session ends, and unconfirmed messages are
+        /// kept for the next session.
         validity_s: u64 = 10, in 1..=3600;
         /// Retry interval for messages without a receipt, in seconds.
         repeat_s: u64 = 3, in 1..=3600;

@@ -21,13 +21,13 @@ section! {
         /// Domains of this server. A stream without `to` belongs to the first one. `althing domain add` adds more without a
         /// restart.
         domains: Vec<String> = vec!["localhost".to_owned()];
-        /// Accounts that can use the commands of XEP-0133 and read statistics: bare JIDs of `domains`, such as
+        /// Server administrators, who can run XEP-0133 commands and read statistics: bare JIDs in `domains`, such as
         /// `alice@example.org`. Create them with `althing user add`; clients cannot register them.
         admins: Vec<String> = Vec::new();
         /// Settings for one of `domains`, each in a table `[[xmpp.hosts]]` with the key `domain`. `rooms`, `pubsub` and `upload` are
         /// the addresses of its services, in place of `conference.DOMAIN`, `pubsub.DOMAIN` and `upload.DOMAIN`. `admins` are its
         /// accounts that administer this domain only. `retention_days` replaces `archive.retention_days` for its users and rooms.
-        /// `isolated = true` cuts it off from all other domains and servers, and ends existing subscriptions with them.
+        /// `isolated = true` isolates it from all other domains and servers, and ends existing subscriptions with them.
         /// Keep the list the same on all nodes.
         hosts: Vec<super::Host> = Vec::new();
     }
@@ -68,7 +68,7 @@ section! {
     /// Storage of accounts, rosters, messages and other data.
     Storage = "storage" {
         /// `embedded`: files below `node.data_dir`. `postgres`: the database in `url`. `memory`: no files, so all data is lost when
-        /// the node stops. To change it for a server with data, restore a backup into a new one.
+        /// the node stops. To switch backends, restore a backup into a new server.
         backend: Backend = Backend::Embedded;
         /// The PostgreSQL database, as a URL or as a libpq connection string; the same on all nodes. If it lists several hosts,
         /// the node uses the one that accepts writes.
@@ -76,7 +76,7 @@ section! {
         /// File with the database password. It is read for each new connection.
         password_file: Option<PathBuf> = None, like "\"/etc/althing/database-password\"";
         /// PEM file with the CA certificate for the database. With it, the node requires TLS and checks the host name, unless
-        /// `url` has another `sslmode`.
+        /// `url` sets a different `sslmode`.
         ca: Option<PathBuf> = None, like "\"/etc/althing/database-ca.pem\"";
         /// Size of this node's PostgreSQL connection pool for reads. One additional connection is used for writes.
         readers: usize = 4, in 1..=64;
@@ -87,9 +87,9 @@ section! {
         /// Cache size of the embedded store, in MiB.
         cache_mib: u64 = 128, in 8..=1048576;
         /// Disk space that should stay free, in MiB. If less is free, the server refuses new messages and changes with
-        /// `resource-constraint`, until a quarter more than this value is free. 0: the disk can become full, and the node
+        /// `resource-constraint`, until 125 % of this value is free. 0: the disk can become full, and the node
         /// then needs a restart. A cluster accepts new data as long as most nodes have enough space. If less than half of
-        /// this value is free on a node, its copy of the store stops; if less than an eighth is free, the node serves no
+        /// this value is free on a node, its replica stops; if less than an eighth is free, the node serves no
         /// clients. Both resume when there is space again.
         reserve_mib: u64 = 256, in 0..=1048576;
     }

@@ -13,9 +13,9 @@ section! {
         /// Whether the domains in `xmpp.domains` have the proxy. A component with the address `proxy.DOMAIN` replaces it. Keep
         /// this the same on all nodes of a cluster.
         enabled: bool = false;
-        /// Addresses for the connections of both clients. A node of a cluster with an empty list relays no files.
+        /// Listen addresses for both sides of a transfer. A cluster node with an empty list relays no files.
         listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 7777))];
-        /// DNS name or IP address at which clients reach `listen`. In a cluster, it is required and must lead to this node only.
+        /// DNS name or IP address at which clients reach `listen`. In a cluster, it is required and must point to this node only.
         /// A single server uses the user's domain if it is not set.
         host: Option<String> = None, like "\"node-1.example.org\"";
         /// Port at which clients reach `listen`. Defaults to the port of the first listen address.
@@ -30,7 +30,7 @@ section! {
         idle_timeout_s: u64 = 300, in 2..=86400;
         /// Maximum number of concurrent transfers per user. Excess transfers are rejected with `resource-constraint`.
         transfers_per_user: usize = 10, in 1..=100000;
-        /// Maximum speed of each direction of a transfer, in bytes per second. 0: no limit.
+        /// Bandwidth limit for each direction of a transfer, in bytes per second. 0: no limit.
         bytes_per_second: usize = 10_485_760, in 0..=100000000000;
     }
 }

@@ -19,14 +19,14 @@ section! {
     Pubsub = "pubsub" {
         /// Whether the domains in `xmpp.domains` have the service. A component with the address `pubsub.DOMAIN` replaces it.
         service: bool = true;
-        /// Who can create nodes there: all `users` of this server, or only the `admins`. The limits for the nodes of an account
-        /// also apply to what one user creates there.
+        /// Who can create nodes there: all `users` of this server, or only the `admins`. The per-account pubsub limits also
+        /// apply to each user's nodes there.
         creators: Creators = Creators::Users;
         /// Maximum number of subscriptions per node, including PEP nodes. Excess subscriptions are rejected with
         /// `policy-violation`.
         subscriptions: usize = 10_000, in 10..=100000;
-        /// Whether accounts announce that the server publishes read markers for their clients (XEP-0490, server assist). It does
-        /// so in any case. Gajim 2.1 cannot send markers if this is announced.
+        /// Whether accounts announce that the server publishes read markers for their clients (XEP-0490, server assist). The server
+        /// publishes them either way. Gajim 2.1 cannot send markers if this is announced.
         announce_server_assist: bool = false;
     }
 }

@@ -18,14 +18,14 @@ section! {
         /// Maximum number of occupied rooms hosted by one node. Beyond it, nobody can join an empty room there. Rooms that the
         /// node takes over from another one can exceed it.
         per_node: usize = 20_000, in 1..=1000000;
-        /// Maximum number of occupants of a room. Its owners can set a lower one.
+        /// Maximum number of occupants of a room. Owners can set a lower limit.
         occupants: usize = 10_000, in 2..=100000;
         /// Number of occupants whose presence a large room sends to the others. Moderators and recent speakers are shown in addition.
         broadcast_occupants: usize = 250, in 1..=2000;
-        /// Maximum number of owners, admins, members and bans of a room together.
+        /// Maximum total number of owners, admins, members and bans per room.
         affiliations: usize = 10_000, in 1..=100000;
         /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for
-        /// each 4 KiB. A faster sender is throttled. Markers, receipts and chat states have a limit of their own, ten times as high, and
+        /// each 4 KiB. A faster sender is throttled. Markers, receipts and chat states have a separate limit, ten times as high, and
         /// so do requests to occupants.
         messages_per_minute: u32 = 300, in 0..=60000;
         /// Burst size for `messages_per_minute`.
@@ -34,7 +34,7 @@ section! {
         history: usize = 20, in 0..=250;
         /// Maximum number of messages in the archive of a room. `archive.enabled` and `archive.retention_days` apply too.
         archive_messages: u64 = 1_000_000, in 250..=1000000000;
-        /// Days for which a destroyed room answers with `gone`, so that clients with a bookmark do not create it again; 0 for none.
+        /// Days for which a destroyed room responds with `gone`, so that clients with a bookmark do not recreate it; 0 for none.
         tombstone_days: u32 = 30, in 0..=3650;
         /// Maximum number of clients from one remote server in a room. An address counts once for each 128 bytes.
         remote_clients_per_domain: usize = 250, in 1..=2000;

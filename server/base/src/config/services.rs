@@ -14,10 +14,10 @@ section! {
     /// all nodes of a cluster.
     Services = "services" {
         /// The services, each in a table `[[services.external]]` with the keys `type` (`stun`, `turn`, `turns`) and `host`. Some
-        /// clients need `port` and `transport` (`udp`, `tcp`); `name` is optional. For a service that needs credentials, there are
-        /// two ways. With `secret_file` (a file that contains the secret which the service shares with this server) or `secret`,
-        /// each user gets individual credentials that are valid for `credentials_s`; TURN servers support this (`use-auth-secret`
-        /// of coturn). With `username` and `password_file` or `password`, all users get the same credentials.
+        /// clients need `port` and `transport` (`udp`, `tcp`); `name` is optional. There are two ways to
+        /// configure credentials. With `secret_file` (a file containing the shared secret) or `secret`,
+        /// each user gets individual credentials that are valid for `credentials_s`; TURN servers support this (coturn's
+        /// `use-auth-secret`). With `username` and `password_file` or `password`, all users get the same credentials.
         external: Vec<ExternalService> = Vec::new();
         /// Lifetime of credentials derived from a `secret`, in seconds.
         credentials_s: u64 = 86_400, in 60..=2592000;

@@ -25,15 +25,15 @@ section! {
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000000;
         /// Storage quota per component with `upload = true`, in bytes. A file counts as at least 64 KiB. 0: no limit.
         max_bytes_per_component: u64 = 10_737_418_240, in 0..=1000000000000000;
-        /// Days after which a file is deleted. 0: it is deleted with the account.
+        /// Days after which a file is deleted. 0: keep it until the account is deleted.
         expiry_days: u32 = 30, in 0..=36500;
         /// Maximum size in bytes of the files that a user publishes, such as avatars and pictures in a blog. They are
-        /// deleted with the account only. 0: clients cannot upload such files.
+        /// kept until the account is deleted. 0: clients cannot upload such files.
         lasting_bytes_per_user: u64 = 67_108_864, in 0..=1000000000000000;
         /// Directory for the files. Defaults to `uploads` in `node.data_dir`.
         directory: Option<PathBuf> = None, like "\"/srv/althing/uploads\"";
-        /// URL of an S3-compatible bucket to store new files in instead. Clients upload to it and download from it directly. It
-        /// must contain nothing else.
+        /// URL of an S3-compatible bucket to store new files in instead. Clients upload to it and download from it directly. The
+        /// bucket must be used for nothing else.
         bucket_url: Option<String> = None, like "\"https://example-uploads.s3.eu-central-1.amazonaws.com\"";
         /// Region of the bucket.
         bucket_region: String = "us-east-1".to_owned();

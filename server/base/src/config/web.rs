@@ -25,7 +25,7 @@ section! {
         /// Time after which a BOSH session without an open request ends. Browsers run the timers of a hidden tab only once a
         /// minute. A change applies to new sessions.
         bosh_inactivity_s: u64 = 150, in 1..=3600;
-        /// Addresses or networks (`10.0.0.0/8`) of reverse proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are trusted at
+        /// Addresses or networks (`10.0.0.0/8`) of reverse proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted on
         /// `listen.web` and `listen.api`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new();
     }

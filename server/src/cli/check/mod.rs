@@ -68,7 +68,7 @@ struct Options {
 struct LoginArgs {
     /// The user to log in as: user@domain; prompts for the password or token
     user: Option<String>,
-    /// Read the password or token from the first line of standard input instead of asking for it
+    /// Read the password or token from the first line of standard input instead of prompting
     #[arg(long, requires = "user")]
     password_stdin: bool,
     #[command(flatten)]

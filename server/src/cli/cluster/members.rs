@@ -54,7 +54,7 @@ pub(in crate::cli) struct DrainArgs {
 struct Waiting {
     #[command(flatten)]
     node_options: NodeOptions,
-    /// Stop waiting after this time, with exit code 1; a change that has begun continues
+    /// Stop waiting after this time, with exit code 1; a change in progress continues
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u64>,
 }

@@ -31,7 +31,7 @@ pub(super) struct InitArgs {
     /// The domain in user addresses: example.org for alice@example.org
     #[arg(required_unless_present = "restore")]
     domain: Option<String>,
-    /// Take the data, domains and administrators from this backup, or from the newest one in a folder or s3://BUCKET/PREFIX
+    /// Restore the data, domains and administrators from this backup, or from the newest one in a folder or s3://BUCKET/PREFIX
     #[arg(long, value_name = "SOURCE")]
     restore: Option<PathBuf>,
     /// File with the private key from age-keygen, for an encrypted backup
@@ -40,7 +40,7 @@ pub(super) struct InitArgs {
     /// User name of the administrator [default: admin]
     #[arg(long, value_name = "NAME")]
     admin: Option<String>,
-    /// Read the administrator's password from the first line of standard input instead of asking for it
+    /// Read the administrator's password from the first line of standard input instead of prompting
     #[arg(long)]
     password_stdin: bool,
     /// Accept the certificate authority's terms of service without prompting

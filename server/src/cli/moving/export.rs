@@ -57,7 +57,7 @@ const ACCOUNTS_PER_PAGE: usize = 500;
 pub(in crate::cli) struct ExportArgs {
     #[command(flatten)]
     options: AccountOptions,
-    /// Only this domain, but all of it: settings, accounts, uploaded files, rooms, pubsub nodes and groups
+    /// Export one whole domain: settings, accounts, uploaded files, rooms, pubsub nodes and groups
     #[arg(long, conflicts_with_all = ["user", "personal", "room", "rooms", "groups"], value_parser = BareJid::new)]
     domain: Option<BareJid>,
     /// Only this account
@@ -75,7 +75,7 @@ pub(in crate::cli) struct ExportArgs {
     /// All shared roster groups, instead of all accounts
     #[arg(long)]
     groups: bool,
-    /// Only archived messages from this day (UTC) or time on: 2030-01-31, or 2030-01-31T12:00:00Z
+    /// Only archived messages since this day (UTC) or time: 2030-01-31, or 2030-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "00:00:00"))]
     since: Option<Timestamp>,
     /// Only archived messages up to and including this day (UTC) or time

@@ -49,7 +49,7 @@ const EXIT_LEFT_BEHIND: u8 = 4;
 pub(super) struct ImportArgs {
     #[command(flatten)]
     options: AccountOptions,
-    /// Only report what would be imported, and what is skipped or broken
+    /// Only report what would be imported, and what is skipped or corrupt
     #[arg(long)]
     dry_run: bool,
     /// Merge data into existing accounts, which keep their passwords and current data

@@ -14,8 +14,8 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 ///
 /// Returns the chats in the user's archive, and the local rooms that the user is a member of, most recently active first. A message
 /// is read if the user's clients have marked it or a later one as displayed (XEP-0490, XEP-0333), or if the user has written in the
-/// conversation since. Receipts, markers, reactions, corrections and retracted messages do not count. A room to which another user has added
-/// the user is listed once the user has entered it.
+/// conversation since. Receipts, markers, reactions, corrections and retracted messages do not count. If another user granted the membership,
+/// the room is listed only after the first join.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListConversations {

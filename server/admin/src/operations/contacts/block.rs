@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_ad
 
 /// Block an address for a user
 ///
-/// No stanzas pass between them from then on, and each sees the other as offline. They stay contacts.
+/// All stanzas between them are blocked, and each sees the other as offline. They stay contacts.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BlockAddress {

@@ -13,9 +13,9 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Add or change a contact
 ///
-/// If the contact is a user of this server, it gets the user as a contact too, in the same commit. Neither has to approve.
+/// If the contact is a local user, both rosters are updated in the same commit. Neither has to approve.
 ///
-/// A contact on another server decides for itself: the call can end subscriptions and approve a pending request, and is
+/// A remote contact must consent: the call can only end subscriptions and approve a pending request, and is
 /// refused with `conflict` if it asks for more.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Remove a contact
 ///
-/// If the contact is a user of this server, it loses the user as a contact too. A contact on another server is told that the
+/// If the contact is a local user, both rosters are updated. A contact on another server is told that the
 /// subscriptions have ended.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

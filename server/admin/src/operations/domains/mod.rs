@@ -41,7 +41,7 @@ pub struct Domain {
     pub admins: Vec<String>,
     /// Days after which archived messages of its users and rooms are deleted, 0 for never. Null if the server's value applies.
     pub retention_days: Option<u32>,
-    /// Whether it is cut off from all other domains and servers.
+    /// Whether it is isolated from all other domains and servers.
     #[serde(default)]
     pub isolated: bool,
     /// Whether the node has a certificate for it, or orders one by ACME.

@@ -31,7 +31,7 @@ pub struct PutDomain {
     /// Whether to revert to the server's retention period.
     #[serde(default)]
     pub reset_retention: bool,
-    /// Whether it is cut off from all other domains and servers; initially false. Turning this on permanently ends existing
+    /// Whether it is isolated from all other domains and servers; initially false. Turning this on permanently ends existing
     /// subscriptions with them.
     pub isolated: Option<bool>,
     /// With `create`, a domain that is served stays unchanged, and `created` is false. With `change`, any other is an error.

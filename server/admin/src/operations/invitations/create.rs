@@ -29,7 +29,7 @@ pub struct CreateInvitation {
     pub user: Option<String>,
     /// The domain of the new account, if `user` has none. The default is the domain of `contact`, or the key's first domain.
     pub domain: Option<String>,
-    /// The account whose contact the invitee becomes.
+    /// The account to add as the invitee's contact.
     pub contact: Option<String>,
     /// The shared groups that the new account joins. A group of its domain takes precedence over a server-wide one.
     #[serde(default)]

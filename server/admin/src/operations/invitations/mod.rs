@@ -28,7 +28,7 @@ pub(super) const TABLE: &[Entry] =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Invitation")]
 pub struct ListedInvitation {
-    /// Its name in lists and logs. It does not reveal the links.
+    /// Its id in lists and logs. It does not reveal the links.
     pub id: String,
     /// Whether it can still be used.
     #[schemars(extend("enum" = ["open", "used", "expired"]))]
@@ -41,7 +41,7 @@ pub struct ListedInvitation {
     pub user: Option<String>,
     /// The user who created it. Null for an operator or an application.
     pub creator: Option<String>,
-    /// The user whose contact the invitee becomes, if any.
+    /// The user to add as the invitee's contact, if any.
     pub contact: Option<String>,
     /// The shared groups of the new account.
     pub groups: Vec<String>,

@@ -46,7 +46,7 @@ pub struct SendMessage {
     pub body: Option<String>,
     /// Any JSON value, sent in a XEP-0335 container. It is archived like a text message.
     pub json: Option<Value>,
-    /// Further child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
+    /// Additional child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
     /// Carbon copies, archive results and pubsub events are rejected.
     pub xml: Option<String>,
     /// The `id` attribute, to which receipts, corrections and retractions refer. Up to 255 bytes, and unique in the

@@ -30,7 +30,7 @@ pub struct PutRoom {
     /// stored.
     #[serde(default)]
     pub invite: bool,
-    /// Whether it is an error if the room exists. Otherwise this also changes a room that a user has created and owns.
+    /// Whether to fail if the room exists. Otherwise this also changes a room that a user has created and owns.
     #[serde(default)]
     pub only_create: bool,
 }

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a member or a ban
 ///
-/// The user leaves a members-only room at once. A room that the API has not created keeps its last owner.
+/// The user leaves a members-only room immediately. The last owner can be removed only from a room created through the API.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRoomMember {

@@ -12,8 +12,8 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove a message from a room
 ///
-/// A tombstone takes its place in the archive, and the room asks the clients to remove it (XEP-0425). A correction is a message
-/// of its own.
+/// A tombstone takes its place in the archive, and the room asks the clients to remove it (XEP-0425). A correction counts as
+/// a separate message.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRoomMessage {

@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Check a password
 ///
-/// Wrong passwords count towards the user's login rate limit. Beyond it, the error is `too-many-requests`, even for the
+/// Failed checks count towards the user's login rate limit. Beyond it, the error is `too-many-requests`, even for the
 /// correct password. A login token is not a password.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

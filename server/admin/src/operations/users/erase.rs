@@ -23,10 +23,10 @@ pub struct EraseUser {
     pub after: Option<String>,
 }
 
-/// The progress of an erasure, and the numbers of things that one call has removed.
+/// The progress of an erasure, and how much this call removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserErasure {
-    /// Messages that other users have received, and stanzas that waited for other servers.
+    /// Messages that other users have received, and stanzas queued for remote servers.
     pub messages: u64,
     /// Messages in rooms.
     pub room_messages: u64,

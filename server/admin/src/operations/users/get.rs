@@ -29,7 +29,7 @@ pub struct User {
     pub disabled: bool,
     /// When the user was created.
     pub created: Time,
-    /// The last login. It shows here after a second or two.
+    /// The last login. This can lag by a second or two.
     pub last_login: Option<Time>,
     /// When the user last went offline. While `sessions` is not 0, the user is connected again.
     pub last_seen: Option<Time>,

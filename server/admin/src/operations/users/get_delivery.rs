@@ -50,7 +50,7 @@ pub struct WaitingMessage {
     pub bytes: u32,
     /// The number of the user's current sessions that have it, and have not acknowledged it.
     pub sessions: usize,
-    /// The number of devices that still lack it. 0 if it waits for whichever comes first.
+    /// The number of devices that have not received it. 0 if delivery to any one device is enough.
     pub devices: usize,
 }
 

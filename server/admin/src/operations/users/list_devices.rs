@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List a user's devices
 ///
-/// A device is a client that has exchanged the password for a token of its own (XEP-0484). Other clients only have sessions.
+/// A device is a client that has exchanged the password for a device token (XEP-0484). Other clients only have sessions.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDevices {

@@ -27,7 +27,7 @@ pub struct PurgePendingMessages {
 pub struct PurgedMessages {
     /// The number of messages.
     pub messages: u64,
-    /// The number of users for whom they were waiting.
+    /// The number of affected recipients.
     pub users: u64,
     /// The value of `after` for the next request. Null if the work is done.
     pub next: Option<String>,

@@ -15,7 +15,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 ///
 /// A tombstone takes its place, and the message is no longer delivered if it is still pending. If the other party is a user of
 /// this server, this also applies to that user's copy, so the key needs both domains. Clients are not notified and keep their
-/// copies. A correction is a message of its own.
+/// copies. A correction counts as a separate message.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveUserMessage {

@@ -35,7 +35,7 @@ pub struct WebhookStatus {
     pub events_off: Vec<String>,
     /// When it was added.
     pub created: Time,
-    /// The name of the node that sends to it. Null until one has taken it.
+    /// The name of the node that sends to it. Null until one is assigned.
     pub node: Option<String>,
     /// The events up to this cursor are delivered or skipped.
     pub cursor: String,

@@ -38,7 +38,7 @@ def test_each_row_is_folded_and_has_panels():
         "Links and tasks",
         "Rooms",
         "Uploads",
-        "Other servers",
+        "Federation",
         "API",
         "Events and webhooks",
         "Filters",

@@ -195,7 +195,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     (
         "messages",
         "number",
-        "Number of messages that are still in the store: received by clients, or waiting for other servers.",
+        "Number of messages that are still in the store: received by clients, or queued for remote servers.",
     ),
     ("module", "text", "Module that has handled or refused the stanza."),
     ("network", "text", "Banned IP address or network."),
@@ -204,7 +204,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     (
         "pass",
         "text",
-        "For whom the modules process the stanza: `outbound` (its sender), `server`, `account`, or `inbound` (its recipient).",
+        "On whose behalf the modules process the stanza: `outbound` (its sender), `server`, `account`, or `inbound` (its recipient).",
     ),
     ("path", "text", "File or directory."),
     ("peer", "IP address", "Address of the client or component."),
@@ -299,7 +299,7 @@ pub fn markdown() -> String {
     }
     out.push_str(
         "\n## Tracing a stanza\n\n\
-         At the level `debug`, each step of a stanza on its way through the server is logged with the field `stop`. Its span\n\
+         At the level `debug`, each processing step of a stanza is logged with the `stop` field. Its span\n\
          has the fields `kind`, `id` and `jid`. The first step has no span, and contains these fields itself. So a search for\n\
          the `id` of a stanza finds all its steps.\n\n\
          | stop | what happens there |\n|---|---|\n",

@@ -145,7 +145,7 @@ Refused = "refused",
         Sessions = "sessions_per_account",
         /// `limits.binds_waiting` was reached.
         Waiting = "binds_waiting",
-        /// The node was suspended, or the route table did not answer in time.
+        /// The node was suspended, or the route table did not respond in time.
         Unavailable = "unavailable",
     }
     /// The answer to an HTTP request of a client.
@@ -258,7 +258,7 @@ Refused = "refused",
     pub Pushed {
         /// The notification was sent to the push service.
         Sent = "sent",
-        /// The notification was not sent now, because too many were waiting or the store did not answer.
+        /// The notification was not sent now, because too many were queued or the store did not respond.
         Dropped = "dropped",
         /// The push service timed out or returned an error. The notification is retried.
         Failed = "failed",

@@ -88,11 +88,11 @@ pub const METRICS: &[Metric] = &[
         &["condition"],
         "Severity of each condition of `althing health`, as this node sees it: 0 none, 1 notice, 2 warning, 3 critical.",
     ),
-    counter("althing_job_failures_total", &["task"], "Rounds of a periodic job that failed or panicked."),
+    counter("althing_job_failures_total", &["task"], "Periodic job runs that failed or panicked."),
     gauge(
         "althing_job_last_success_timestamp_seconds",
         &["task"],
-        "Time at which a periodic job last succeeded on this node, in seconds since 1970; 0 if it has not yet.",
+        "Last success of a periodic job on this node, as a Unix timestamp; 0 if it has not yet.",
     ),
     gauge("althing_sessions", &[], "Sessions on this node."),
     gauge("althing_connections", &["listener"], "Open connections of clients and components."),
@@ -116,7 +116,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_events_total",
         &[],
-        "Events that this node has added to the event log. One node at a time does that.",
+        "Events that this node has added to the event log. Only one node writes the log at a time.",
     ),
     gauge(
         "althing_event_log_bytes",
@@ -149,7 +149,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_webhook_gaps_total",
         &[],
-        "Gaps: times that events left the log before a webhook had received them.",
+        "Gaps: how often events were deleted before a webhook received them.",
     ),
     gauge("althing_bosh_sessions", &[], "BOSH sessions owned by this node, including unauthenticated ones."),
     counter(
@@ -179,7 +179,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_unreadable_xml_total",
         &[],
-        "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
+        "Stanzas and other XML from the store or from another node that were corrupt. The log shows the code location.",
     ),
     counter("althing_s2s_incoming_total", &["event"], "Events on incoming server-to-server streams."),
     gauge(
@@ -233,7 +233,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_room_catch_ups_total",
         &[],
-        "Times that a session has read missing events of a room from the store.",
+        "How often a session read missed room events from the store.",
     ),
     counter(
         "althing_room_mentions_total",
@@ -243,7 +243,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_s2s_room_overflows_total",
         &[],
-        "Times that the users of another server have left a room because the outbox for their domain was full.",
+        "How often a remote server's users were removed from a room because their domain's outbox was full.",
     ),
     counter("althing_tls_handshakes_total", &["result"], "TLS handshakes, by TLS version if they succeeded."),
     histogram(
@@ -272,7 +272,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_logins_slowed_total",
         &["action"],
-        "Logins that were delayed or refused because of too many wrong passwords.",
+        "Logins that were delayed or refused because of too many failed attempts.",
     ),
     counter(
         "althing_source_requests_total",
@@ -294,7 +294,7 @@ pub const METRICS: &[Metric] = &[
         "althing_session_setup_duration_seconds",
         HANDLING,
         &[],
-        "Time from the accepted connection to the bound resource.",
+        "Time from accepting a connection until resource binding.",
     ),
     counter("althing_registrations_total", &["result"], "In-band registration attempts (XEP-0077)."),
     counter("althing_push_total", &["outcome"], "Push notifications (XEP-0357)."),
@@ -315,7 +315,7 @@ pub const METRICS: &[Metric] = &[
         &["direction", "kind"],
         "Stanzas that were read from clients (`in`) or written to them (`out`).",
     ),
-    counter("althing_delivery_total", &["outcome"], "Routed stanzas that were not dropped, by the result."),
+    counter("althing_delivery_total", &["outcome"], "Routed stanzas that were not dropped, by outcome."),
     counter("althing_stanzas_dropped_total", &["reason"], "Dropped stanzas."),
     counter(
         "althing_stanza_errors_total",
@@ -345,7 +345,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_presence_superseded_total",
         &[],
-        "Presence stanzas that were not sent to a slow client, because a newer one of the same sender replaced them.",
+        "Presence stanzas that were not sent to a slow client, because a newer one from the same sender replaced them.",
     ),
     gauge(
         "althing_presence_waiting",
@@ -371,13 +371,13 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_binds_waiting",
         &[],
-        "Clients that have logged in and wait to bind a resource, because `limits.binds_at_once` is reached.",
+        "Authenticated clients waiting to bind a resource because of `limits.binds_at_once`.",
     ),
     counter("althing_binds_refused_total", &["reason"], "Resource bindings that were refused."),
     counter(
         "althing_account_pauses_total",
         &[],
-        "Pauses of client connections of heavy accounts, or because of `limits.account_stanzas_per_second` or `limits.account_bytes_per_second`.",
+        "How often client connections were throttled because of heavy load, `limits.account_stanzas_per_second` or `limits.account_bytes_per_second`.",
     ),
     gauge(
         "althing_turns_waiting",
@@ -406,13 +406,13 @@ pub const METRICS: &[Metric] = &[
         "althing_module_duration_seconds",
         WAITING,
         &["module"],
-        "Time from a stanza to its results, if the module had to wait for them, for example for the store; includes the time in its queue.",
+        "Processing time of stanzas for which the module had to wait, for example for the store; includes queueing.",
     ),
     histogram(
         "althing_module_computing_seconds",
         COMPUTING,
         &["module"],
-        "Duration of one call of the module, which blocks its thread; measured in one of 61 passes of a stanza.",
+        "Time for which one call to the module blocks its thread; sampled on one in 61 passes.",
     ),
     gauge(
         "althing_module_queue",
@@ -442,7 +442,7 @@ pub const METRICS: &[Metric] = &[
         &["stage"],
         "Time that stanzas have waited before routing. Stanzas that pass a stage immediately are not counted.",
     ),
-    counter("althing_keeps_total", &["result"], "Messages that had to be stored, by the result."),
+    counter("althing_keeps_total", &["result"], "Messages that had to be stored, by result."),
     counter(
         "althing_messages_settled_total",
         &[],
@@ -456,7 +456,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_drain_deferrals_total",
         &[],
-        "Requests to drain this node that had to wait, because the cluster could not spare it. `althing drain` retries.",
+        "Requests to drain this node that had to wait, because stopping it would break quorum. `althing drain` retries.",
     ),
     gauge(
         "althing_memory_limit_bytes",
@@ -479,7 +479,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_storage_unavailable_total",
         &[],
-        "Reads and writes of the store that got no result, because the cluster did not answer or this node was stopping.",
+        "Reads and writes of the store that got no result, because the cluster did not respond or this node was stopping.",
     ),
     histogram(
         "althing_storage_duration_seconds",
@@ -510,7 +510,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     gauge(
         "althing_raft_reads_waiting",
         &["group"],
-        "Linearizable reads that wait until the leader has been asked for its commit index.",
+        "Linearizable reads waiting for the leader's commit index.",
     ),
     counter("althing_raft_leader_changes_total", &["group"], "Leader changes seen by this node."),
     counter(
@@ -544,7 +544,7 @@ pub const CLUSTER_METRICS: &[Metric] = &[
     counter(
         "althing_cluster_suspensions_total",
         &[],
-        "Expired leases, after each of which this node stopped serving clients.",
+        "How often this node suspended service because its lease expired.",
     ),
     gauge(
         "althing_cluster_replicas_may_fail",
@@ -694,7 +694,7 @@ pub const DATABASE_METRICS: &[Metric] = &[
     counter(
         "althing_database_lost_commits_total",
         &[],
-        "How often the database came back without acknowledged changes, as after a failover to an asynchronous standby.",
+        "How often the database lost committed transactions, as after a failover to an asynchronous standby.",
     ),
 ];
 

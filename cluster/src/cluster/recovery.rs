@@ -78,7 +78,7 @@ pub enum RecoveryError {
     /// A node has data of this cluster that are later than those of this node.
     #[error(
         "{0} has become a member without this node knowing, so the cluster was recovered or has continued \
-         elsewhere: see `althing cluster status` there. To discard its data, stop it and repeat the command"
+         elsewhere: see `althing cluster status` there. To discard its data, stop it and rerun the command"
     )]
     Outdated(String),
     /// The decision cannot be written.

@@ -100,7 +100,7 @@ async fn by_password(
     fields: &Fields,
 ) -> Result<(ConsoleLogin, String), Error> {
     let wrong = || Error::new(ErrorKind::Forbidden, "incorrect administrator address or password");
-    let throttled = || Error::new(ErrorKind::TooManyRequests, "too many wrong passwords: try again later");
+    let throttled = || Error::new(ErrorKind::TooManyRequests, "too many failed logins: try again later");
     let user = BareJid::new(fields.get("user").trim()).ok().filter(|user| user.node().is_some());
     let user = user.filter(|user| node.serves(user.domain().as_str())).ok_or_else(wrong)?;
     let attempt = Attempt::new(node, &user, client, LOGIN_TIMEOUT);

@@ -142,7 +142,7 @@ async fn dispatch(
         return Ok(show(
             &visit,
             section.path,
-            Err(Error::new(ErrorKind::Forbidden, "this session can only read, not make changes")),
+            Err(Error::new(ErrorKind::Forbidden, "this session is read-only")),
         ));
     }
     // In a task, so that a browser that goes away does not end a form between two of its operations.

@@ -95,7 +95,7 @@ impl Module for Offline {
         if node.state::<Mutex<Conversations>>().lock().admit(conversation, sender, per_hour) {
             return Verdict::Pass;
         }
-        let text = "you have written to too many users who are not your contacts: try again later";
+        let text = "you have messaged too many users who are not your contacts: try again later";
         let answer = packet.stanza.error(StanzaError::new(StanzaCondition::ResourceConstraint, text));
         Verdict::Block(answer.map(Effect::Route).into_iter().collect())
     }

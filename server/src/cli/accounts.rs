@@ -31,7 +31,7 @@ impl Accounts {
     /// A running node has the store open, the store reports an error, or the database is away or belongs to another server.
     pub(super) async fn open(config: &Config) -> anyhow::Result<Self> {
         if config.storage.backend == Backend::Memory {
-            bail!("storage.backend is \"memory\": its accounts live in the running node only");
+            bail!("storage.backend is \"memory\": its accounts exist only in the running node");
         }
         ensure_alone(&config.node.data_dir)?;
         let options = EmbeddedOptions {

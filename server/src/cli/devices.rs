@@ -97,7 +97,7 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     };
     ensure!(
         unanswered == 0,
-        "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions did not respond; repeat the \
+        "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions did not respond; rerun the \
          command"
     );
     ensure!(

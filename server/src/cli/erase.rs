@@ -66,8 +66,7 @@ pub(super) async fn erase(EraseArgs { jid, node_options, format }: &EraseArgs) -
     let (mut all, mut progress) = (UserErasure::default(), Progress::default());
     loop {
         let step = node.run::<EraseUser>(json!({ "user": jid, "after": all.next })).await;
-        let step =
-            step.with_context(|| format!("{jid} was not completely erased; the command can be repeated"))?;
+        let step = step.with_context(|| format!("{jid} was not completely erased; rerun the command"))?;
         all = UserErasure {
             messages: all.messages + step.messages,
             room_messages: all.room_messages + step.room_messages,

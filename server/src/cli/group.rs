@@ -124,7 +124,7 @@ async fn delete(args: GroupArgs) -> anyhow::Result<()> {
         != (GroupAnswer::Done { changed: true })
     {
         let before = std::mem::replace(&mut left, members(&mut node, group).await?.len());
-        ensure!(left < before, "the group was not deleted, because it still has members; repeat the command");
+        ensure!(left < before, "the group was not deleted, because it still has members; rerun the command");
         progress.report(|| format!("{left} members are left"));
     }
     drop(progress);
@@ -160,7 +160,7 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
         if skipped > 0 {
             note(format_args!(
                 "{jid}: {skipped} members have not become contacts, because a roster is full; raise limits.roster_items \
-                 and repeat the command"
+                 and rerun the command"
             ));
             failed += 1;
         }

@@ -207,5 +207,5 @@ pub(super) fn parse_seconds(text: &str) -> anyhow::Result<u64> {
     let in_unit =
         |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
     let units = [('s', 1), ('m', 60), ('h', 60 * 60), ('d', 24 * 60 * 60)];
-    units.into_iter().find_map(in_unit).context("write a number with s, m, h or d, such as 12h")
+    units.into_iter().find_map(in_unit).context("use a number followed by s, m, h or d, such as 12h")
 }

@@ -166,7 +166,7 @@ enum Command {
     Cert(cert::CertCommand),
     /// Print a reference: every configuration key, metric, log field or specification
     Reference {
-        /// Which one
+        /// The reference to print
         what: reference::Reference,
     },
     /// Print a shell completion script

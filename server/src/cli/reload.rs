@@ -29,7 +29,7 @@ pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
 /// The text of `check-config` and `reload` about domains that the certificate does not cover.
 pub(super) fn uncovered_text(domains: &[String]) -> String {
     format!(
-        "tls.certificate does not cover {}: clients there will refuse it; get one that names all of \
+        "tls.certificate does not cover {}: clients there will refuse it; get one that covers all of \
          xmpp.domains",
         domains.join(", ")
     )

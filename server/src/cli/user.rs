@@ -204,7 +204,7 @@ async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow:
         print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
         if ended.unanswered > 0 {
             bail!(
-                "the nodes of {} sessions did not respond; repeat `althing session kick {jid}`",
+                "the nodes of {} sessions did not respond; rerun `althing session kick {jid}`",
                 ended.unanswered
             );
         }
@@ -315,7 +315,7 @@ async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
     let outcome = access.purge_sender(&address.into_bare(), show_progress).await;
     access.close().await?;
     let PurgedSender { messages, accounts, .. } = outcome?;
-    print_line(format_args!("{sender}: {messages} waiting messages removed from {accounts} accounts"))?;
+    print_line(format_args!("{sender}: {messages} pending messages removed from {accounts} accounts"))?;
     Ok(())
 }
 

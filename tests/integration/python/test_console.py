@@ -78,7 +78,7 @@ def test_the_reading_role_changes_nothing_and_sees_no_form(node):
     reader = Console(node, read_only=True)
     for path in FORMS:
         refused = reader.post(path)
-        assert refused.status == 403 and "can only read" in refused.text, path
+        assert refused.status == 403 and "is read-only" in refused.text, path
     for path in PAGES:
         assert re.findall(r'method="post" action="([^"]+)"', reader.get(path).text) == ["/console/logout"], path
 

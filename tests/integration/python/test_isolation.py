@@ -301,7 +301,7 @@ def test_the_next_owner_of_a_purged_domain_inherits_nothing(cluster, api, user, 
 def test_a_purge_spares_a_key_that_other_domains_use(cluster, api, user, domain):
     ben = user(domain)
     create_key(cluster.nodes[0], "--scope", "all", "--domain", domain, "--domain", DOMAIN)
-    assert "also for other domains" in cluster.nodes[0].run("domain", "remove", domain, "--purge", fails=True)
+    assert "also covers other domains" in cluster.nodes[0].run("domain", "remove", domain, "--purge", fails=True)
     assert api.request("DELETE", f"/v1/domains/{domain}?purge=true&keep_data=true").error == "invalid"
     ben.sync()
 

@@ -67,7 +67,7 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
 
     user_command(cluster.node(0), &["delete", &spammers[0]]);
     for (spammer, removed) in
-        spammers.iter().zip(["20 waiting messages removed from 1", "20 waiting", "0 waiting"])
+        spammers.iter().zip(["20 pending messages removed from 1", "20 pending", "0 pending"])
     {
         let output = user_command(cluster.node(2), &["purge-sent", spammer]);
         assert!(output.starts_with(&format!("{spammer}: {removed}")), "{output}");

@@ -268,5 +268,5 @@ def test_three_nodes_share_one_certificate_through_crashes(lab):
         server.node.end()
     one.node.spawn()
     assert one.until_served() == second
-    assert "The state of the orders is not known" in one.run("cert", "status")
+    assert "The order status is unknown" in one.run("cert", "status")
     assert authority.issued == 2

@@ -122,7 +122,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         }
         Request::DatabaseTakeOver { force } => {
             let admin = gate.audited("take_over_database", Pending);
-            let what = "the database to forget the sessions of its former owner";
+            let what = "the database to discard the previous owner's sessions";
             match admin.operations.members.database()?.take_over(&admin.context, force).await? {
                 Some(changed) => Answer::Done { changed },
                 None => Answer::Progress { waiting_for: Some(what.to_owned()) },

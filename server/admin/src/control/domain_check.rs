@@ -82,7 +82,10 @@ pub(super) async fn run(
     let from = from.or(first.map(String::as_str)).context("anonymous users do not federate")?;
     let (local, remote) = (parse(from)?, parse(domain)?);
     ensure!(config.is_own_domain(local.as_str()), "{from} is not a domain of this server");
-    ensure!(!config.is_own_domain(remote.as_str()), "{domain} is a domain of this server: name another one");
+    ensure!(
+        !config.is_own_domain(remote.as_str()),
+        "{domain} is a domain of this server: specify a remote domain"
+    );
     ensure!(
         config.federation.permits(remote.as_str()),
         "federation.allow or federation.block excludes {domain}"
@@ -199,11 +202,11 @@ async fn way_back(node: &Arc<NodeContext>, pair: &Pair) -> anyhow::Result<Step> 
             }
         },
         Err(NoAnswer::TimedOut) => Some(format!(
-            "{remote} did not answer a ping, so it cannot connect to {local} or is refused here. Check the \
+            "{remote} did not respond to a ping, so it cannot connect to {local} or is refused here. Check the \
              records below, that the ports of federation.listen and listen_tls are open, and the log"
         )),
     };
-    let answered = format!("{remote} answered a ping in {} ms", began.elapsed().as_millis());
+    let answered = format!("{remote} responded to a ping in {} ms", began.elapsed().as_millis());
     Ok(text.map_or_else(
         || step("way back", Verdict::Ok, answered),
         |text| step("way back", Verdict::Failed, text),

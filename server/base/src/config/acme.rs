@@ -116,7 +116,7 @@ impl Config {
         for (key, names) in [("acme.extra_names", &acme.extra_names), ("acme.skip_names", &acme.skip_names)] {
             for name in names.iter().filter(|name| dns_name(name).is_none()) {
                 let allowed = "names such as chat.example.org, without wildcards and IP addresses";
-                found.push(finding(key, format!("\"{name}\" is no DNS name"), allowed));
+                found.push(finding(key, format!("\"{name}\" is not a DNS name"), allowed));
             }
         }
     }
@@ -198,9 +198,9 @@ mod tests {
             (format!("{ON}acme.directory = 'http://a.example/dir'"), "acme.directory"),
             (format!("{ON}acme.email = 'a@b.example, c@d.example'"), "is not an e-mail address"),
             (format!("{ON}acme.email = 'mailto:a@b.example'"), "is not an e-mail address"),
-            (format!("{ON}acme.extra_names = ['*.example.org']"), "is no DNS name"),
-            (format!("{ON}acme.extra_names = ['../x']"), "is no DNS name"),
-            (format!("{ON}acme.extra_names = ['192.0.2.1']"), "is no DNS name"),
+            (format!("{ON}acme.extra_names = ['*.example.org']"), "is not a DNS name"),
+            (format!("{ON}acme.extra_names = ['../x']"), "is not a DNS name"),
+            (format!("{ON}acme.extra_names = ['192.0.2.1']"), "is not a DNS name"),
             (format!("{ON}tls.key = 'k'"), "the other key of the pair is"),
         ] {
             let error = load(&text).unwrap_err();

@@ -170,7 +170,7 @@ impl Config {
             if !self.listen.admin.is_empty() {
                 found.push(finding(
                     "listen.admin",
-                    "has an address, but cluster.enabled is false: the port needs the CA of a cluster",
+                    "has an address, but cluster.enabled is false: the port requires a cluster CA",
                     "an empty list on a single server",
                 ));
             }

@@ -25,8 +25,8 @@ section! {
         /// Addresses where components connect over direct TLS, with the certificate in `[tls]`.
         listen_tls: Vec<SocketAddr> = Vec::new();
         /// The components that can connect, each in a table `[[components.external]]` with the keys `domain`, and `secret_file` (a file that contains the secret) or `secret` (at least
-        /// 16 characters). The key `name` is optional; service discovery shows it. With `exclusive = true`, a second connection for the domain is refused with `conflict`. Otherwise,
-        /// the domain's users are distributed across its connections, even on different nodes. With `upload = true`, the component can upload files (XEP-0363), as gateways do with
+        /// 16 characters). The key `name` is optional; service discovery shows it. With `exclusive = true`, a second connection for the domain is refused with `conflict`.
+        /// Otherwise, the domain's users are distributed across its connections, even on different nodes. With `upload = true`, the component can upload files (XEP-0363), as gateways do with
         /// attachments. The table `privileges` lets it act for users (XEP-0356): `domains` lists the entries of `xmpp.domains` whose users it can act for and in whose room services it
         /// can create rooms; `roster`, `roster_pushes` and `message` are `true` or `false`; `iq` lists the namespaces of the requests that it can send on a user's behalf. If a reload
         /// removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.

@@ -178,7 +178,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
     let is_name = host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
     if !is_name && host.parse::<IpAddr>().is_err() {
         let allowed = "a name or an IP address without scheme, brackets and port; the port has its own key";
-        warn("has more than a host name in the key host", allowed);
+        warn("has more than a host name in the host key", allowed);
     }
     if !CALL_SERVICES.contains(&kind.as_str()) {
         return warn(

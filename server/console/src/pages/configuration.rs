@@ -38,7 +38,7 @@ async fn show(visit: Visit) -> Answer {
         }
     }
     let title = if wanted.is_some() { "Matching keys" } else { "Keys that differ from their defaults" };
-    let empty = ui::empty("No such key", "Search for a part of its name, such as `limits`.");
+    let empty = ui::empty("No such key", "Search for part of a key name, such as `limits`.");
     let body = html! {
         p.muted { (ui::prose("To change a key, edit the configuration file on each node and run `althing reload`.")) }
         (ui::search(&visit, "key", "Search all keys", &Markup::default()))

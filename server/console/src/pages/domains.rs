@@ -29,7 +29,7 @@ async fn show(visit: Visit) -> Answer {
     let add = post_form(PATH, "add", "Add domain")
         .fields(html! {
             (ui::required("Domain", "domain", "text")) (hint("It needs DNS records and a certificate."))
-            (ui::select("Isolation", "isolated", &[("", "Off"), ("--isolated", "Cut off from all other domains")], ""))
+            (ui::select("Isolation", "isolated", &[("", "Off"), ("--isolated", "Isolated from all other domains")], ""))
         })
         .command("althing domain add {domain}")
         .options(&["{isolated}"]);

@@ -127,7 +127,7 @@ async fn act(visit: Visit) -> Answer {
         }
         "delete" => match visit.run(DeleteGroup { group, domain }).await?.waiting_for {
             None => return Ok(Reply::done(url("/console/groups", &[]), "Group deleted.")),
-            Some(_) => "Some members are left. Delete the group again to continue.",
+            Some(_) => "Some members remain. Delete the group again to continue.",
         },
         _ => return Err(unknown_action()),
     };

@@ -30,7 +30,7 @@ async fn show(visit: Visit) -> Answer {
     let ban_rows = bans.items.iter().map(|ban| {
         let lift = post_form("/console/moderation", "unban", "Lift ban")
             .hidden("network", &ban.network)
-            .confirm(format!("Lift the ban of {}? Its clients will be able to connect again.", ban.network));
+            .confirm(format!("Lift the ban on {}? Its clients will be able to connect again.", ban.network));
         html! {
             td { (ban.network) }
             td { (text_time(Some(&ban.since))) }

@@ -106,7 +106,7 @@ fn member_row(visit: &Visit, room: &str, member: &RoomMember) -> Markup {
     let is_banned = member.affiliation == RoomAffiliation::Outcast;
     let (user, affiliation) = (&member.user, word(&member.affiliation));
     let question = match is_banned {
-        true => format!("Lift the ban of {user}?"),
+        true => format!("Lift the ban on {user}?"),
         false => format!(
             "Remove {user} as {affiliation}? They will lose any reserved nickname, and their access if the room is members-only."
         ),
@@ -159,7 +159,7 @@ async fn review_affiliation(
     let mut found = Vec::from_iter(match (old, new) {
         (_, Some(Outcast)) => Some(Consequence::new(BAN, describe_ban(&user))),
         (Some(Outcast), Some(_)) => {
-            Some(Consequence::new("unban", format!("The ban of {user} will be lifted.")))
+            Some(Consequence::new("unban", format!("The ban on {user} will be lifted.")))
         }
         (Some(Owner), Some(Admin | Member)) | (Some(Admin), Some(Member)) => {
             Some(Consequence::new("demote", format!("{user} will no longer be an {}.", word(&old))))

@@ -88,7 +88,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
             (ui::card("Sessions", if_read(&sessions, listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected."))))
             (ui::card("Devices", if_read(&devices, listing(&["Device", "Client", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with a password appear only as sessions."))))
             (ui::card("Contacts", html! {
-                (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group get each other as contacts."))
+                (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group become each other's contacts."))
                 (next("contacts", &contacts.next))
             }))
             @if !blocks.items.is_empty() {

@@ -79,7 +79,7 @@ async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let (name, here) = (visit.field("name"), url("/console/webhooks", &[]));
     let show_secret = |new: NewWebhookSecret| {
-        let about = html! { "The endpoint of " (new.name) " checks signatures with this secret." };
+        let about = html! { "The endpoint for " (new.name) " checks signatures with this secret." };
         shown_once("Webhook secret", &secret(&about, &new.secret), &here)
     };
     let notice = match visit.field("task").as_str() {

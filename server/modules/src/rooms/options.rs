@@ -155,7 +155,7 @@ impl Options {
             .with(self.max_occupants_field())
             .with(text(
                 "historylength",
-                "Maximum number of earlier messages for new occupants",
+                "Maximum number of history messages for new occupants",
                 &number(self.max_history),
             ))
     }

@@ -330,8 +330,8 @@ impl<'a> Attempt<'a> {
             }
             Err(reason) => {
                 let text = format!(
-                    "{address}: the certificate is not valid for {remote} ({reason}). Its operator has to replace it, or \
-                     federation.dialback has to be on"
+                    "{address}: the certificate is not valid for {remote} ({reason}). Its operator must replace it, or \
+                     you can enable federation.dialback"
                 );
                 return Err(opening.fail("certificate", FailureKind::Tls, text));
             }

@@ -64,7 +64,7 @@ impl Failure {
             "externalAccountRequired" => {
                 "This server does not support external account binding: use another acme.directory"
             }
-            "rejectedIdentifier" => "Use a public name that you own, or put this one into acme.skip_names",
+            "rejectedIdentifier" => "Use a public name that you own, or add this one to acme.skip_names",
             "caa" => CAA_CURE,
             _ if kind == FailureKind::Passing => "The CA has an internal error",
             _ => "Check [acme] in the configuration",
@@ -81,7 +81,7 @@ impl Failure {
             "dns" => format!("Give {name} an A or AAAA record that points to this server"),
             "caa" => CAA_CURE.to_owned(),
             "unauthorized" | "incorrectResponse" | "tls" => format!(
-                "Another web server answers for {name} on port 80. Point all of the name's A and AAAA \
+                "Another web server is responding for {name} on port 80. Point all of the name's A and AAAA \
                  records to this server, or have that web server forward /.well-known/acme-challenge/ to \
                  acme.listen"
             ),
@@ -92,7 +92,7 @@ impl Failure {
         };
         let text = format!(
             "the CA cannot verify the name: {}. {cure}. Then run `althing cert renew`. If the name needs no \
-             certificate, put it into acme.skip_names",
+             certificate, add it to acme.skip_names",
             detail(problem)
         );
         Failure::new(FailureKind::Refused, text)
@@ -166,7 +166,7 @@ mod tests {
         for (kind, cure) in [
             ("dns", "Give a.example an A or AAAA record"),
             ("connection", "port 80 is open"),
-            ("unauthorized", "Another web server answers"),
+            ("unauthorized", "Another web server is responding"),
             ("caa", "CAA records"),
         ] {
             let text = Failure::of_validation("a.example", Some(&problem(kind, 400, &detail))).text;

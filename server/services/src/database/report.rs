@@ -42,7 +42,7 @@ impl Ownership {
             Ownership::Foreign => Some((
                 "the database belongs to another server or cluster",
                 "If that one is permanently gone, run `althing database take-over` on the new one. Otherwise \
-                 set another database in storage.url",
+                 point storage.url at a different database",
             )),
         }
     }
@@ -159,9 +159,9 @@ impl From<DatabaseError> for Failure {
                 Some("Start the standby, or change synchronous_standby_names on the primary.")
             }
             DatabaseError::NoRights(_) => {
-                Some("Make the user of storage.url the owner of the database and its tables.")
+                Some("Make the user in storage.url the owner of the database and its tables.")
             }
-            DatabaseError::DiskFull(_) => Some("Enlarge the disk of the database."),
+            DatabaseError::DiskFull(_) => Some("Expand the database's disk."),
             _ => None,
         };
         let (step, text) = match error {

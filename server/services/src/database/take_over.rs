@@ -55,10 +55,7 @@ impl Database {
     /// The names of the other nodes that are up.
     async fn others_up(&self, node: &NodeContext) -> anyhow::Result<Vec<String>> {
         // A node that has just joined has an empty route table, and may not have links to all members.
-        node.routes
-            .barrier()
-            .await
-            .context("a take-over needs a majority of the nodes: see `althing cluster status`")?;
+        node.routes.barrier().await.context("a takeover needs a quorum: see `althing cluster status`")?;
         let table = node.routes.table();
         let up =
             table.nodes().iter().filter(|(id, state)| **id != self.node && matches!(state, NodeState::Up(_)));
@@ -79,13 +76,13 @@ impl Database {
         ensure!(
             others.is_empty(),
             "other nodes of this cluster are up with another database ({}): give this node their storage.url. If they have just \
-             stopped, repeat the command when `althing cluster status` shows them as down",
+             stopped, rerun the command when `althing cluster status` shows them as down",
             others.join(", ")
         );
         ensure!(
             !is_new || force || self.engine.last_seen().await?.is_none_or(|idle| idle >= MIN_IDLE),
-            "the database {} is in use: a node of its owner has been connected in the last {} s. Stop these nodes and repeat the \
-             command, or shut them out with --force",
+            "the database {} is in use: a node of its owner has been connected in the last {} s. Stop those nodes and rerun \
+             the command, or fence them with --force",
             self.name(),
             MIN_IDLE.as_secs()
         );

@@ -30,7 +30,7 @@ pub(super) enum SyncError {
     )]
     NoUsers,
     #[error(
-        "{leavers} of {enabled} accounts have lost their entry, such as {example}, so nobody was disabled. If that is right, run `althing directory sync --force`."
+        "{leavers} of {enabled} accounts have lost their entry, such as {example}, so nobody was disabled. If that is correct, run `althing directory sync --force`."
     )]
     TooManyLeavers { leavers: usize, enabled: usize, example: BareJid },
     #[error(

@@ -112,7 +112,7 @@ fn text(report: &CertificatesReport) -> String {
         out += &format!("\n{}: {error}.\n", names.join(", "));
     }
     if let Some(problem) = &report.problem {
-        out += &format!("\nThe state of the orders is not known: {problem}.\n");
+        out += &format!("\nThe order status is unknown: {problem}.\n");
     }
     out
 }

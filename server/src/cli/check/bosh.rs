@@ -31,9 +31,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Option<Fin
         return None;
     }
     let Some(url) = &domain.bosh_url else {
-        return Some(
-            Verdict::Off.of(STEP, "web.bosh_url is not set, so its address at the proxy is not known"),
-        );
+        return Some(Verdict::Off.of(STEP, "web.bosh_url is not set, so its public URL is unknown"));
     };
     let features = timeout(TIMEOUT, Box::pin(features(&context.http, url, &domain.name))).await;
     Some(match features.map_err(anyhow::Error::from).and_then(|features| features) {

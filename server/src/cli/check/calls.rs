@@ -117,7 +117,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
         join_all(services.iter().map(|service| Box::pin(test(context, service)))).await.concat();
     if !services.iter().any(Service::is_turn) {
         findings.push(
-            Verdict::Off.of("TURN", "services.external has only STUN, so calls in mobile networks can fail"),
+            Verdict::Off.of("TURN", "services.external has only STUN, so calls on mobile networks can fail"),
         );
     }
     findings
@@ -169,7 +169,9 @@ async fn visit(context: &Context, service: &Service<'_>, address: SocketAddr) ->
     Ok(match (response.refusal, response.mapped) {
         (Some(Refusal { code, reason }), _) => {
             let finding = Verdict::Failed.of("STUN", format!("refuses a binding with {code} {reason}"));
-            finding.with_cure("Clients do not log in for STUN. For coturn, remove secure-stun and no-stun.")
+            finding.with_cure(
+                "Clients do not authenticate to STUN servers. For coturn, remove secure-stun and no-stun.",
+            )
         }
         (None, Some(mapped)) => Verdict::Ok.of("STUN", format!("sees this machine at {}", mapped.ip())),
         (None, None) => Verdict::Failed.of("STUN", "the response has no address"),
@@ -189,7 +191,7 @@ async fn allocate(link: &mut Link, service: &Service<'_>, address: SocketAddr) -
     }
     let (Some(username), Some(password)) = (service.username, service.password) else {
         let finding = Verdict::Failed.of("TURN", "needs credentials, but users get none");
-        return Ok(finding.with_cure("Set secret_file in its table of services.external."));
+        return Ok(finding.with_cure("Set secret_file in its services.external entry."));
     };
     let mut has_realm = true;
     for expected in [UNAUTHENTICATED, STALE_NONCE] {
@@ -214,14 +216,14 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
     if let Some(Refusal { code, reason }) = &response.refusal {
         let cure = match *code {
             UNAUTHENTICATED => {
-                "The secret in services.external has to equal static-auth-secret of coturn, with use-auth-secret.\n\
+                "The secret in services.external must match coturn's static-auth-secret, with use-auth-secret enabled.\n\
                  After a change, restart coturn and run `althing reload`. Compare the clocks of both machines too."
             }
             486 => "Raise user-quota and total-quota in coturn.",
             508 => {
-                "It has no free port or no address for a relay: check min-port, max-port and relay-ip of coturn."
+                "It has no free port or no address for a relay: check coturn's min-port, max-port and relay-ip."
             }
-            _ => "See the log of the TURN server.",
+            _ => "See the TURN server's log.",
         };
         return Verdict::Failed.of("TURN", format!("refuses a relay with {code} {reason}")).with_cure(cure);
     }

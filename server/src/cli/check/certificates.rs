@@ -53,7 +53,7 @@ async fn served(context: &Context, step: &'static str, name: &str, protocols: &[
             Err(error) => {
                 let text =
                     format!("{} for {name} failed at {}: {}", port.method(), port.address, reason(&error));
-                let cure = "Run the check on the machine of the node, and see its log.";
+                let cure = "Run the check on the node's machine, and see its log.";
                 findings.push(verdict_of(&error).of(step, text).with_cure(cure));
             }
         }
@@ -101,7 +101,7 @@ fn judge(
     }
     if now < from {
         let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
-        return finding.with_cure("Check the clock of this machine.");
+        return finding.with_cure("Check this machine's clock.");
     }
     let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
@@ -135,7 +135,7 @@ fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
         ];
     };
     if let Some(problem) = &report.problem {
-        return vec![Verdict::Warning.of("ACME", format!("the state of the orders is not known: {problem}"))];
+        return vec![Verdict::Warning.of("ACME", format!("the order status is unknown: {problem}"))];
     }
     let domains = &context.setup.domains;
     let is_own = |name: &&NameReport| {

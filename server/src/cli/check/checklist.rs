@@ -293,7 +293,7 @@ async fn test(context: &Context, parts: &[Part], format: Format) -> anyhow::Resu
         count(Verdict::Failed)
     );
     ensure!(count(Verdict::Failed) == 0, "{summary}");
-    ensure!(count(Verdict::Off) < verdicts.len(), "this part is off, so nothing was tested");
+    ensure!(count(Verdict::Off) < verdicts.len(), "this feature is disabled, so nothing was tested");
     if !format.json {
         print_line(format_args!("\n{summary}"))?;
     }

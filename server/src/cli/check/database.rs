@@ -133,10 +133,7 @@ fn commit(trial: &Result<(), Failure>) -> Finding {
     match trial {
         Ok(()) => Verdict::Ok.of("commit", ""),
         Err(failure) => Verdict::Failed.of("commit", failure.text.clone()).with_cure(
-            failure
-                .cure
-                .as_deref()
-                .unwrap_or("Nothing can be stored. See the log of the database or its pooler."),
+            failure.cure.as_deref().unwrap_or("Nothing can be stored. See the database or pooler log."),
         ),
     }
 }
@@ -172,7 +169,7 @@ fn tls(address: &str, server: &Server) -> Finding {
 }
 
 fn tables(server: &Server) -> Finding {
-    const CURE: &str = "Make the user of storage.url the owner: ALTER DATABASE NAME OWNER TO USER";
+    const CURE: &str = "Make the user in storage.url the owner: ALTER DATABASE NAME OWNER TO USER";
     match (server.format, server.can_create_tables) {
         (Some(format), _) if format > FORMAT => Verdict::Failed
             .of("tables", format!("they have format {format}, and this release reads up to {FORMAT}"))

@@ -53,9 +53,9 @@ pub(super) async fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
         }
     }
     if report.works || args.format.json {
-        args.format.print(&report, || format!("stanzas pass to {} and back", args.domain))?;
+        args.format.print(&report, || format!("federation with {} works in both directions", args.domain))?;
     }
-    ensure!(report.works, "stanzas do not pass to {} and back", args.domain);
+    ensure!(report.works, "federation with {} does not work in both directions", args.domain);
     Ok(())
 }
 

@@ -83,9 +83,7 @@ pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Res
     };
     Box::pin(session).await.map_err(|error| {
         let text = format!("the login at {} failed: {}", port.address, reason(&error));
-        verdict_of(&error)
-            .of(STEP, text)
-            .with_cure("Run the check on the machine of the node, and see its log.")
+        verdict_of(&error).of(STEP, text).with_cure("Run the check on the node's machine, and see its log.")
     })
 }
 

@@ -114,7 +114,7 @@ async fn addresses(context: &Context, step: &'static str, host: &str) -> Result<
 
 fn lookup_failure(step: &'static str, name: &str, error: &DnsError) -> Finding {
     let finding = Verdict::Unconfirmed.of(step, format!("{name} cannot be looked up: {error}"));
-    finding.with_cure("Check the name servers in /etc/resolv.conf, and those of the domain.")
+    finding.with_cure("Check the name servers in /etc/resolv.conf, and the domain's name servers.")
 }
 
 /// PURE: the records that lead `host` to the node, each on a new line.
@@ -276,13 +276,11 @@ impl Search<'_> {
                 ))
             }
             (None, Some(parent)) if !is_srv && self.listens_at(record) => finding.with_cure(format!(
-                "Users of other servers need it for this service. Add to DNS:\n  {name}. CNAME {parent}."
+                "Remote users need it to reach this service. Add to DNS:\n  {name}. CNAME {parent}."
             )),
             (None, Some(parent)) if !is_srv => {
                 let records = self.service_records(parent);
-                finding.with_cure(format!(
-                    "Users of other servers need it for this service. Add to DNS:{records}"
-                ))
+                finding.with_cure(format!("Remote users need it to reach this service. Add to DNS:{records}"))
             }
             (None, None) if !is_srv && !self.listens_at(record) => {
                 let records = address_records(&self.context.setup, host) + &self.service_records(host);
@@ -318,7 +316,7 @@ impl Search<'_> {
             let finding =
                 Verdict::Warning.of(step, format!("{ip} has a different certificate than this node"));
             findings.push(finding.with_cure(format!(
-                "If that is another server, correct DNS:{}",
+                "If that is a different server, fix the DNS records:{}",
                 address_records(setup, host)
             )));
         } else if !is_public(ip) && !is_private_name(self.name) {
@@ -345,13 +343,13 @@ impl Search<'_> {
         let is_own = setup.addresses.contains(&ip);
         let mut cure = match (verdict, is_own) {
             (Verdict::Failed, _) => {
-                format!("Another program answers on port {port}, or a proxy changes the connection.")
+                format!("Another service is listening on port {port}, or a proxy is altering the connection.")
             }
             (_, true) => {
                 format!("Make the node listen on this address, and open TCP port {port} in the firewall.")
             }
             (_, false) => format!(
-                "Open or forward TCP port {port}. Some routers pass only connections from outside: try from there."
+                "Open or forward TCP port {port}. Some routers do not support hairpin NAT: try from outside your network."
             ),
         };
         if !is_own {

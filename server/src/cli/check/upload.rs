@@ -66,8 +66,8 @@ impl Report {
         } else if setup.web.is_empty() {
             Verdict::Off.of("slot", "listen.web_tls and listen.web have no address")
         } else {
-            let finding = Verdict::Unconfirmed
-                .of("slot", "users cannot upload files, since there is no address for them");
+            let finding =
+                Verdict::Unconfirmed.of("slot", "users cannot upload files, because there is no upload URL");
             finding.with_cure(
                 "Set upload.url to the URL whose path /upload/ is routed to this server, or upload.enabled = \
                  false.",
@@ -162,7 +162,7 @@ fn problem_of(result: Result<(), HttpError>) -> Option<String> {
 fn advice(status: StatusCode) -> &'static str {
     match status.as_u16() {
         413 => {
-            "a proxy limits the file size (client_max_body_size of nginx, LimitRequestBody of Apache), or \
+            "a proxy limits the file size (client_max_body_size in nginx, LimitRequestBody in Apache), or \
              upload.max_file_bytes is larger than necessary"
         }
         405 => "a proxy does not permit PUT, or does not send the path /upload/ to this server",

@@ -44,11 +44,11 @@ const CLOSE: u8 = 8;
 const CERTIFICATE_CURE: &str =
     "The host needs a valid certificate, with its chain. For your own CA, use --ca FILE.";
 
-pub(super) const NO_LOGIN_CURE: &str = "The node does not know that the proxy has TLS; its log says what is missing:\n\
+pub(super) const NO_LOGIN_CURE: &str = "The node does not know that the proxy terminates TLS; its log says what is missing:\n\
     - the address of the proxy in web.trusted_proxies, such as [\"127.0.0.1\"]\n\
     - the header from the proxy; for nginx: proxy_set_header X-Forwarded-Proto $scheme;";
 
-const UPGRADE_CURE: &str = "The proxy has to pass the path /xmpp-websocket to listen.web as a WebSocket. For nginx:\n  \
+const UPGRADE_CURE: &str = "The reverse proxy must forward /xmpp-websocket to listen.web as a WebSocket. For nginx:\n  \
     proxy_http_version 1.1;\n  proxy_set_header Upgrade $http_upgrade;\n  proxy_set_header Connection upgrade;";
 
 /// The WebSocket of `domain`, and its host-meta.
@@ -58,8 +58,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
             return vec![Verdict::Off.of("WebSocket", "listen.web_tls and listen.web have no address")];
         }
         return vec![
-            Verdict::Off
-                .of("WebSocket", "web.websocket_url is not set, so its address at the proxy is not known"),
+            Verdict::Off.of("WebSocket", "web.websocket_url is not set, so its public URL is unknown"),
         ];
     };
     let (mut findings, host_meta) = tokio::join!(
@@ -200,11 +199,11 @@ async fn host_meta(context: &Context, domain: &str, url: &str) -> Finding {
     const STEP: &str = "host-meta";
     let setup = &context.setup;
     if needs_no_record(domain) || (setup.web.is_loopback() && !setup.has_websocket_url) {
-        return Verdict::Off.of(STEP, "clients ask for it at port 443 of a public domain");
+        return Verdict::Off.of(STEP, "clients request it on port 443 of a public domain");
     }
     let address = format!("https://{}/.well-known/host-meta", a_label(domain));
-    let cure = "Without it, users have to enter the URL of the WebSocket. Use port 443 in listen.web_tls, or let the\n\
-                web server of the domain pass the paths /.well-known/host-meta and host-meta.json to the node.";
+    let cure = "Without it, users have to enter the WebSocket URL. Use port 443 in listen.web_tls, or let the\n\
+                domain's web server forward /.well-known/host-meta and host-meta.json to the node.";
     let fetched = timeout(TIMEOUT, Box::pin(fetch(&context.http, &address))).await;
     let response = match fetched.map_err(anyhow::Error::from).and_then(|response| response) {
         Ok(response) => response,

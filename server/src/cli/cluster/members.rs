@@ -94,13 +94,15 @@ pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     let status = read(&mut node).await?;
     ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
     let replicas = status.replicas.context(
-        "the number is not fixed yet: this node has not found its cluster, or some members run an older release",
+        "the replica count is not set yet: this node has not found its cluster, or some members run an older release",
     )?;
     let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
     let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
     print_line(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
     if status.members.len() < usize::from(replicas) {
-        print_line(format_args!("the number applies in full once the cluster has {replicas} members"))?;
+        print_line(format_args!(
+            "the replica count takes full effect once the cluster has {replicas} members"
+        ))?;
     }
     // Kubernetes cannot read the replica count, and the chart's default minimum is three pods.
     if replicas > 3 && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
@@ -140,5 +142,5 @@ pub(in crate::cli) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     }
     let mut node = args.waiting.node_options.connect_to_one().await?;
     args.waiting.until_done(&mut node, &Request::Drain).await?;
-    Ok(print_line("the node is drained and can be stopped; it serves again after a restart")?)
+    Ok(print_line("the node is drained and can be stopped; restart it to return it to service")?)
 }

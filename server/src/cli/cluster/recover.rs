@@ -38,9 +38,9 @@ pub(super) async fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     print_line(describe(&before, &survey))?;
     ensure!(
         args.yes,
-        "nothing was changed. If the other replicas are permanently lost, repeat the command with --yes"
+        "nothing was changed. If the other replicas are permanently lost, rerun the command with --yes"
     );
-    print_line("waiting for the node to start again")?;
+    print_line("waiting for the node to restart")?;
     timeout(START_TIMEOUT, wait_until_serving(&args.node_options, &before.node.id)).await.context(
         "the node is not serving clients yet: see `althing cluster status` and its log. The recovery \
          continues",

@@ -70,17 +70,13 @@ fn text(status: &ClusterStatus) -> String {
     let standing = match (node.standing, node.lease_remaining_ms) {
         (Standing::Serving, Some(left)) => format!("serving; the lease is valid for {left} ms"),
         (Standing::Serving, None) => "serving".to_owned(),
-        (Standing::Suspended, _) => {
-            "suspended: no contact with a majority of the nodes; clients have to wait".to_owned()
-        }
+        (Standing::Suspended, _) => "suspended: cannot reach a quorum; clients are paused".to_owned(),
         (Standing::Lost, _)
             if status.database.as_ref().is_some_and(|database| database.problem.is_some()) =>
         {
             "not serving: clients cannot log in".to_owned()
         }
-        (Standing::Lost, _) => {
-            "lost: no contact with a majority of the nodes; clients cannot log in".to_owned()
-        }
+        (Standing::Lost, _) => "lost: cannot reach a quorum; clients cannot log in".to_owned(),
     };
     let _ = writeln!(out, "standing  {standing}");
     if let Some(what) = &status.waiting_for {

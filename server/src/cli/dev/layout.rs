@@ -90,12 +90,12 @@ fn initial_nodes(root: &Path, nodes: usize) -> anyhow::Result<usize> {
     };
     match made_with {
         Some(1) if nodes == 1 && ensure_alone(&root.join(SINGLE).join("data")).is_err() => bail!(
-            "{} has become a cluster, which --nodes 1 cannot take over: give more --nodes, or another --data",
+            "{} has become a cluster, which --nodes 1 cannot take over: raise --nodes, or use a different --data",
             root.display()
         ),
         Some(initial) if initial <= nodes => Ok(initial),
         Some(initial) => bail!(
-            "{} was made with --nodes {initial}, which --nodes {nodes} cannot take over: give another --data, or \
+            "{} was made with --nodes {initial}, which --nodes {nodes} cannot take over: use a different --data, or \
              delete the directory with all its accounts",
             root.display()
         ),
@@ -147,7 +147,7 @@ fn prepare_node(
             origins.insert(node, Value::String(format!("http://{}", address(node, WEB)?)));
         }
     }
-    let from = args.overlay.as_ref().map(|file| format!(" with {} laid over it", file.display()));
+    let from = args.overlay.as_ref().map(|file| format!(" with overrides from {}", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
     // For its owner only: it can have the password of a database.

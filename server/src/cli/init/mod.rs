@@ -209,7 +209,7 @@ fn ask_for_terms(directory: &str) -> anyhow::Result<()> {
         true => "the terms of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
         false => format!("the terms of the CA at {directory}"),
     };
-    let otherwise = "or give your own certificate with --certificate and --key";
+    let otherwise = "or supply your own certificate with --certificate and --key";
     if !io::stdin().is_terminal() {
         bail!("to get a certificate, accept {terms} with --accept-terms, {otherwise}");
     }

@@ -22,7 +22,7 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool)
          2. Open these TCP ports in the firewall:\n\n{}\n\
          3. Start the server, check it, and invite somebody:\n\n     {}\n\n   \
          Users can then chat at https://{name}/chat/ or with any XMPP app.\n\n\
-         4. `althing console` prints a link into the web console. To open it on another computer, run there first:\n\n     \
+         4. `althing console` prints a web console login link. To open it on another computer, first run this there:\n\n     \
          ssh -L 5285:127.0.0.1:5285 {name}",
         columns(&address_records(name, &addresses)),
         columns(&service_records(name, config)),

@@ -179,9 +179,9 @@ fn add(
     let mut reason = printable(reason);
     if list.len() >= MAX_REASONS && !list.contains_key(&reason) {
         let other = if is_left_behind {
-            "other data, which --verbose names"
+            "other data, which --verbose lists"
         } else {
-            "other reasons, which --verbose names"
+            "other reasons, which --verbose lists"
         };
         other.clone_into(&mut reason);
     }
@@ -210,7 +210,7 @@ fn write_list<'a>(text: &mut String, title: &str, list: impl Iterator<Item = (&'
             let _ = writeln!(text, "{:11} {place}", "");
         }
         if *has_more {
-            let _ = writeln!(text, "{:11} and more, which --verbose names", "");
+            let _ = writeln!(text, "{:11} and more, which --verbose lists", "");
         }
     }
 }
@@ -308,7 +308,7 @@ impl Report {
         // Writing to a `String` cannot fail.
         if self.is_broken() {
             let _ =
-                writeln!(text, "Broken: {}, named above. Repair them and import again.", self.broken.count);
+                writeln!(text, "Broken: {}, listed above. Repair them and import again.", self.broken.count);
         }
         let skipped = |is_left_behind| {
             self.skipped.iter().filter(move |(_, found)| found.is_left_behind == is_left_behind)

@@ -88,7 +88,7 @@ impl Store {
     /// Ends the sessions of a user, which have read roster and block list when they began.
     pub(super) fn end_sessions(&mut self, user: &BareJid) -> anyhow::Result<()> {
         let AccountSource::Node(node) = &mut self.source else { return Ok(()) };
-        let reason = Some("your data from the previous server has arrived: connect again".to_owned());
+        let reason = Some("your data was imported from the previous server: please reconnect".to_owned());
         self.runner.block_on(node.ask(&Request::SessionKick { jid: user.to_string(), reason })).map(drop)
     }
 

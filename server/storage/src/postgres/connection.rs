@@ -39,7 +39,7 @@ const IS_DIRECT: &str = "SELECT EXISTS (SELECT 1 FROM pg_settings \
 /// Poolers keep this setting for each of their clients.
 const SET_NAME: &str = "SELECT set_config('application_name', $1, false)";
 
-const NO_FREE_SESSION: &str = "the login works, but no statement is answered; if this is a pooler, its pool is exhausted or its \
+const NO_FREE_SESSION: &str = "the login works, but statements get no response; if this is a pooler, its pool is exhausted or its \
      database is unavailable";
 
 /// The types of all values of statements.

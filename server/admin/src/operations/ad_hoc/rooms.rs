@@ -99,7 +99,7 @@ fn lines(var: &str, label: &str, lines: impl Iterator<Item = String>, max_bytes:
 }
 
 fn list_form() -> Form {
-    Form::ask("List Rooms").with(Field::jid("after").labelled("Begin after this room (optional)"))
+    Form::ask("List Rooms").with(Field::jid("after").labelled("Start after this room (optional)"))
 }
 
 /// A page of the rooms that the asker administers.

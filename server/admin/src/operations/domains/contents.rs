@@ -147,7 +147,7 @@ pub(super) async fn purge(call: &Call<'_>, domain: &StoredDomain, deadline: Inst
     let is_shared = |key: &ApiKey| key.domains.iter().any(|other| *other != domain.name);
     if let Some(key) = keys(call.node, domain).await?.into_iter().find(is_shared) {
         return Err(Error::conflict(format!(
-            "the API key {} is also for other domains: replace it with one without {}, and revoke it",
+            "the API key {} also covers other domains: replace it with one without {}, and revoke it",
             key.name, domain.name
         )));
     }

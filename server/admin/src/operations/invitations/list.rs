@@ -64,5 +64,5 @@ pub(crate) fn cursor_of(position: &InvitationHash) -> String {
 
 pub(crate) fn parse_cursor(cursor: &str) -> Result<InvitationHash, Error> {
     let position = BASE64_URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| bytes.try_into().ok());
-    position.ok_or_else(|| Error::invalid("`after` is not the value of `next` in a page of this list"))
+    position.ok_or_else(|| Error::invalid("`after` is not a `next` cursor from this list"))
 }

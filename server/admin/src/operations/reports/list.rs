@@ -91,8 +91,7 @@ impl Operation for ListReports {
     async fn run(self, call: &Call<'_>) -> Result<Page<Report>, Error> {
         let domains = covered_domains(call, self.domain.as_deref())?;
         let after = self.after.map_or(Ok(0), |after| after.parse::<u64>());
-        let mut after =
-            after.map_err(|_| Error::invalid("`after` is not the value of `next` in a page of this list"))?;
+        let mut after = after.map_err(|_| Error::invalid("`after` is not a `next` cursor from this list"))?;
         let mut items = Vec::new();
         for _ in 0..MAX_STORE_PAGES {
             let page = call.node.storage.ask(ReadReports { after }).await?;

@@ -224,7 +224,7 @@ async fn list_rooms(
 }
 
 fn invalid_cursor() -> Error {
-    Error::invalid("`after` is not the value of `next` in a page of this list")
+    Error::invalid("`after` is not a `next` cursor from this list")
 }
 
 /// The key in a cursor of [`page_of`].

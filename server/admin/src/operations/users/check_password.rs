@@ -41,7 +41,7 @@ impl Operation for CheckPassword {
     async fn run(self, call: &Call<'_>) -> Result<CheckedPassword, Error> {
         let user = call.account(&self.user)?;
         let throttled =
-            || Error::new(ErrorKind::TooManyRequests, format!("too many wrong passwords for {user}"));
+            || Error::new(ErrorKind::TooManyRequests, format!("too many failed logins for {user}"));
         let attempt = Attempt::of_application(call.node, &user);
         if !attempt.admit().await {
             return Err(throttled());

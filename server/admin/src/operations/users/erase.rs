@@ -71,5 +71,5 @@ impl Operation for EraseUser {
 fn parse_cursor(after: &str) -> Result<Position, Error> {
     let json = BASE64_URL_SAFE_NO_PAD.decode(after).ok();
     let position = json.and_then(|json| serde_json::from_slice(&json).ok());
-    position.ok_or_else(|| Error::invalid("`after` is not the value of `next` in a result of this operation"))
+    position.ok_or_else(|| Error::invalid("`after` is not a `next` cursor from this operation"))
 }

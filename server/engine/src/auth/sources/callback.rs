@@ -75,7 +75,7 @@ impl Callback {
         steps: &mut Vec<Step>,
     ) -> Result<(), Step> {
         let failed = |error: anyhow::Error| {
-            let cure = "Check url, ca and secret_file in sources.http, and the log of the service.";
+            let cure = "Check url, ca and secret_file in sources.http, and the service's log.";
             Step::unavailable("request", error.to_string(), cure)
         };
         let request = self.request(user, password).map_err(failed)?;

@@ -187,9 +187,7 @@ impl Directory {
                 let cure = "Check the password, and whether the entry is locked or its password has expired.";
                 return Err(match BIND_REFUSALS.contains(&result.rc) {
                     true => Step::refused("password", describe(&result), cure),
-                    false => {
-                        Step::unavailable("password", describe(&result), "See the log of the directory.")
-                    }
+                    false => Step::unavailable("password", describe(&result), "See the directory's log."),
                 });
             }
             steps.push(Step::passed("password", "the directory accepts it"));

@@ -212,7 +212,7 @@ impl Source {
 
     fn overloaded(&self) -> Step {
         let text = format!("none within {} s, including time in the queue", self.time_limit.as_secs());
-        Step::unavailable("answer", text, "Check the load of the source, and sources.logins_at_once.")
+        Step::unavailable("answer", text, "Check the load on the source, and sources.logins_at_once.")
     }
 
     async fn ask_backend(
@@ -423,9 +423,10 @@ pub async fn explain_login(
         }
     }
     steps.push(match standing {
-        Some(standing) if left.is_some() && standing.disabled == left => {
-            Step::passed("account", "it is disabled because the user has left; a login enables it")
-        }
+        Some(standing) if left.is_some() && standing.disabled == left => Step::passed(
+            "account",
+            "it is disabled because the user left the directory; a login re-enables it",
+        ),
         Some(standing) if standing.disabled.is_some() => {
             Step::refused("account", "it is disabled", "`althing user enable` enables it.")
         }

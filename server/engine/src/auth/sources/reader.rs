@@ -150,7 +150,7 @@ impl Reader {
             }
         }
         let text = format!("{}: it has too many values", quote(dn));
-        Err(Step::unavailable("search", text, "See the log of the directory."))
+        Err(Step::unavailable("search", text, "See the directory's log."))
     }
 }
 
@@ -164,7 +164,7 @@ fn check(base: &str, result: &LdapResult) -> Result<(), Step> {
             "Raise the search limits of bind_dn. In OpenLDAP: limits dn.exact=\"BIND_DN\" size.unchecked=unlimited"
         }
         NO_SUCH_OBJECT => "Check base and group_base in sources.ldap, and that bind_dn may read them.",
-        _ => "Check that bind_dn may search there, and see the log of the directory.",
+        _ => "Check that bind_dn may search there, and see the directory's log.",
     };
     Err(Step::unavailable("search", format!("below {}: {}", quote(base), describe(result)), cure))
 }

@@ -120,7 +120,7 @@ impl StrangerFilter {
                 return refuse(
                     &node,
                     &stanza,
-                    "too many users of your domain are writing to strangers: try again later",
+                    "too many users of your domain are messaging strangers: try again later",
                 );
             }
             if attempt != ContactAttempt::Subscription {

@@ -87,7 +87,7 @@ impl Tables {
             return Err(unknown(database.name(), &problem));
         }
         let no_domain =
-            || unknown(database.name(), "does not name the domain of its accounts. Give it with --domain");
+            || unknown(database.name(), "does not name the domain of its accounts. Specify it with --domain");
         let domain = match database.has_column("users", "server_host") {
             true => None,
             false => Some(options.domain.clone().ok_or_else(no_domain)?),

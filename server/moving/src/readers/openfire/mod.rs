@@ -87,7 +87,7 @@ impl Openfire {
         match named.as_deref().or(domain).map(|domain| domain.trim().to_lowercase()) {
             Some(domain) => Ok(Openfire { database, domain }),
             None => {
-                Err(unknown(database.name(), "has no property xmpp.domain. Name the domain with --domain"))
+                Err(unknown(database.name(), "has no property xmpp.domain. Specify the domain with --domain"))
             }
         }
     }
@@ -100,7 +100,7 @@ impl Openfire {
     fn read_administrators(&self, out: &mut Output<'_>) -> Outcome {
         let listed = property(&self.database, "admin.authorizedJIDs")?;
         out.each(listed.iter().flat_map(|listed| listed.split(',')), |out, jid| {
-            out.warn(&format!("{} was an administrator: name it in xmpp.admins", jid.trim().escape_debug()))
+            out.warn(&format!("{} was an administrator: add it to xmpp.admins", jid.trim().escape_debug()))
         })
     }
 

@@ -232,7 +232,7 @@ impl Owner {
                 _ if !value.is_true() => Ok(()),
                 "prosody:member" | "prosody:normal" | "prosody:registered" | "prosody:user" => Ok(()),
                 "prosody:admin" | "prosody:operator" => {
-                    out.warn(&format!("{user} was an administrator: name it in xmpp.admins"))
+                    out.warn(&format!("{user} was an administrator: add it to xmpp.admins"))
                 }
                 role => out.skip(&format!(
                     "the role `{}` is not imported: {user} can do what all users can",

@@ -43,8 +43,9 @@ impl Loader<'_> {
                 if let Some(days) =
                     retention_days.filter(|days| *days != self.store.settings.retention_of(name))
                 {
-                    self.report
-                        .warn(&format!("{name} had retention_days = {days}, but has another period here"));
+                    self.report.warn(&format!(
+                        "{name} had retention_days = {days}, but has a different retention period here"
+                    ));
                 }
                 self.report.count(Kind::Domains, Effect::Known);
             }

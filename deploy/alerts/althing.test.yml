@@ -1404,6 +1404,7 @@ tests:
       - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="clock"}', values: '2x10' }
       - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="backup"}', values: '1x10' }
       - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="disk"}', values: '3x10' }
+      - { series: 'althing_health_condition{job="althing",namespace="other",instance="b",condition="disk"}', values: '2x10' }
     alert_rule_test:
       - { eval_time: 4m, alertname: AlthingNeedsAttention, exp_alerts: [] }
       - eval_time: 6m
@@ -1412,5 +1413,10 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, condition: clock }
             exp_annotations:
               summary: "The health condition clock needs attention"
+              description: "Run althing health to see the problem and its fix."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention
+          - exp_labels: { severity: warning, job: althing, namespace: other, condition: disk }
+            exp_annotations:
+              summary: "The health condition disk needs attention"
               description: "Run althing health to see the problem and its fix."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention

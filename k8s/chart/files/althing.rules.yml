@@ -685,10 +685,11 @@ groups:
           description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
       - alert: AlthingNeedsAttention
-        # The other conditions have alerts of their own.
+        # The other conditions, and a full data disk, have their own alerts.
         expr: >-
           max by (job, namespace, condition)
-          (althing_health_condition{job!="", condition=~"backup|clock|notification|restore"}) >= 2
+          (althing_health_condition{job!="", condition=~"backup|clock|notification|restore"} >= 2
+          or althing_health_condition{job!="", condition="disk"} == 2)
         for: 5m
         labels: { severity: warning }
         annotations:

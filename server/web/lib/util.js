@@ -33,9 +33,9 @@ export const nameOf = (address) => bareOf(address).replace(/@.*/s, "");
 /** @param {string} text */
 export const isAddress = (text) => text.length < 1024 && /^([^\s"&'/:<>@]+@)?[^\s"&'/<>@]+$/.test(text);
 
-/** Normalizes an address that a person has typed. @param {string} text */
+/** Normalizes an address that a person has typed. Like the server, it folds case (RFC 3454 B.2) and drops a final dot. @param {string} text */
 export function parseAddress(text) {
-  const address = text.trim().normalize("NFKC").toLowerCase();
+  const address = text.trim().normalize("NFKC").toLowerCase().replaceAll("ß", "ss").replaceAll("ς", "σ").replace(/\.$/, "");
   if (!isAddress(address)) throw new ChatError("jid-malformed", `"${text}" is not an address like ben@example.org`);
   return address;
 }

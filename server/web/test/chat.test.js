@@ -385,6 +385,12 @@ test("a page that stays open keeps a bounded number of messages, and the unread 
   assert.deepEqual(bodies((await ben.history({ before: ben.messages[0].id, limit: 2 })).items), ["998", "999"]);
 });
 
+test("each spelling of an address is the conversation that the server names", async (t) => {
+  const { chat } = await new Server().connect(t);
+  const ids = ["Strauß@x.org", "ΝΙΚΟΣ@x.org", " Ben@X.org. "].map((typed) => chat.conversation(typed).id);
+  assert.deepEqual(ids, ["strauss@x.org", "νικοσ@x.org", BEN]);
+});
+
 test("the capabilities hash matches the features", async (t) => {
   const server = new Server();
   const { chat } = await server.connect(t);

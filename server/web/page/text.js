@@ -95,11 +95,11 @@ export function summary({ isRetracted, unsupported, invitation, file, body }) {
 
 /**
  * Splits text into plain parts (even indexes) and URLs (odd indexes). A URL includes balanced parentheses, but no final
- * punctuation or invisible characters.
+ * punctuation or invisible characters. It also ends at Chinese and Japanese punctuation, which no space follows.
  * @param {string} text
  */
 export const splitLinks = (text) =>
-  text.split(/(https?:\/\/(?:[^\s<>"()\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'\]]))/iu);
+  text.split(/(https?:\/\/(?:[^\s<>"()“”«»、。，！？（）「」『』【】\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'’…\]]))/iu);
 
 /**
  * Whether `url` is a file of the upload service at `base`. Loading any other URL could reveal the reader to the sender.

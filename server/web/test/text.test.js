@@ -1,0 +1,12 @@
+// The web chat's rules for links and error messages.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { splitLinks } from "../page/text.js";
+
+test("a link ends before the punctuation of its sentence", () => {
+  const url = "https://x.org/wiki/日本_(国)";
+  for (const [before, after] of [["見て", "。次の文"], ["（", "）です"], ["“", "”"], ["«", "»"], ["‘", "’"], ["(", ")."], ["", "…"]]) {
+    assert.deepEqual(splitLinks(before + url + after), [before, url, after]);
+  }
+});

@@ -28,6 +28,8 @@ export const codeOf = (error) => String(error instanceof Error && "code" in erro
 /** @param {unknown} error */
 export function explain(error) {
   const code = codeOf(error);
+  // This condition has many causes, such as a failed upload. The general wording is only for errors without a text.
+  if (code === "service-unavailable" && error instanceof Error && error.message !== code) return error.message;
   return (Object.hasOwn(ERRORS, code) && ERRORS[code]) || (error instanceof Error ? error.message : code);
 }
 

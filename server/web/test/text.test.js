@@ -2,11 +2,17 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { splitLinks } from "../page/text.js";
+import { ChatError } from "../lib/util.js";
+import { explain, splitLinks } from "../page/text.js";
 
 test("a link ends before the punctuation of its sentence", () => {
   const url = "https://x.org/wiki/日本_(国)";
   for (const [before, after] of [["見て", "。次の文"], ["（", "）です"], ["“", "”"], ["«", "»"], ["‘", "’"], ["(", ")."], ["", "…"]]) {
     assert.deepEqual(splitLinks(before + url + after), [before, url, after]);
   }
+});
+
+test("a failed upload is not blamed on the recipient", () => {
+  assert.match(explain(new ChatError("service-unavailable", "the upload failed with status 413")), /413/);
+  assert.match(explain(new ChatError("service-unavailable")), /does not accept your messages/);
 });

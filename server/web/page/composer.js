@@ -140,7 +140,13 @@ export class Composer {
       this.#conversation.send(body, target ? { replyTo: target.message } : {}).catch(this.#app.report);
       this.onSend();
     } else if (body !== target.message.body) {
-      this.#conversation.edit(target.message, body).catch(this.#app.report);
+      this.#conversation.edit(target.message, body).catch((error) => {
+        this.#app.report(error);
+        // Unlike a failed message, a failed edit has no bubble that keeps its text.
+        if (this.#target || this.#input.value !== target.draft) return;
+        this.#setTarget(target.message, true);
+        this.#setText(body);
+      });
     }
   }
 

@@ -166,6 +166,16 @@ async function keyboard(eve) {
   assert.match((await eve.message()).body, /にほん$/);
 }
 
+async function rejectedEdit() {
+  const text = "long ".repeat(13_000).trim();
+  await message(page, "にほん").getByRole("img", { name: "sent" }).waitFor();
+  await input(page).press("ArrowUp");
+  await say(page, text);
+  await button(page, "Dismiss").click();
+  assert.ok((await input(page).inputValue()) === text, "the text of a rejected edit is lost");
+  await input(page).press("Escape");
+}
+
 async function hostileContent(eve) {
   const send = (body, ...more) => eve.xmpp.send(xml("message", { to: ALICE, type: "chat" }, xml("body", {}, body), ...more));
   const foreign = `http://127.0.0.1:${tracker.address().port}/upload`;
@@ -312,7 +322,7 @@ try {
   await requireTlsOfOtherClients();
   await openDemo();
   await logIn();
-  for (const step of [requestAndHistory, keyboard, hostileContent, blockAndLogOut]) await step(eve);
+  for (const step of [requestAndHistory, keyboard, rejectedEdit, hostileContent, blockAndLogOut]) await step(eve);
   await eve.leave();
 
   const panes = await openDemo();

@@ -10,6 +10,8 @@ import { day, explain } from "./text.js";
 
 /** The number of messages that stay rendered while the view follows the newest. */
 const WINDOW = 100;
+/** A conversation with more unread messages opens at the newest one. */
+const MAX_REVEALED = 500;
 /** Older messages are loaded within this distance of the top. */
 const PRELOAD_PX = 400;
 /** The view follows new messages within this distance of the bottom. */
@@ -172,7 +174,8 @@ export class Thread {
     this.#loading = "loading";
     fill(this.#top, "Loading…");
     try {
-      const { next } = await this.conversation.history({ before });
+      let { next } = await this.conversation.history({ before });
+      while (next && this.#lacksUnread) ({ next } = await this.conversation.history({ before: next }));
       if (!next) this.#oldest = this.conversation.messages[0]?.key;
       fill(this.#top, !next && "Messages that you send here are not end-to-end encrypted.");
     } catch (error) {
@@ -186,12 +189,25 @@ export class Thread {
     this.render();
   }
 
+  /** The loaded messages that can count as unread. */
+  get #incoming() {
+    return this.conversation.messages.filter(({ isOwn, isRetracted }) => !isOwn && !isRetracted);
+  }
+
+  /** Whether opening needs older messages to reach the first unread one. */
+  get #lacksUnread() {
+    const { unread } = this.conversation;
+    return !this.#hasLoaded && unread <= MAX_REVEALED && unread > this.#incoming.length;
+  }
+
   #revealUnread() {
     const { messages, unread } = this.conversation;
-    if (unread === 0) return;
-    this.#firstUnread = messages.filter(({ isOwn }) => !isOwn).at(-unread)?.key;
+    const first = unread > 0 && unread <= MAX_REVEALED && this.#incoming.at(-unread);
+    if (!first) return;
+    this.#firstUnread = first.key;
     this.render();
-    const row = this.#rows.get(this.#firstUnread ?? "");
-    if (row) this.#scroller.scrollTop = row.offsetTop;
+    this.#isFollowing = false;
+    this.#renderMessages(Math.max(0, messages.length - this.#rows.size - messages.indexOf(first)));
+    this.#scroller.scrollTop = this.#rows.get(first.key)?.offsetTop ?? 0;
   }
 }

@@ -152,6 +152,21 @@ async function requestAndHistory(eve) {
   await chatRow(page, "unread").waitFor({ state: "detached" });
 }
 
+/** More messages are unread than one page of history has. */
+async function firstUnread(eve) {
+  await chatRow(page, "Bob").click();
+  for (let number = 0; number < HISTORY; number += 1) await eve.send("message", { to: ALICE, type: "chat" }, { body: `missed ${number}.` });
+  await chatRow(page, `missed ${HISTORY - 1}.`).waitFor();
+  await page.reload();
+  await chatRow(page, "99+").click();
+  const divider = message(page, "missed 0.").getByText("Unread messages");
+  const { y } = await divider.boundingBox();
+  assert.ok(y > 0 && y < WIDE.height, `the first unread message is at ${y} px`);
+  assert.ok((await page.title()).startsWith(`(${HISTORY})`));
+  await button(page, "Go to the newest message").click();
+  await chatRow(page, "unread").waitFor({ state: "detached" });
+}
+
 async function keyboard(eve) {
   await input(page).fill("にほん");
   // Confirming an IME candidate, in Chromium and in Safari.
@@ -322,7 +337,7 @@ try {
   await requireTlsOfOtherClients();
   await openDemo();
   await logIn();
-  for (const step of [requestAndHistory, keyboard, rejectedEdit, hostileContent, blockAndLogOut]) await step(eve);
+  for (const step of [requestAndHistory, keyboard, rejectedEdit, firstUnread, hostileContent, blockAndLogOut]) await step(eve);
   await eve.leave();
 
   const panes = await openDemo();

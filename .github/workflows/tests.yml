@@ -24,10 +24,6 @@ jobs:
     container:
       image: rust:1-bookworm
       options: --privileged --init
-    env:
-      # As in the gate, so that both steps share one build.
-      CARGO_INCREMENTAL: 0
-      CARGO_PROFILE_DEV_DEBUG: 0
     steps:
       - uses: actions/checkout@v4
         with:

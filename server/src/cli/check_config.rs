@@ -78,8 +78,8 @@ pub(super) fn check_as_node_user(file: &Path) -> anyhow::Result<()> {
     let Some(user) = NodeUser::of_data_dir(&Config::data_dir(file)?) else { return Ok(()) };
     user.run(|| check(file).map(drop)).with_context(|| {
         format!(
-            "{user}, who owns the data directory, cannot read a file; give its group access with chgrp and chmod, \
-             also to the directories above it"
+            "{user}, who owns the data directory, cannot read a file; copy it next to the configuration with \
+             `install -m 640 -g GROUP`, or give that user's group access with chgrp and chmod"
         )
     })
 }

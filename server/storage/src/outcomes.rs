@@ -204,8 +204,8 @@ impl RestoreRefusal {
         let why = match self {
             RestoreRefusal::Restoring => return StorageError::Restoring,
             RestoreRefusal::Occupied => {
-                "the server has accounts, but a backup can only be restored into an unused server: remove them \
-                 with `althing user delete`, or start with empty data directories"
+                "the server has accounts, but a backup can only be restored into an unused server: stop all \
+                 nodes, move their data directories aside, and start with empty ones (docs/operators/backup.md)"
             }
             RestoreRefusal::Superseded => "another restore has replaced this one",
             RestoreRefusal::Damaged => {

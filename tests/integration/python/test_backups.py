@@ -112,6 +112,7 @@ def test_a_full_data_disk_can_be_backed_up_but_not_onto_itself(tmp_path):
         piped = subprocess.run(node.command("backup", "-"), capture_output=True, check=True, timeout=TIMEOUT_S)
         (tmp_path / "piped").write_bytes(piped.stdout)
         node.run("restore", "--check", tmp_path / "piped")
+        assert "this is a folder" in node.run("restore", tmp_path, fails=True)
 
 
 def test_a_restore_replaces_only_unused_accounts_from_the_setup(node, tmp_path):

@@ -205,7 +205,7 @@ def test_damaged_xml_costs_only_its_element_and_includes_stay_in_the_folder(stop
         (b"<?xml version='1.0' encoding='ISO-8859-1'?><server-data/>", "iconv -f ISO-8859-1"),
         (b"<Openfire><User/></Openfire>", "with the option XEP-0227"),
         (b"return {};", "Give its data directory"),
-        (b"alice,secret\n", "docs/moving.md"),
+        (b"alice,secret\n", "docs/operators/moving.md"),
     ],
 )
 def test_what_is_no_source_gets_advice(node, tmp_path, content, advice):

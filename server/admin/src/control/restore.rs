@@ -56,7 +56,7 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
                 && matches!(error.downcast_ref::<StorageError>(), Some(StorageError::Backup { .. })) =>
         {
             if let Some(reason) = find_use(node).await? {
-                // The refusal suggests an empty data directory, where `althing init` puts the backups.
+                // The refusal suggests replacing the data directory, where `althing init` puts the backups.
                 let folder = config.backup.destination.as_ref();
                 if let Some(folder) = folder.filter(|path| path.starts_with(&config.node.data_dir)) {
                     bail!(

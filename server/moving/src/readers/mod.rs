@@ -20,7 +20,7 @@ use self::sql::Database;
 use super::model::{OpenError, Source};
 
 const EXPECTED: &str = "Give Prosody's data directory, the output of `ejabberdctl dump`, an SQLite database, a URL \
-     postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/moving.md";
+     postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/operators/moving.md";
 
 /// The facts that not every source has.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ fn open_database(database: Database, options: &Options) -> Result<Box<dyn Source
     } else if database.has_table("prosody") {
         Err(unknown(
             database.name(),
-            "is Prosody's database. Copy it into SQLite with prosody-migrator: see docs/moving.md",
+            "is Prosody's database. Copy it into SQLite with prosody-migrator: see docs/operators/moving.md",
         ))
     } else {
         Err(unknown(database.name(), "is a database, but has no Prosody, ejabberd or Openfire tables"))

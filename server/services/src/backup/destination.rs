@@ -177,22 +177,25 @@ impl Destination {
 /// It cannot be read. If it does not exist, the error lists the backups that may be meant.
 pub fn open_backup(path: &Path) -> anyhow::Result<Box<dyn Input>> {
     let destination = Destination::new(path, None)?;
-    let (noun, parent) = match &destination {
+    let (problem, parent) = match &destination {
         Destination::Bucket(bucket) => match bucket.open_object()? {
             Some(object) => return Ok(Box::new(object)),
-            None => ("object", Destination::Bucket(bucket.parent())),
+            None => ("there is no such object", Destination::Bucket(bucket.parent())),
         },
         Destination::Folder(_) => match File::open(path) {
             Ok(file) if !path.is_dir() => return Ok(Box::new(file)),
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-            _ => ("file", Destination::Folder(path.parent().unwrap_or(path).to_owned())),
+            found => (
+                if found.is_ok() { "this is a folder" } else { "there is no such file" },
+                Destination::Folder(path.parent().unwrap_or(path).to_owned()),
+            ),
         },
     };
     for place in [destination, parent] {
         let backups = place.backups()?;
-        ensure!(backups.is_empty(), "there is no such {noun}. {}", place.choices(&backups));
+        ensure!(backups.is_empty(), "{problem}. {}", place.choices(&backups));
     }
-    bail!("there is no such {noun}, and no backup in this location")
+    bail!("{problem}, and there is no backup in this location")
 }
 
 /// The newest backup in a folder or below a prefix. Any other `path` is returned as it is.

@@ -79,7 +79,7 @@ enum SkipReason {
     #[error("{0} is not in xmpp.domains")]
     Domain(String),
     #[error(
-        "this server has no rooms at {0}: set rooms = \"{0}\" for its domain in [[xmpp.hosts]] (docs/domains.md)"
+        "this server has no rooms at {0}: set rooms = \"{0}\" for its domain in [[xmpp.hosts]] (docs/operators/domains.md)"
     )]
     RoomDomain(String),
     #[error("an account with this name exists here: if it is the same person, import again with --merge")]

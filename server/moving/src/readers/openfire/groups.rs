@@ -22,7 +22,7 @@ impl Openfire {
         let query = "SELECT count(DISTINCT groupname) FROM ofgroupprop WHERE groupname NOT IN (SELECT groupname FROM ofgroup)";
         out.skip_many(
             self.database.count(query, &[])?,
-            "groups of a directory are not imported: see docs/directories.md",
+            "groups of a directory are not imported: see docs/operators/directories.md",
         )?;
         self.database.each_row(out, "ofgroup", GROUPS, &[], |out, row| self.read_group(row, out))
     }

@@ -9,8 +9,7 @@ use super::{Config, ExternalService};
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
 
 /// The effect of an offer for logins that is weaker than before.
-const DOWNGRADE: &str =
-    "clients that have used it will suspect a downgrade attack and stop logging in (docs/operators/logins.md)";
+const DOWNGRADE: &str = "clients that have used it will suspect a downgrade attack and stop logging in (docs/operators/logins.md)";
 
 impl Config {
     /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better

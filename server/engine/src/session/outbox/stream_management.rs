@@ -426,6 +426,7 @@ impl Outbox {
                 self.release_read_messages(managed);
             }
         }
+        let most_bytes = managed.most.1.get();
         if !(is_open && managed.is_full()) {
             self.take_pieces(|piece| {
                 match piece {
@@ -433,7 +434,10 @@ impl Outbox {
                         self.framing.write(&stanza.bytes, out);
                         if managed.counting {
                             let length = stanza.bytes.len();
-                            managed.change(|sent| sent.push(stanza, length, now));
+                            managed.change(|sent| {
+                                sent.push(stanza, length, now);
+                                sent.trim(most_bytes);
+                            });
                         }
                     }
                     Piece::Element(bytes) => self.framing.write(&bytes, out),
@@ -452,7 +456,7 @@ impl Outbox {
                 !(is_open && managed.is_full())
             });
         }
-        let most_bytes = managed.most.1.get();
+        // The window may have moved without a new stanza.
         managed.change(|sent| sent.trim(most_bytes));
         let is_full = managed.is_full();
         if is_full {

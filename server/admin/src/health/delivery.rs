@@ -18,6 +18,7 @@ use althing_cluster::backoff::Backoff;
 use althing_cluster::routes::BindIndex;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
+use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::deliver::{Receiver, deliver};
 use althing_engine::routing::messages::submission::{SendError, Submission, submit};
 use althing_engine::session::overview::find_detached;
@@ -67,20 +68,18 @@ pub(super) fn recipients(node: &NodeContext) -> BTreeSet<Recipient> {
 /// Lists a notice while a notification would reach nobody. Never returns.
 pub(super) async fn watch_recipients(node: &NodeContext) {
     const SUBJECT: &str = "recipients";
-    loop {
-        while !node.lease.holds() {
-            sleep(CHECK_INTERVAL).await;
+    let round = async || {
+        if !node.lease.holds() {
+            return Ok(Next::NotReady);
         }
-        // An unavailable store has its own condition.
-        if let Ok(is_reachable) = has_recipient(node).await {
-            let summary = "Nobody is notified of problems: no administrator has an enabled account.";
-            let fix = "Create or enable an account in xmpp.admins, or set health.notify_url.";
-            let notice = Condition::new(Topic::Notification, Severity::Notice, summary, fix).about(SUBJECT);
-            let found = if is_reachable { Vec::new() } else { vec![notice] };
-            conditions::set_part(node, Topic::Notification, SUBJECT, found);
-        }
-        sleep(RECIPIENT_CHECK_INTERVAL).await;
-    }
+        let summary = "Nobody is notified of problems: no administrator has an enabled account.";
+        let fix = "Create or enable an account in xmpp.admins, or set health.notify_url.";
+        let notice = Condition::new(Topic::Notification, Severity::Notice, summary, fix).about(SUBJECT);
+        let found = if has_recipient(node).await? { Vec::new() } else { vec![notice] };
+        conditions::set_part(node, Topic::Notification, SUBJECT, found);
+        Ok(Next::Interval)
+    };
+    Job::new("health_recipients", RECIPIENT_CHECK_INTERVAL, Scope::EveryNode).run(node, round).await;
 }
 
 async fn has_recipient(node: &NodeContext) -> Result<bool, StorageError> {

@@ -2,7 +2,7 @@
 
 import { confirmAction, pickReaction, showPicture } from "./dialogs.js";
 import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
-import { APPS_URL, authorOf, clock, fileName, isEmojiOnly, isOwnUpload, splitLinks, summary } from "./text.js";
+import { APPS_URL, authorOf, clock, displayText, fileName, isEmojiOnly, isOwnUpload, splitLinks, summary } from "./text.js";
 
 /** @import { Attachment, Conversation, Message } from "../althing.js" */
 /** @import { Composer } from "./composer.js" */
@@ -71,7 +71,7 @@ function content(app, message) {
     const text = body.replace(`: xmpp:${invitation}?join`, "") || `Invitation to ${invitation}`;
     return [h("p", { class: "text", title: invitation }, text), !message.isOwn && button("Join group", join, "primary")];
   }
-  const parts = splitLinks(body).map((part, index) => (index % 2 ? link(part, part) : part));
+  const parts = splitLinks(displayText(message)).map((part, index) => (index % 2 ? link(part, part) : part));
   return [file && attachment(app, file), body !== file?.url && h("span", { class: isEmojiOnly(body) ? "text large" : "text" }, ...parts)];
 }
 

@@ -84,15 +84,21 @@ export const authorOf = ({ isGroup, title }, { isOwn, name }) => (isOwn ? "You" 
 export const isEmojiOnly = (text) => EMOJIS.test(text);
 
 /**
+ * The text to show. After "/me ", it describes what the author does (XEP-0245 §2).
+ * @param {Pick<Message, "name" | "body">} message
+ */
+export const displayText = ({ name, body }) => (body.startsWith("/me ") ? `* ${name} ${body.slice(4)}` : body);
+
+/**
  * A one-line description of a message.
  * @param {Message} message
  */
-export function summary({ isRetracted, unsupported, invitation, file, body }) {
+export function summary({ isRetracted, unsupported, invitation, file, name, body }) {
   if (isRetracted) return "Message deleted";
   if (unsupported) return unsupported === "call" ? "Call" : "Encrypted message";
   if (invitation) return "Group invitation";
   if (file) return file.isImage ? "Picture" : fileName(file.name);
-  return body.slice(0, 200);
+  return displayText({ name, body }).slice(0, 200);
 }
 
 /**

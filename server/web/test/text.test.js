@@ -1,9 +1,9 @@
-// The web chat's rules for links and error messages.
+// The web chat's rules for links, actions and error messages.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ChatError } from "../lib/util.js";
-import { explain, splitLinks } from "../page/text.js";
+import { displayText, explain, splitLinks } from "../page/text.js";
 
 test("a link ends before the punctuation of its sentence", () => {
   const url = "https://x.org/wiki/日本_(国)";
@@ -15,4 +15,9 @@ test("a link ends before the punctuation of its sentence", () => {
 test("a failed upload is not blamed on the recipient", () => {
   assert.match(explain(new ChatError("service-unavailable", "the upload failed with status 413")), /413/);
   assert.match(explain(new ChatError("service-unavailable")), /does not accept your messages/);
+});
+
+test("only a leading /me with a space is an action", () => {
+  assert.equal(displayText({ name: "ann", body: "/me waves" }), "* ann waves");
+  for (const body of ["/meet at ten", " /me waves", "/me"]) assert.equal(displayText({ name: "ann", body }), body);
 });

@@ -74,13 +74,19 @@ class Site(contextlib.ExitStack):
     def batches(self):
         return [json.loads(line) for line in (self.directory / "node.out").read_text().split("\n")[:-1]]
 
+    def add_webhook(self, path):
+        self.node.run("webhook", "add", self.url + path, "--events", "message.stored")
+
+    def until_bodies(self, count):
+        events = lambda: {event["id"]: event["data"].get("body") for batch in self.batches() for event in batch}
+        until(lambda: len(events()) == count, "all events arrive")
+        return list(events().values())
+
     def deliver(self, path, texts):
         """The bodies that a webhook at `path` gets."""
-        self.node.run("webhook", "add", self.url + path, "--events", "message.stored")
+        self.add_webhook(path)
         assert not any(map(self.send, texts))
-        events = lambda: {event["id"]: event["data"].get("body") for batch in self.batches() for event in batch}
-        until(lambda: len(events()) == len(texts), "all events arrive")
-        return list(events().values())
+        return self.until_bodies(len(texts))
 
     def use_filter(self):
         rule = f"name = 'a'\naction = 'ask'\nurl = '{self.url}/filter'\nca = '{self.ca.path}'\noutage = 'pass'"
@@ -111,9 +117,18 @@ def test_nginx_rejects_a_body_before_it_has_read_it(site):
 
 @pytest.mark.parametrize("route", ["express"])
 def test_a_rate_limit_gets_fewer_and_larger_requests(site):
-    texts = [f"text {number}" for number in range(150)]
-    assert site.deliver("/limited", texts) == texts
-    assert 1 <= site.node.metric("althing_webhook_failures_total") <= len(site.batches()) < 40
+    texts, failures = [], lambda: site.node.metric("althing_webhook_failures_total")
+
+    def send_text():
+        texts.append(f"text {len(texts)}")
+        return not site.send(texts[-1])
+
+    site.add_webhook("/limited")
+    # A fast node could deliver a fixed number of messages within the limit.
+    until(lambda: send_text() and failures(), "the endpoint responds with 429")
+    assert all(send_text() for _ in range(150))
+    assert site.until_bodies(len(texts)) == texts
+    assert failures() <= len(site.batches()) < 40
 
 
 @pytest.mark.parametrize("route", ["nginx", "proxy to nginx"])

@@ -11,6 +11,7 @@ use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, register_at};
 use althing_tests::offline::{Writer, take};
+use althing_tests::postgres::skip_unless_embedded;
 use althing_tests::skip::skip;
 use anyhow::{Context, Result};
 
@@ -89,6 +90,9 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_first_release_are_refused_and_their_data_opens_after_a_stop_of_all() {
     const TOO_OLD: &str = "too old for an upgrade node by node: stop all nodes";
+    if skip_unless_embedded("the first release does not support PostgreSQL") {
+        return;
+    }
     let Some(first) = std::env::var_os("ALTHING_FIRST_RELEASE") else {
         return skip("needs ALTHING_FIRST_RELEASE, the binary of release 0.1.0");
     };

@@ -19,8 +19,8 @@ section! {
     Pubsub = "pubsub" {
         /// Whether the domains in `xmpp.domains` have the service. A component with the address `pubsub.DOMAIN` replaces it.
         service: bool = true;
-        /// Who can create nodes there: all `users` of this server, or only the `admins`. The per-account pubsub limits also
-        /// apply to each user's nodes there.
+        /// The accounts that may create nodes on the pubsub service: all local `users`, or only `admins`. The per-account
+        /// limits also apply to each user's nodes on that service.
         creators: Creators = Creators::Users;
         /// Maximum number of subscriptions per node, including PEP nodes. Excess subscriptions are rejected with
         /// `policy-violation`.

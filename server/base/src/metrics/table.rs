@@ -451,7 +451,7 @@ pub const METRICS: &[Metric] = &[
     gauge(
         "althing_last_backup_timestamp_seconds",
         &[],
-        "Time at which a backup last succeeded through any node, as a Unix timestamp; read every minute. 0 if none is known.",
+        "Time at which a backup last succeeded through any node, as a Unix timestamp; read at least every minute. 0 if none is known.",
     ),
     counter(
         "althing_drain_deferrals_total",

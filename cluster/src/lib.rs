@@ -10,6 +10,7 @@
 //! | [`disk`]        | the free disk space of a node, as its Raft groups see it                    |
 //! | [`durable`]     | file system functions that every sled database needs                        |
 //! | [`executor`]    | the trait that executes a task on the node to which it was sent             |
+//! | [`feature`]     | the table of protocol features, each with its first version                 |
 //! | [`lease`]       | leases, which allow nodes to serve clients                                  |
 //! | [`link`]        | connections between nodes: frames, lanes, acknowledgements and repetition   |
 //! | [`members`]     | the members of the cluster: start, joining, voters                          |
@@ -42,6 +43,7 @@ pub mod descriptors;
 pub mod disk;
 pub mod durable;
 pub mod executor;
+pub mod feature;
 pub mod lease;
 pub mod link;
 #[cfg_attr(feature = "simulated", path = "../simulation/substitutes/machine.rs")]

@@ -4,6 +4,8 @@
 //! kind, marked with the first protocol version that knows it. So nodes of two releases can work together. A node
 //! that receives a task executes it itself and never forwards it.
 //!
+//! `since` is a protocol version, or the [`Feature`](crate::feature::Feature) that senders ask for first.
+//!
 //! Number 10 is reserved for a task that clears a cache.
 
 mod values;
@@ -14,6 +16,7 @@ use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::feature::first_version;
 use crate::routes::BindIndex;
 use crate::wire::{self, WireError};
 
@@ -36,7 +39,7 @@ macro_rules! cluster_tasks {
     ($(
         $(#[$doc:meta])*
         $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty,
-        since $since:literal, $run:ident;
+        since $since:tt, $run:ident;
     )*) => {
         $(
             $(#[$doc])*
@@ -71,7 +74,7 @@ macro_rules! cluster_tasks {
             /// The first protocol version that knows the kind.
             #[must_use]
             pub const fn since(self) -> u16 {
-                match self { $(TaskKind::$name => $since,)* }
+                match self { $(TaskKind::$name => first_version!($since),)* }
             }
 
             /// How a request of this kind is executed.
@@ -317,7 +320,7 @@ cluster_tasks! {
     } -> SessionFound, since 2, Aside;
 
     /// Requests the clocks of a voter.
-    260 ReadClock {} -> ClockReading, since 6, Aside;
+    260 ReadClock {} -> ClockReading, since ClockReading, Aside;
 
     /// Requests the metrics of the node.
     25 NodeFigures {} -> Vec<NodeFigure>, since 1, Aside;
@@ -428,7 +431,7 @@ cluster_tasks! {
         id: u64,
         /// The client's claim and its connection, in the server's own encoding.
         request: Bytes,
-    } -> Option<u32>, since 6, InOrder;
+    } -> Option<u32>, since Relay, InOrder;
 
     /// Carries bytes of a relayed connection, in either direction. The reply is `false` if the connection has ended.
     231 RelayBytes {
@@ -438,7 +441,7 @@ cluster_tasks! {
         offset: u64,
         /// The bytes, without TLS.
         bytes: Bytes,
-    } -> bool, since 6, InOrder;
+    } -> bool, since Relay, InOrder;
 
     /// Grants credit for more [`RelayBytes`].
     232 ConfirmRelay {
@@ -446,13 +449,13 @@ cluster_tasks! {
         id: u64,
         /// The total of the bytes that the sending node has passed on.
         offset: u64,
-    } -> (), since 6, InOrder;
+    } -> (), since Relay, InOrder;
 
     /// Follows the sending node's last [`RelayBytes`].
     233 EndRelay {
         /// The connection.
         id: u64,
-    } -> (), since 6, InOrder;
+    } -> (), since Relay, InOrder;
 
     /// Asks whether the node can take disconnected sessions now: it is not stopping, has memory for them, and reaches the store.
     234 CanTakeSleepers {} -> bool, since 6, Aside;
@@ -475,37 +478,37 @@ cluster_tasks! {
         id: [u8; 16],
         /// Its size in bytes.
         size: u64,
-    } -> UploadCopy, since 4, Aside;
+    } -> UploadCopy, since UploadCopies, Aside;
 
     /// Asks which of some uploaded files are on the node's disk.
     92 FindUploads {
         /// The id and the size of each file.
         files: Vec<([u8; 16], u64)>,
-    } -> UploadsFound, since 4, Aside;
+    } -> UploadsFound, since UploadCopies, Aside;
 
     /// Begins a backup for a node without a replica. The reply is its header as JSON, or the reason for a refusal.
     93 BeginBackup {
         /// The number of the backup.
         id: u64,
-    } -> Result<String, String>, since 4, Aside;
+    } -> Result<String, String>, since RemoteBackup, Aside;
 
     /// Reads the next rows of a backup. The reply is `None` after the last ones, or the reason why it has ended.
     94 ReadBackup {
         /// The number of the backup.
         id: u64,
-    } -> Result<Option<Bytes>, String>, since 4, Aside;
+    } -> Result<Option<Bytes>, String>, since RemoteBackup, Aside;
 
     /// Abandons a backup.
     95 EndBackup {
         /// The number of the backup.
         id: u64,
-    } -> (), since 4, Aside;
+    } -> (), since RemoteBackup, Aside;
 
     /// Hands stanzas to the node that sends to another server. The reply is `false` if they have to be sent again.
     102 SendToServer {
         /// The domains and the stanzas, in the server's own encoding.
         batch: Bytes,
-    } -> bool, since 4, InOrder;
+    } -> bool, since Federation, InOrder;
 
     /// Requests the node's streams to and from other servers. The reply is in the server's own encoding.
     103 ListServerLinks {} -> Bytes, since 4, Aside;
@@ -641,7 +644,7 @@ cluster_tasks! {
     180 ReadHistory {} -> Bytes, since 5, Aside;
 
     /// Requests the node's disk use and a day of history for the console. The reply is in the server's own encoding.
-    182 ReadUsage {} -> Bytes, since 6, Aside;
+    182 ReadUsage {} -> Bytes, since UsageReports, Aside;
 
     /// Requests the node's health conditions, in the server's own encoding. Neither node needs a lease.
     250 ExchangeHealth {

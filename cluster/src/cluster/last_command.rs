@@ -1,5 +1,6 @@
 //! The last command of a node that stops.
 
+use crate::feature::Feature;
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::NodeId;
@@ -11,7 +12,6 @@ use crate::routes::{NodeState, RouteCommand};
 /// Otherwise `NodeDown`, so that they treat the stop as a crash.
 pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand {
     let (node, incarnation) = (links.node(), links.incarnation());
-    let left = RouteCommand::from(NodeLeft { node, incarnation });
     let lacks_tasks = |peer: NodeId| {
         matches!(table.node(peer), Some(NodeState::Up(_)))
             && links.status(peer).iter().any(|lane| lane.lane == Lane::Tasks && lane.waiting > 0)
@@ -21,8 +21,8 @@ pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand
         tracing::info!(
             "some notifications are not delivered: the other nodes look for messages in the store"
         );
-    } else if links.spoken() >= left.since() {
-        return left;
+    } else if links.supports(Feature::NodeLeft) {
+        return NodeLeft { node, incarnation }.into();
     }
     NodeDown { node, incarnation }.into()
 }

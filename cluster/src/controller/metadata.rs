@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{CHECK_INTERVAL, Controller, ControllerError};
+use crate::feature::Feature;
 use crate::lease::boot_time;
 use crate::link::hello::VERSION_MAX;
 use crate::members::absence::Absences;
@@ -11,7 +12,6 @@ use crate::members::seats;
 use crate::members::state::ClusterState;
 use crate::node_id::NodeId;
 use crate::routes::command::RouteBatch;
-use crate::routes::metadata::METADATA_SINCE;
 use crate::routes::{Amend, RouteCommand};
 
 /// A request to stop ends if the node has not repeated it for this time, since the operator has given up.
@@ -52,7 +52,7 @@ impl Controller {
         let (state, now) = (self.current_state().await?, boot_time());
         let (metadata, routes) = (state.metadata(), self.route_members.view());
         let version = self.versions(&state).map(|(_, version)| version).min().unwrap_or(VERSION_MAX);
-        if version >= METADATA_SINCE && version > metadata.version {
+        if Feature::Metadata.is_in(version) && version > metadata.version {
             let replicas = seats::first_replicas(routes.voters.len());
             return self.write(Amend::Version { version, replicas }.into()).await;
         }
@@ -91,7 +91,10 @@ impl Controller {
 
     /// The members that do not know the cluster metadata, or whose version is unknown.
     pub(super) fn older(&self, state: &ClusterState) -> BTreeSet<NodeId> {
-        self.versions(state).filter(|(_, version)| *version < METADATA_SINCE).map(|(node, _)| node).collect()
+        self.versions(state)
+            .filter(|(_, version)| !Feature::Metadata.is_in(*version))
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// The protocol versions of the other members that can still come up.

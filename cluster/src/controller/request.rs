@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Controller, ControllerError};
 use crate::executor::{LaneService, TaskRefusal};
+use crate::feature::Feature;
 use crate::link::frame::Lane;
 use crate::members::quorum::Quorum;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::{StoreGroup, ask_member};
-use crate::routes::metadata::METADATA_SINCE;
 use crate::wire;
 
 /// Time limit for a request. The leader may have to ask another node.
@@ -80,7 +80,7 @@ impl Controller {
         let reply = if leader == self.own() {
             let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.decide(leader, request)).await;
             reply.map_err(|_| ControllerError::NotDecided)
-        } else if links.is_connected(leader) && links.spoken_by(leader) < METADATA_SINCE {
+        } else if links.is_connected(leader) && !links.peer_supports(leader, Feature::Metadata) {
             Ok(MemberReply::TooOld(name.clone()))
         } else {
             self.ask(leader, Question::Member(request), REQUEST_TIMEOUT).await

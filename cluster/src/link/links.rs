@@ -15,6 +15,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::executor::{LaneService, TaskExecutor, TaskSource};
+use crate::feature::Feature;
 use crate::link::counts::TaskCount;
 use crate::link::discovery;
 use crate::link::envelope::{read_task, task_body};
@@ -359,6 +360,18 @@ impl Links {
     pub fn spoken_by(&self, node: NodeId) -> u16 {
         let peers = self.peers.read();
         peers.get(&node).map_or(VERSION_MIN, |lines| self.version_of(node, lines))
+    }
+
+    /// Whether all peers support a feature: see [`Links::spoken`].
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.spoken())
+    }
+
+    /// Whether a peer is known to support a feature.
+    #[must_use]
+    pub fn peer_supports(&self, node: NodeId, feature: Feature) -> bool {
+        feature.is_in(self.spoken_by(node))
     }
 
     fn version_of(&self, node: NodeId, lines: &PeerLines) -> u16 {

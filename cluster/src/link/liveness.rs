@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
+use crate::feature::Feature;
 use crate::link::error::ConnectError;
 use crate::link::frame::{Frame, Lane};
 use crate::link::hello::Hello;
@@ -18,8 +19,6 @@ use crate::link::io::FrameSource;
 use crate::link::{Context, LinkTimes, next_beat};
 use crate::node_id::{Incarnation, NodeId};
 
-/// The first protocol version in which connections share a heartbeat.
-const SHARED_HEARTBEAT_SINCE: u16 = 6;
 /// Even an idle connection sends a heartbeat at this interval, so that firewalls and NATs keep it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -90,7 +89,13 @@ impl Liveness {
             expecting_since: None,
             has_partial_frame: false,
         };
-        Liveness { lane, times, is_shared: version >= SHARED_HEARTBEAT_SINCE, contact, own: Mutex::new(own) }
+        Liveness {
+            lane,
+            times,
+            is_shared: Feature::SharedHeartbeat.is_in(version),
+            contact,
+            own: Mutex::new(own),
+        }
     }
 
     /// As [`FrameSource::next`], with this connection's timeout.

@@ -12,10 +12,10 @@ use super::group::{Change, Group, GroupError, GroupName, GroupView};
 use super::identity::ClusterIdentity;
 use super::message::{Answer, Iam, Join, Question};
 use crate::executor::TaskRefusal;
+use crate::feature::Feature;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::Member;
-use crate::routes::metadata::METADATA_SINCE;
 use crate::wire;
 
 /// Maximum time to wait until a membership change is committed, so that the other node gets an answer in time.
@@ -121,7 +121,7 @@ impl Discovery {
             };
         }
         let member = Member { name: from.name.clone(), address: join.address.clone() };
-        let has_metadata = self.removed.version() >= METADATA_SINCE;
+        let has_metadata = Feature::Metadata.is_in(self.removed.version());
         if has_metadata {
             // The controller takes them out of the groups.
             view.members.retain(|node, _| !self.removed.is_removed(*node));
@@ -181,7 +181,7 @@ impl Discovery {
     fn answer_at_once(&self, from: &Hello, group: GroupName) -> Option<Answer> {
         let version = self.removed.version();
         if self.removed.is_removed(from.node) {
-            return Some(if from.max < METADATA_SINCE {
+            return Some(if !Feature::Metadata.is_in(from.max) {
                 let advice = "give the node an empty data directory";
                 Answer::Never(format!(
                     "node id {} was removed from the cluster permanently: {advice}",
@@ -200,7 +200,7 @@ impl Discovery {
                 from.max
             )));
         }
-        (group == GroupName::Store && version >= METADATA_SINCE).then_some(Answer::Joined)
+        (group == GroupName::Store && Feature::Metadata.is_in(version)).then_some(Answer::Joined)
     }
 
     async fn mark_removed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), Answer> {

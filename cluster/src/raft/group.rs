@@ -31,6 +31,7 @@ use super::types::{Group, RouteGroup};
 use crate::blocking;
 use crate::disk::{Gate, SpaceLevel};
 use crate::executor::LaneService;
+use crate::feature::Feature;
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::{Incarnation, NodeId};
@@ -40,9 +41,6 @@ const MAX_PAYLOAD: u64 = 1_024;
 
 /// Interval between two checks that there are links to all members.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The first protocol version whose leaders accept that a learner loses acknowledged entries.
-const DEFERRAL_SINCE: u16 = 6;
 
 /// Time settings of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -461,7 +459,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
         let changed_at = membership.log_id().as_ref().map_or(0, |id| id.index);
         followers.lock().set_voters(membership.voter_ids(), changed_at);
         // A learner of `store` is only about to gain a seat, or has just lost one.
-        if C::LANE == Lane::Routes && links.agreed() >= DEFERRAL_SINCE {
+        if C::LANE == Lane::Routes && Feature::DeferredFlush.is_in(links.agreed()) {
             let applied = applied_as_learner::<C>(&raft.metrics().borrow_watched());
             deferral.set_learner_at(applied);
         }

@@ -28,14 +28,13 @@ use super::compaction::{Compaction, HeldLog};
 use super::elections::Elections;
 use super::followers::FollowerLogs;
 use super::pace::{Failure, Paces};
-use super::rpc::{
-    INSTALLATION_SINCE, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest,
-};
+use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
 use super::runtime::REPLY_TIMEOUT;
 use super::spool::{OUTGOING, REPORT_INTERVAL, Spool, SpoolFile, with_reports};
 use super::types::{Group, Member};
 use crate::blocking;
 use crate::disk::Gate;
+use crate::feature::Feature;
 use crate::lease::boot_time;
 use crate::link::frame::Lane;
 use crate::link::{LinkError, Links, Peer};
@@ -396,7 +395,7 @@ impl<S> PeerClient<S> {
     async fn install<C: Group>(&self, last: SnapshotPiece, total: u64) -> Result<Bytes, SendError> {
         let (transfer, request) = (last.transfer, SnapshotRequest::Piece(last));
         let stall = self.snapshots.compaction.lock().limits.stall;
-        if self.links.spoken_by(self.target) < INSTALLATION_SINCE {
+        if !self.links.peer_supports(self.target, Feature::SnapshotInstallation) {
             return Ok(self.tell(request, stall).await?);
         }
         let is_unanswered = AtomicBool::new(true);

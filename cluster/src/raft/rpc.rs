@@ -55,7 +55,7 @@ pub(crate) enum SnapshotRequest {
     Ask(SnapshotAsk),
     /// A piece of a snapshot.
     Piece(SnapshotPiece),
-    /// Asks for the [`Installation`] of a snapshot. Since [`INSTALLATION_SINCE`].
+    /// Asks for the [`Installation`] of a snapshot. Needs `Feature::SnapshotInstallation`.
     Installation {
         /// The group's [`crate::raft::types::Group::NAME`].
         group: String,
@@ -63,9 +63,6 @@ pub(crate) enum SnapshotRequest {
         transfer: u64,
     },
 }
-
-/// The first protocol version that knows [`SnapshotRequest::Installation`].
-pub(crate) const INSTALLATION_SINCE: u16 = 4;
 
 /// The state of a snapshot after its last piece.
 #[derive(Debug, Clone, Serialize, Deserialize)]

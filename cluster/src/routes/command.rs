@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::metadata::Amend;
 use super::table::{BindIndex, Route};
+use crate::feature::first_version;
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Origin;
 
@@ -117,7 +118,7 @@ pub struct NodeLeft {
 
 /// Defines the enum, its tags and its encoding from one table.
 macro_rules! commands {
-    ($($(#[$doc:meta])* $tag:literal $name:ident, since $since:literal;)*) => {
+    ($($(#[$doc:meta])* $tag:literal $name:ident, since $since:tt;)*) => {
         /// A command that changes the route table. Applying it reads neither clock nor random numbers.
         ///
         /// Encoding: the tag, then the fields.
@@ -136,7 +137,7 @@ macro_rules! commands {
             /// The first version of the cluster protocol that knows the kind.
             #[must_use]
             pub const fn since(&self) -> u16 {
-                match self { $(RouteCommand::$name(_) => $since,)* }
+                match self { $(RouteCommand::$name(_) => first_version!($since),)* }
             }
 
             /// The name of the kind, for logs and metrics.
@@ -201,9 +202,9 @@ commands! {
     /// expire. Stale if the table knows this already, or knows a later incarnation. Reply: [`RouteReply::Ended`].
     8 NodeDown, since 1;
     /// The [`ClusterMetadata`](super::ClusterMetadata) changes. Reply: [`RouteReply::Changed`].
-    9 Amend, since 4;
+    9 Amend, since Metadata;
     /// As `NodeDown`, from a node that stops in order: the other nodes have executed all its tasks.
-    10 NodeLeft, since 4;
+    10 NodeLeft, since NodeLeft;
 }
 
 impl RouteCommand {

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::feature::Feature;
 use crate::node_id::{Incarnation, NodeId};
 
 /// The first protocol version that knows the cluster metadata.
-pub const METADATA_SINCE: u16 = 4;
+#[deprecated(since = "0.6.0", note = "use `Feature::Metadata`")]
+pub const METADATA_SINCE: u16 = Feature::Metadata.since();
 
-/// The facts about the members. The cluster metadata is empty until all members know [`METADATA_SINCE`].
+/// The facts about the members. The cluster metadata is empty until all members support [`Feature::Metadata`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterMetadata {
     /// The newest protocol version that all members know; 0 before the cluster metadata has begun.
@@ -68,7 +70,13 @@ impl ClusterMetadata {
     /// Whether all members know the cluster metadata.
     #[must_use]
     pub const fn has_begun(&self) -> bool {
-        self.version >= METADATA_SINCE
+        self.supports(Feature::Metadata)
+    }
+
+    /// Whether the cluster has committed a protocol version with this feature. From then on, no node without it can join.
+    #[must_use]
+    pub const fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.version)
     }
 
     /// Applies a change.

@@ -175,6 +175,6 @@ pub mod roster {
     pub use super::metadata::*;
     #[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
     pub type Roster = ClusterMetadata;
-    #[deprecated(since = "0.4.0", note = "renamed to `METADATA_SINCE`")]
-    pub const ROSTER_SINCE: u16 = METADATA_SINCE;
+    #[deprecated(since = "0.4.0", note = "use `Feature::Metadata`")]
+    pub const ROSTER_SINCE: u16 = crate::feature::Feature::Metadata.since();
 }

@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 
 use althing_base::config::{Config, RefusedDomain};
 use althing_base::tls::ServedCertificate;
+use althing_cluster::feature::Feature;
 use althing_cluster::task::{ReloadDomains, TaskReply};
 use althing_engine::assembly::stream_config;
 use althing_engine::core::context::NodeContext;
@@ -21,7 +22,7 @@ use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::EndReason;
 use althing_modules::REGISTRY;
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_storage::{ListIsolatedDomains, ListStoredDomains, Query, Storage, StorageError, StoredDomain};
+use althing_storage::{ListIsolatedDomains, ListStoredDomains, Storage, StorageError, StoredDomain};
 
 /// Time between two reads of the domains.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,13 +75,9 @@ pub async fn are_known_soon(node: &NodeContext) -> bool {
     are_known(node) || timeout(READ_TIMEOUT, known(node)).await.is_ok()
 }
 
-fn first_version() -> u16 {
-    Query::from(ListStoredDomains).since()
-}
-
 /// Whether all nodes know added domains.
 pub fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.has_version(first_version())
+    node.storage.engine.supports(Feature::AddedDomains)
 }
 
 /// The stored domains, and the names of the isolated ones.
@@ -201,7 +198,10 @@ pub async fn try_reload(node: &Arc<NodeContext>) -> bool {
             .is_ok();
     }
     // A node that starts may only lack the versions of its peers.
-    if !are_known(node) && node.lease.holds() && node.routes.table().metadata().version < first_version() {
+    if !are_known(node)
+        && node.lease.holds()
+        && !node.routes.table().metadata().supports(Feature::AddedDomains)
+    {
         node.state::<Domains>().are_known.send_replace(true);
     }
     false

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use althing_base::rules::own_xml;
 use althing_base::rules::removed_messages::tombstone;
+use althing_cluster::feature::Feature;
 use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_modules::remove_account;
@@ -26,7 +27,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
     EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom, LifeCycle,
-    ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange, Query, ReadOutbox, ReadReports,
+    ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange, ReadOutbox, ReadReports,
     ReceivedMessage, RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox, Traces,
 };
 
@@ -107,8 +108,7 @@ pub async fn erase(
     user: &BareJid,
     mut position: Position,
 ) -> Result<(Removed, Option<Position>), RoomError> {
-    let search = Query::from(FindItemsOf { user: user.clone(), after: Bytes::new() });
-    if !node.storage.engine.has_version(search.since()) {
+    if !node.storage.engine.supports(Feature::Erasure) {
         return Err(RoomError::OlderNode);
     }
     let config = Arc::clone(&node.config());

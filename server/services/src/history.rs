@@ -14,8 +14,9 @@ use tracing::{debug, info};
 
 use althing_base::config::Backend;
 use althing_base::metrics::Direction;
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ReadHistory, ReadUsage, TaskKind, TaskReply};
+use althing_cluster::task::{ReadHistory, ReadUsage, TaskReply};
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_proto::stanza::{Kind, MessageType};
@@ -187,7 +188,7 @@ async fn usage_of(node: &NodeContext, member: NodeId) -> Option<Usage> {
     if member == node.node_id {
         return Some(usage(node));
     }
-    if node.links.spoken_by(member) < TaskKind::ReadUsage.since() {
+    if !node.links.peer_supports(member, Feature::UsageReports) {
         let samples = samples_of(node, member).await?;
         let mut usage = Usage { name: node.links.name(member), ..Usage::default() };
         for sample in samples {

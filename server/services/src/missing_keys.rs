@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::DomainPart;
 use althing_proto::sasl::Hash;
-use althing_storage::{GetMissingKeys, Query, StorageError};
+use althing_storage::{GetMissingKeys, StorageError};
 
 /// Delay between two queries.
 pub const INTERVAL: Duration = Duration::from_secs(5);
@@ -33,7 +34,7 @@ pub async fn refresh(node: &NodeContext) -> Result<bool, StorageError> {
     let domains: Vec<DomainPart> = node.stream_config().domains.clone();
     let question =
         GetMissingKeys { domains: domains.iter().map(|domain| domain.as_str().to_owned()).collect() };
-    if !node.storage.engine.has_version(Query::from(question.clone()).since()) {
+    if !node.storage.engine.supports(Feature::Imports) {
         return Ok(false);
     }
     let mut missing = Vec::new();

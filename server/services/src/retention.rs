@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use althing_base::metrics::Dropped;
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::rooms::host_of;
@@ -18,7 +19,7 @@ use althing_modules::invitations;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, Query, StorageError, SweepPace,
+    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, StorageError, SweepPace,
     SweepRules, Swept,
 };
 
@@ -29,8 +30,6 @@ const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const INTERVAL_PER_ACCOUNT: Duration = Duration::from_millis(5);
 /// The part of the interval over which deletions are spread. The rest is a reserve for slow commits.
 const PACED_PART: f64 = 0.75;
-/// The first version of the protocol between nodes in which each node expires its share. Before that, the first node expires all.
-const SHARES_VERSION: u16 = 6;
 /// Delay after each page, unless the round is late.
 const PAGE_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one query checks.
@@ -92,7 +91,7 @@ fn schedule(listed: u32, expected: u32) -> Duration {
 }
 
 fn has_shares(node: &NodeContext) -> bool {
-    node.storage.engine.has_version(SHARES_VERSION)
+    node.storage.engine.supports(Feature::RetentionShares)
 }
 
 fn is_sweeper(node: &NodeContext) -> bool {
@@ -131,7 +130,7 @@ async fn find_due(
 async fn forget_sends(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
     let before = Timestamp::from_millis(now.as_millis().saturating_sub(SEND_RETENTION.as_secs() * 1_000));
     let mut query = FindOldSends { before, after: None };
-    while node.storage.engine.has_version(Query::from(query.clone()).since()) {
+    while node.storage.engine.supports(Feature::SendRecords) {
         let old = node.storage.ask(query.clone()).await?;
         for sends in old.chunks(SENDS_PER_CHANGE) {
             node.storage.run(ForgetSends { sends: sends.to_vec() }).await?;

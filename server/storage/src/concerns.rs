@@ -2,10 +2,10 @@
 //! queries.
 //!
 //! Each change and query has a number, by which it is identified between nodes and in the log of the store's Raft
-//! group. A number is never reused. `since` is the first version of the protocol between nodes (`VERSION_MAX` in
-//! `cluster/src/link/hello.rs`) that knows the concern. It cannot be used while a node of the cluster speaks an older
-//! version. A change or query that is newer than its concern has a `since` of its own. `Kind for Type` is a query whose
-//! variant in [`Query`] and [`Answer`] has another name than its type.
+//! group. A number is never reused. `since` is the first version of the protocol between nodes that knows the concern:
+//! a number, or the [`Feature`](althing_cluster::feature::Feature) that callers ask for first. It cannot be used while a
+//! node of the cluster speaks an older version. A change or query that is newer than its concern has a `since` of its own.
+//! `Kind for Type` is a query whose variant in [`Query`] and [`Answer`] has another name than its type.
 
 pub(crate) mod accounts;
 pub(crate) mod acme;
@@ -72,8 +72,11 @@ macro_rules! last {
     ($only:literal) => {
         $only
     };
-    ($first:literal $second:literal) => {
-        $second
+    ($only:ident) => {
+        althing_cluster::feature::Feature::$only.since()
+    };
+    ($first:tt $second:tt) => {
+        last!($second)
     };
 }
 
@@ -88,9 +91,9 @@ macro_rules! query_type {
 
 macro_rules! concerns {
     ($(
-        $concern:ident since $since:literal
-        { $($number:literal $change:ident $(since $change_since:literal)?),* $(,)? }
-        { $($asked:literal $question:ident $(for $type:ident)? $(since $question_since:literal)?),* $(,)? }
+        $concern:ident since $since:tt
+        { $($number:literal $change:ident $(since $change_since:tt)?),* $(,)? }
+        { $($asked:literal $question:ident $(for $type:ident)? $(since $question_since:tt)?),* $(,)? }
     )*) => {
         tagged! {
             /// A change of the store.
@@ -203,12 +206,12 @@ macro_rules! concerns {
 concerns! {
     accounts since 1 {
         1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled,
-        41 BeginDeletion since 4, 42 ContinueDeletion since 4,
+        41 BeginDeletion since StepwiseDeletion, 42 ContinueDeletion since StepwiseDeletion,
     } {
-        1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since 4,
+        1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since StepwiseDeletion,
         43 GetAccess since 6, 44 GetAccountIds since 6,
     }
-    life_cycle since 6 { 43 WithLifeCycle, 44 ApplyLifeCycle } {}
+    life_cycle since LifeCycle { 43 WithLifeCycle, 44 ApplyLifeCycle } {}
     rosters since 1 { 4 ChangeRoster, 440 SetContact since 5 }
         { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews for GetRosterUpdates, 440 ListRosterItems since 5 }
     privacy since 1 { 30 ChangePrivacy } { 30 LoadPrivacy, 31 CheckPeer }
@@ -216,85 +219,101 @@ concerns! {
     documents since 1 { 21 PutPart, 22 SealDocument, 441 ReplaceDocument since 5 } { 20 LoadDocument, 21 SearchDirectory }
     logouts since 1 { 23 NoteLogouts } { 22 GetLogout }
     logins since 1 {} { 23 Login }
-    together since 5 {} { 24 Together, 25 ReadBatch since 6 }
+    together since 5 {} { 24 Together, 25 ReadBatch since ReadBatches }
     messages since 1 { 50 StoreMessage, 51 RetractMessage } {}
     inbox since 1 {
         52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice, 90 AcknowledgeEarlyMessages,
         91 MoveToInbox,
     } { 50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary }
-    shares since 4 { 60 StoreOfflineMessage } {}
-    receipts since 6 { 680 StoreReceipt } { 680 GetInboxUsage }
+    shares since InboxShares { 60 StoreOfflineMessage } {}
+    receipts since Receipts { 680 StoreReceipt } { 680 GetInboxUsage }
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
-    retention since 1 { 58 SweepMessages } { 57 FindDue, 58 ListMailboxes since 6, 59 FindDueAmong since 6 }
-    future_tails since 6 { 860 LowerArchiveTail } { 860 FindFutureArchives, 861 FindFutureTail }
-    streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams, 82 IsStreamClosed since 6 }
+    retention since 1 { 58 SweepMessages }
+        { 57 FindDue, 58 ListMailboxes since RetentionShares, 59 FindDueAmong since RetentionShares }
+    future_tails since ClockRepair { 860 LowerArchiveTail } { 860 FindFutureArchives, 861 FindFutureTail }
+    streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret }
+        { 80 GetStream, 81 ListStreams, 82 IsStreamClosed since 6 }
     tokens since 2 {
-        140 IssueToken, 141 UseToken, 142 DropTokens, 360 GrantToken since 4, 361 RecordTokenLogin since 4,
-        362 RevokeDevices since 4,
-    } { 140 GetTokens, 360 GetTokenDevice since 4, 361 ListTokenDevices since 4 }
+        140 IssueToken, 141 UseToken, 142 DropTokens, 360 GrantToken since TokenDevices, 361 RecordTokenLogin since TokenDevices,
+        362 RevokeDevices since TokenDevices,
+    } { 140 GetTokens, 360 GetTokenDevice since TokenDevices, 361 ListTokenDevices since TokenDevices }
     numbers since 2 {} { 150 GetLastNumber, 151 ReadNumbers, 220 GetMailboxes since 4 }
     usage since 2 {} { 160 MeasureAccount }
     pubsub since 2 {
         170 PutPubsubNode, 171 PublishItem, 172 RetractItems, 173 DeletePubsubNode, 174 PutItemPart, 175 DropItemParts,
-        176 ChangeItems since 4, 177 ConfigureNode since 4, 178 TrimItems since 4,
+        176 ChangeItems since PubsubOptions, 177 ConfigureNode since PubsubOptions, 178 TrimItems since PubsubOptions,
     } {
-        170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems, 176 GetConfiguredNode since 4,
-        177 GetNodeOptions since 4, 178 GetPubsubPosition since 4, 179 FindExpiredItems since 4,
-        182 ListServiceAffiliations since 6, 183 GetPubsubPositions since 6,
+        170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems, 176 GetConfiguredNode since PubsubOptions,
+        177 GetNodeOptions since PubsubOptions, 178 GetPubsubPosition since PubsubOptions, 179 FindExpiredItems since PubsubOptions,
+        182 ListServiceAffiliations since ServiceAffiliations, 183 GetPubsubPositions since BucketCounters,
     }
-    counters since 6 {} {}
+    counters since BucketCounters {} {}
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
-    uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
-        { 190 GetUploads, 191 CheckUploadRoom for CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }
-    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4, 410 RecordRoomNotified since 5 } {
-        200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
-        206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4, 410 GetUnnotified since 5, 411 ListRoomFollowers since 5,
-        495 DescribePublicRooms since 5,
+    uploads since 2 {
+        190 StoreUpload, 191 DropUploads, 193 RecordUpload since UploadRecords, 194 SettleUploadSlots since UploadRecords,
+    } {
+        190 GetUploads, 191 CheckUploadRoom for CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots since UploadRecords,
+        210 ListUploads since 4,
     }
-    outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
+    rooms since 3 {
+        200 CommitRoom, 206 CreateOrEndRoom since RoomTombstones, 270 CommitRoomAndSend since 4, 410 RecordRoomNotified since 5,
+    } {
+        200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
+        206 GetRoomTombstone since RoomTombstones, 270 GetRoomOverflows since 4, 410 GetUnnotified since 5,
+        411 ListRoomFollowers since 5, 495 DescribePublicRooms since 5,
+    }
+    outbox since Federation { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox }
+        { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
-    imports since 4 { 340 Import, 341 CompleteKeys, 590 UpdateImport since 5, 790 ExtendedImport since 6 }
+    imports since Imports { 340 Import, 341 CompleteKeys, 590 UpdateImport since 5, 790 ExtendedImport since ExtendedImport }
         { 340 GetImportState, 341 GetMissingKeys, 342 CheckImportMarks, 590 ListImportMarks since 5 }
-    invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
+    invitations since Invitations { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }
     groups since 4 {
-        320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters, 550 ChangeGroupMembers since 5,
-        551 CreateDomainGroup since 6,
+        320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters,
+        550 ChangeGroupMembers since DerivedRosters, 551 CreateDomainGroup since DomainGroups,
+    } {
+        320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since DerivedRosters, 551 GetMemberList since DerivedRosters,
+        790 LoadUngroupedRoster since ExtendedImport,
     }
-        { 320 ListGroups, 321 GetGroupMembers, 550 LoadOwnRoster since 5, 551 GetMemberList since 5, 790 LoadUngroupedRoster since 6 }
-    bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
-    activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
-    push since 5 { 400 SettlePushes, 401 OweRoomPush, 402 RecordPushResults since 6, 403 AcknowledgeAndSettle since 6 }
-        { 400 GetPushLedger, 401 ListPushMarks, 402 GetPushStatus since 6, 403 ListPushBuckets since 6 }
-    api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse, 423 RetireApiKey since 6 }
+    bans since Bans { 330 PutBan, 331 RemoveBan } { 330 ListBans }
+    activity since AccountActivity { 335 NoteLogins } { 335 SummarizeAccounts }
+    push since PushLedgers {
+        400 SettlePushes, 401 OweRoomPush, 402 RecordPushResults since 6, 403 AcknowledgeAndSettle since PushBuckets,
+    } {
+        400 GetPushLedger, 401 ListPushMarks, 402 GetPushStatus since PushOrigins, 403 ListPushBuckets since PushBuckets,
+    }
+    api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse, 423 RetireApiKey since Rights }
         { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {}
         { 425 ListConversations, 426 CountUnread, 821 ListRecentChats since 6, 822 ListRoomConversations since 6 }
-    read_positions since 6 { 820 AdvanceReadPosition, 821 ReleaseReadMessages } { 820 GetReadPosition, 823 CheckReadPosition }
-    sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
-    events since 5 {
+    read_positions since ReadPositions { 820 AdvanceReadPosition, 821 ReleaseReadMessages }
+        { 820 GetReadPosition, 823 CheckReadPosition }
+    sends since SendRecords { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
+    events since Events {
         450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,
-        456 RecordFailedAction since 6, 861 LowerEventTimes since 6,
+        456 RecordFailedAction since FailedActions, 861 LowerEventTimes since ClockRepair,
     } {
         450 GetEventSwitch, 451 GetEventLog, 452 FindNewEvents, 453 ReadEvents, 454 ReadEventTexts, 455 FindWaitingMessages,
-        862 FindFutureEvents since 6, 863 FindDueWatches since 6,
+        862 FindFutureEvents since ClockRepair, 863 FindDueWatches since DueWatches,
     }
     webhooks since 5 { 470 AddWebhook, 471 RemoveWebhook, 472 ChangeWebhook, 473 ClaimWebhook, 474 RecordWebhookProgress }
         { 470 ListWebhooks, 471 GetWebhookSecrets }
     reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }
-    block_lists since 5 { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
-    last_backup since 5 { 525 RecordBackup, 526 ChangeBackupHistory since 6 } { 525 GetLastBackup, 526 GetBackupHistory since 6 }
-    reset_links since 5 { 520 PutResetLink, 521 UseResetLink, 522 PutKeyResetLink since 6 } { 520 GetResetLink }
+    block_lists since BlockLists { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
+    last_backup since LastBackup { 525 RecordBackup, 526 ChangeBackupHistory since BackupHistory }
+        { 525 GetLastBackup, 526 GetBackupHistory since BackupHistory }
+    reset_links since ResetLinks { 520 PutResetLink, 521 UseResetLink, 522 PutKeyResetLink since Rights } { 520 GetResetLink }
     console since 5 { 510 PutConsoleLogin, 511 RemoveConsoleLogins } { 510 GetConsoleLogin }
-    directories since 5 { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
+    directories since Directories { 530 LinkAccount, 531 MarkLeaver, 532 NoteCopiedProfile, 533 ChangeDirectory }
         { 530 GetEntryLink, 531 ListEntryLinks, 532 GetDirectoryState, 533 ListDirectoryGroups }
-    domains since 5 { 570 SwapDomain, 571 ChangeDomain since 6 }
-        { 570 ListStoredDomains, 571 ListIsolatedDomains since 6, 572 GetEventCutoffs since 6 }
-    traces since 5 { 620 EraseFromRoomTombstone }
+    domains since AddedDomains { 570 SwapDomain, 571 ChangeDomain since 6 }
+        { 570 ListStoredDomains, 571 ListIsolatedDomains since IsolatedDomains, 572 GetEventCutoffs since IsolatedDomains }
+    traces since Erasure { 620 EraseFromRoomTombstone }
         { 620 FindArchivedFrom, 621 FindWaitingFrom, 622 FindItemsOf, 623 FindRoomTombstonesOf, 624 ListUploadsOf }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
-    unused since 6 { 133 DiscardUnusedAccounts } { 133 FindAccountUse }
+    unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse }
 }
 
 #[cfg(test)]

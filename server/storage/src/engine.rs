@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
-use crate::postgres::{Postgres, UNDO_VERSION};
+use crate::postgres::Postgres;
 use crate::replicated::Replicated;
 use crate::{FreeSpace, StorageError, format};
 
@@ -121,7 +122,13 @@ impl Engine {
         }
     }
 
-    /// Whether all nodes speak this version of the protocol between nodes, and so know its changes and queries.
+    /// Whether all nodes support a feature, and so know its changes and queries. A single server supports all.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.has_version(feature.since())
+    }
+
+    /// Whether all nodes speak this version of the protocol between nodes. Prefer [`supports`](Self::supports).
     #[must_use]
     pub fn has_version(&self, version: u16) -> bool {
         self.group().is_none_or(|group| group.log.version() >= version)
@@ -184,7 +191,7 @@ impl Engine {
     /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
     pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
         if let Some(database) = self.postgres() {
-            return database.read_rows(self.has_version(UNDO_VERSION)).await;
+            return database.read_rows(self.supports(Feature::PostgresUndo)).await;
         }
         let rows = Arc::clone(self.backup_source()?);
         if let Engine::Replicated(store) = self {

@@ -1,5 +1,6 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
 
+use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -41,11 +42,10 @@ impl Storage {
     /// # Errors
     /// The same as for every write. If the deletion has begun, [`finish_deletions`](Self::finish_deletions) completes it.
     pub async fn delete_account(&self, user: &BareJid, now: Timestamp) -> Result<bool, StorageError> {
-        let begin = BeginDeletion { user: user.clone(), now };
-        if !self.engine.has_version(Command::from(begin.clone()).since()) {
+        if !self.engine.supports(Feature::StepwiseDeletion) {
             return self.run(DeleteAccount { user: user.clone() }).await;
         }
-        let exists = self.run(begin).await?;
+        let exists = self.run(BeginDeletion { user: user.clone(), now }).await?;
         while exists && self.run(ContinueDeletion { user: user.clone() }).await? {}
         Ok(exists)
     }
@@ -55,7 +55,7 @@ impl Storage {
     /// # Errors
     /// The same as for every write.
     pub async fn finish_deletions(&self) -> Result<Vec<BareJid>, StorageError> {
-        if !self.engine.has_version(Query::from(ListDeletions).since()) {
+        if !self.engine.supports(Feature::StepwiseDeletion) {
             return Ok(Vec::new());
         }
         let users = self.ask(ListDeletions).await?;

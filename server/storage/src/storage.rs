@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
@@ -12,26 +13,19 @@ use bytes::Bytes;
 use tokio::task::unconstrained;
 
 use crate::backend::StorageBackend;
-use crate::concerns::{Command, LIFE_CYCLE_VERSION, Query, WithLifeCycle};
+use crate::concerns::{Command, WithLifeCycle};
 use crate::metered::{Meter, Work, measure, record_error};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
-    EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, GetInvitation, Handled, InboxShares, InboxUsage,
-    ListPushMarks, ListTokenDevices, MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey,
-    StorageError, StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt,
-    StoreStreamMessage, embedded, postgres, replicated,
+    EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, Handled, InboxShares, InboxUsage,
+    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage,
+    StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt, StoreStreamMessage, embedded,
+    postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
 pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcome>, StorageError>> + Send>>;
-
-/// The first version of the protocol between nodes that has [`StoreOfflineMessage`].
-pub(crate) const SHARES_VERSION: u16 = 4;
-/// The first version that has [`StoreReceipt`].
-pub(crate) const RECEIPTS_VERSION: u16 = 6;
-/// The first version that has [`AdvanceReadPosition`](crate::AdvanceReadPosition).
-const READ_POSITIONS_VERSION: u16 = 6;
 
 /// How a message is stored.
 #[derive(Debug, Clone)]
@@ -150,7 +144,7 @@ impl Storage {
 
     /// Adds the current cause to a command, and the rules of the life cycle once all nodes know them.
     fn wrap(&self, command: Command) -> Command {
-        let has_life_cycle = command.has_life_cycle() && self.engine.has_version(LIFE_CYCLE_VERSION);
+        let has_life_cycle = command.has_life_cycle() && self.engine.supports(Feature::LifeCycle);
         let command = command.with_current_cause();
         if has_life_cycle { WithLifeCycle { change: Box::new(command) }.into() } else { command }
     }
@@ -262,7 +256,7 @@ impl Storage {
     }
 
     fn counts_as_receipt(&self, message: &StoreMessage) -> bool {
-        message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.has_version(RECEIPTS_VERSION)
+        message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.supports(Feature::Receipts)
     }
 
     /// How much of its quotas the inbox of `user` uses.
@@ -270,7 +264,7 @@ impl Storage {
     /// # Errors
     /// The same as for every query.
     pub async fn inbox_usage(&self, user: BareJid) -> Result<InboxUsage, StorageError> {
-        match self.engine.has_version(RECEIPTS_VERSION) {
+        match self.engine.supports(Feature::Receipts) {
             true => self.ask(GetInboxUsage { user }).await,
             false => Ok(InboxUsage { pending: self.ask(GetInboxSummary { user }).await?, receipts: 0 }),
         }
@@ -282,7 +276,7 @@ impl Storage {
             |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
         shares != InboxShares::UNLIMITED
             && message.owners.iter().any(is_offline)
-            && self.engine.has_version(SHARES_VERSION)
+            && self.engine.supports(Feature::InboxShares)
     }
 
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
@@ -310,62 +304,61 @@ impl Storage {
     /// Whether all nodes run a release that stores invitations.
     #[must_use]
     pub fn has_invitations(&self) -> bool {
-        self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
+        self.engine.supports(Feature::Invitations)
     }
 
     /// Whether all nodes run a release that stores links that reset passwords.
     #[must_use]
     pub fn has_reset_links(&self) -> bool {
-        self.engine.has_version(Query::from(crate::GetResetLink { hash: [0; 32] }).since())
+        self.engine.supports(Feature::ResetLinks)
     }
 
     /// Whether all nodes run a release that stores owed push notifications and the followers of rooms.
     #[must_use]
     pub fn has_push_ledgers(&self) -> bool {
-        self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
+        self.engine.supports(Feature::PushLedgers)
     }
 
     /// Whether all nodes sort push marks into buckets, and settle them by acknowledgements.
     #[must_use]
     pub fn has_push_buckets(&self) -> bool {
-        self.engine.has_version(Query::from(crate::ListPushBuckets::share(0, 1)).since())
+        self.engine.supports(Feature::PushBuckets)
     }
 
     /// Whether all nodes know read positions, unlisted room members and the queries that go with them.
     #[must_use]
     pub fn has_read_positions(&self) -> bool {
-        self.engine.has_version(READ_POSITIONS_VERSION)
+        self.engine.supports(Feature::ReadPositions)
     }
 
     /// Whether all nodes know isolated domains and event cutoffs.
     #[must_use]
     pub fn has_isolation(&self) -> bool {
-        self.engine.has_version(Query::from(crate::ListIsolatedDomains).since())
+        self.engine.supports(Feature::IsolatedDomains)
     }
 
     /// Whether all nodes run a release that links accounts to the entries of directories.
     #[must_use]
     pub fn has_directories(&self) -> bool {
-        self.engine.has_version(Query::from(crate::GetDirectoryState { domain: String::new() }).since())
+        self.engine.supports(Feature::Directories)
     }
 
     /// Whether all nodes run a release in which groups can belong to a domain.
     #[must_use]
     pub fn has_domain_groups(&self) -> bool {
-        let create = crate::CreateDomainGroup { domain: String::new(), name: String::new() };
-        self.engine.has_version(Command::from(create).since())
+        self.engine.supports(Feature::DomainGroups)
     }
 
     /// Whether all nodes run a release that has the event log.
     #[must_use]
     pub fn has_events(&self) -> bool {
-        self.engine.has_version(Query::from(crate::GetEventSwitch).since())
+        self.engine.supports(Feature::Events)
     }
 
     /// Whether all nodes run a release that stores devices. Until then, no device has a token.
     #[must_use]
-    pub fn has_token_devices(&self, user: &BareJid) -> bool {
-        self.engine.has_version(Query::from(ListTokenDevices { user: user.clone() }).since())
+    pub fn has_token_devices(&self, _user: &BareJid) -> bool {
+        self.engine.supports(Feature::TokenDevices)
     }
 
     /// Completes the queued writes and closes the files. Later requests fail with [`StorageError::Closed`]. In a cluster, the Raft
@@ -390,7 +383,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::{Answer, Reply};
+    use crate::{Answer, Query, Reply};
 
     /// Counts the queued commands. As a queue with free capacity, it consumes one unit of the task's budget for each.
     #[derive(Default)]

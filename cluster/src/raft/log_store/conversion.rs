@@ -17,10 +17,9 @@ use super::disk::Value;
 use super::segments::Segments;
 use super::writer::Job;
 use super::{entries, gone};
+use crate::feature::Feature;
 use crate::raft::AppliedRoutes;
 
-/// The protocol version of the first release that reads segments.
-const SEGMENTS_SINCE: u16 = 5;
 /// Size of the entries that are copied between two flushes of the log, in bytes. A follower gets less in that time.
 const STEP_BYTES: usize = 2 * super::READ_BYTES;
 /// Delay after a conversion that has failed.
@@ -43,7 +42,7 @@ impl<C: RaftTypeConfig> LogConverter<C> {
     /// Converts the log once all members know segments. Until then, a node can go back to its earlier release.
     pub(crate) async fn convert_after_upgrade(self, table: AppliedRoutes) {
         let mut applied = table.watch();
-        while table.metadata().0.version < SEGMENTS_SINCE {
+        while !table.metadata().0.supports(Feature::LogSegments) {
             if applied.changed().await.is_err() {
                 return;
             }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::{Config, DomainService};
+use althing_cluster::feature::Feature;
 use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms;
@@ -22,8 +23,6 @@ use super::protocol::Answer;
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
 const RETRY_PERIOD: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The protocol version of [`ExtendedImport`](althing_storage::ExtendedImport), and of the queries that export its data.
-const EXTENSIONS_VERSION: u16 = 6;
 
 /// The parts of the configuration that an import depends on. The running node has to tell them, since its file may have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +127,7 @@ impl ImportSettings {
     }
 
     pub(super) fn of_node(node: &NodeContext) -> Self {
-        let has_extensions = node.storage.engine.has_version(EXTENSIONS_VERSION);
+        let has_extensions = node.storage.engine.supports(Feature::ExtendedImport);
         ImportSettings { has_extensions, ..Self::of(&node.config()) }
     }
 

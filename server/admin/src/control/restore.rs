@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use anyhow::bail;
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_services::backup::file::Head;
 use althing_storage::format::{CURRENT, EARLIER};
 use althing_storage::{
-    AccountUse, BeginRestore, Command, DiscardUnusedAccounts, Engine, FindAccountUse, FinishRestore,
-    StorageError,
+    AccountUse, BeginRestore, DiscardUnusedAccounts, Engine, FindAccountUse, FinishRestore, StorageError,
 };
 
 use super::moving::run;
@@ -49,7 +49,7 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
     if matches!(node.storage.engine, Engine::Memory(_)) {
         node.storage.engine.backup_source()?;
     }
-    let can_discard = node.storage.engine.has_version(Command::from(DiscardUnusedAccounts { id }).since());
+    let can_discard = node.storage.engine.supports(Feature::UnusedAccounts);
     match run(node, BeginRestore { id }).await {
         Err(error)
             if can_discard

@@ -10,9 +10,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{
-    AuditedAction, Command, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
+    AuditedAction, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
 };
 
 use super::caller::{Caller, Role};
@@ -191,7 +192,7 @@ async fn write(
     }
     let Some(kind) = failure else { return node.storage.run(record).await };
     let change = RecordFailedAction { record, outcome: kind.name().to_owned() };
-    let is_known = node.storage.engine.has_version(Command::from(change.clone()).since());
+    let is_known = node.storage.engine.supports(Feature::FailedActions);
     if is_known { node.storage.run(change).await } else { Ok(()) }
 }
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, FullJid};
-use althing_storage::{ApplyLifeCycle, LIFE_CYCLE_VERSION, LifeCycle, StorageError};
+use althing_storage::{ApplyLifeCycle, LifeCycle, StorageError};
 
 use super::devices;
 use crate::core::context::NodeContext;
@@ -24,7 +25,7 @@ pub async fn apply(
     user: &BareJid,
     change: LifeCycle,
 ) -> Result<Ended, StorageError> {
-    if node.storage.engine.has_version(LIFE_CYCLE_VERSION) {
+    if node.storage.engine.supports(Feature::LifeCycle) {
         node.storage.run(ApplyLifeCycle { user: user.clone(), change }).await?;
     }
     announce(node, user, change, None).await

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde_json::{Map, Value};
 
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Secret, oauth};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
@@ -31,7 +32,8 @@ const ACCOUNT_ID: &str = "account_id";
 const GENERATION: &str = "generation";
 
 /// The first protocol version whose nodes enforce [`Rights`]. Older nodes ignore these claims.
-pub const RIGHTS_VERSION: u16 = 6;
+#[deprecated(since = "0.6.0", note = "use `Feature::Rights` of `althing_cluster`")]
+pub const RIGHTS_VERSION: u16 = Feature::Rights.since();
 
 /// Makes a token for `account`, which belongs to `user`. Returns `None` until the node has read the shared secret.
 #[must_use]

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arc_swap::ArcSwap;
 use ring::hmac;
 
+use althing_cluster::feature::Feature;
 use althing_proto::disco::Info;
 use althing_proto::jid::DomainPart;
 use althing_proto::sasl::Hash;
@@ -15,9 +16,6 @@ use althing_proto::stream::{StreamConfig, StreamMachine};
 use super::capabilities::Capabilities;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::{At, View};
-
-/// The first version of the protocol between nodes whose nodes offer SASL2.
-const SASL2_VERSION: u16 = 4;
 
 /// The current offer of a node.
 pub struct Offered {
@@ -55,7 +53,7 @@ impl NodeContext {
         if is_everywhere.load(Ordering::Relaxed) {
             return stream;
         }
-        if self.links.spoken() < SASL2_VERSION {
+        if !self.links.supports(Feature::Sasl2) {
             return Arc::new(StreamConfig { sasl2: false, ..StreamConfig::clone(&stream) });
         }
         // A node without a lease may not know its peers yet.

@@ -11,8 +11,9 @@ use tokio::sync::Mutex;
 use tracing::{debug, warn};
 
 use althing_base::config::Network;
+use althing_cluster::feature::Feature;
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_storage::{Ban, ListBans, Query, StorageError};
+use althing_storage::{Ban, ListBans, StorageError};
 
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
@@ -46,7 +47,7 @@ pub fn end_reason() -> EndReason {
 
 /// Whether all nodes know bans.
 fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.has_version(Query::from(ListBans).since())
+    node.storage.engine.supports(Feature::Bans)
 }
 
 /// Reads the bans, and ends the sessions of this node whose addresses are banned. Returns their number.

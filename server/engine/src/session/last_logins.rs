@@ -9,9 +9,10 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{Command, MAX_ACCOUNTS_AT_ONCE, NoteLogins};
+use althing_storage::{MAX_ACCOUNTS_AT_ONCE, NoteLogins};
 
 use crate::core::context::NodeContext;
 
@@ -35,11 +36,10 @@ pub fn record(node: &NodeContext, user: &BareJid) {
 /// Stores the recorded logins, until the task is dropped. Those that the store does not accept are discarded.
 pub async fn run(node: Arc<NodeContext>) {
     let logins = node.state::<LastLogins>();
-    let version = Command::from(NoteLogins { logins: Vec::new() }).since();
     loop {
         logins.has_pending.notified().await;
         let pending = Vec::from_iter(std::mem::take(&mut *logins.pending.lock()));
-        if node.storage.engine.has_version(version) {
+        if node.storage.engine.supports(Feature::AccountActivity) {
             for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
                 if let Err(error) = node.storage.run_unhurried(NoteLogins { logins: some.to_vec() }).await {
                     warn!(%error, "the time of logins could not be stored");

@@ -10,10 +10,11 @@ use tracing::{debug, info, warn};
 
 use althing_base::metrics::Resumed;
 use althing_base::runtime::wait;
+use althing_cluster::feature::Feature;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{StreamTaken, TakeStream, TaskKind, TaskReply};
+use althing_cluster::task::{StreamTaken, TakeStream, TaskReply};
 use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
@@ -49,7 +50,7 @@ const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 /// Whether resumptions leave sessions on their nodes. Older nodes cannot attach, and rely on moves for their balance.
 #[must_use]
 pub fn attaches(node: &NodeContext) -> bool {
-    node.links.spoken() >= TaskKind::AttachStream.since()
+    node.links.supports(Feature::Relay)
 }
 
 /// A session that a connection may try to attach to.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use tracing::warn;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View};
@@ -21,7 +22,7 @@ use althing_proto::stanza::{Kind, MessageType};
 use althing_proto::xml::Element;
 use althing_proto::{jid, ns};
 use althing_storage::{
-    BlockedHash, ChangeBlockList, GetBlockLists, MAX_BLOCK_LIST_CHANGES, Query, ReadBlockList, StorageError,
+    BlockedHash, ChangeBlockList, GetBlockLists, MAX_BLOCK_LIST_CHANGES, ReadBlockList, StorageError,
 };
 
 use super::{Module, Spec, Stage};
@@ -154,7 +155,7 @@ async fn change_copy(
 
 /// Whether all nodes know block lists.
 fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.has_version(Query::from(GetBlockLists).since())
+    node.storage.engine.supports(ProtocolFeature::BlockLists)
 }
 
 /// Keeps the copies of the lists and the entries of this node current. Never returns.

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::auth;
-use althing_engine::auth::login_tokens::RIGHTS_VERSION;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -30,7 +30,7 @@ pub async fn create_reset_link(
 ) -> Result<Links, InvitationError> {
     let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);
     let link = PutResetLink { hash: token.hash(), user: user.clone(), expires };
-    let is_stored = match key.filter(|_| node.storage.engine.has_version(RIGHTS_VERSION)) {
+    let is_stored = match key.filter(|_| node.storage.engine.supports(ProtocolFeature::Rights)) {
         Some(key) => node.storage.run(PutKeyResetLink { link, key }).await?,
         None => node.storage.run(link).await?,
     };

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::{AccountChange, Reaction};
 use althing_proto::jid::BareJid;
 use althing_proto::pubsub::{AccessModel, Affiliation};
 use althing_storage::{
-    LifeCycle, ListPubsubNodes, ListServiceAffiliations, NodeName, PubsubNode, PutPubsubNode, Query,
-    StorageError,
+    LifeCycle, ListPubsubNodes, ListServiceAffiliations, NodeName, PubsubNode, PutPubsubNode, StorageError,
 };
 
 use super::store::StoredNode;
@@ -39,9 +39,8 @@ fn admits_others(state: &PubsubNode, user: &BareJid) -> bool {
 
 /// The service nodes with which `user` has an affiliation.
 async fn affiliated_nodes(node: &NodeContext, user: &BareJid) -> Result<Vec<NodeName>, StorageError> {
-    let query = ListServiceAffiliations { user: user.clone(), after: None };
-    if node.links.spoken() >= Query::from(query.clone()).since() {
-        return node.storage.list(query).await;
+    if node.links.supports(ProtocolFeature::ServiceAffiliations) {
+        return node.storage.list(ListServiceAffiliations { user: user.clone(), after: None }).await;
     }
     let (config, mut found) = (Arc::clone(&node.config()), Vec::new());
     let services = config.xmpp.domains.iter().filter_map(|host| config.pubsub_service(host));

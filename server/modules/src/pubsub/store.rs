@@ -5,26 +5,24 @@ use std::collections::HashMap;
 
 use tracing::warn;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    COUNTERS_VERSION, ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode,
-    GetNodeOptions, GetPubsubNode, GetPubsubPosition, GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged,
-    LastItem, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode,
+    ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions,
+    GetPubsubNode, GetPubsubPosition, GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged, LastItem,
+    ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode,
     PutPubsubNode, ReadLastItems, RetractItems, StorageError, TrimItems,
 };
-
-/// The version of the protocol between nodes that has options, positions and steps.
-const VERSION: u16 = 4;
 
 /// Items that use more bytes than this are not deleted by one change.
 const MAX_BYTES_AT_ONCE: u64 = 4 << 20;
 
 /// Whether all nodes of the cluster know options, positions and steps.
 pub(super) fn is_upgraded(node: &NodeContext) -> bool {
-    node.links.spoken() >= VERSION
+    node.links.supports(ProtocolFeature::PubsubOptions)
 }
 
 /// The position of the last change of any item of `owner`. Items that are read afterwards are at least as new.
@@ -36,7 +34,7 @@ pub(super) async fn position(node: &NodeContext, owner: &BareJid) -> Result<Opti
 }
 
 fn has_buckets(node: &NodeContext) -> bool {
-    is_upgraded(node) && node.storage.engine.has_version(COUNTERS_VERSION)
+    is_upgraded(node) && node.storage.engine.supports(ProtocolFeature::BucketCounters)
 }
 
 async fn shared_position(node: &NodeContext) -> Result<Option<u64>, StorageError> {

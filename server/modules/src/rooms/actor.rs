@@ -16,6 +16,7 @@ use tracing::{debug, warn};
 use althing_base::config::Creators;
 use althing_base::rules::room_events::Publication;
 use althing_base::rules::shared_stanza::SharedStanza;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::wire;
 use althing_engine::auth::anonymous::is_anonymous;
@@ -43,8 +44,6 @@ use super::stored::{self, Interruption};
 use super::{followers, mentions, private_copies, purge, search};
 use crate::inbox::activity;
 
-/// The first version of the protocol between nodes whose rooms commit private messages.
-const PRIVATE_EVENTS_VERSION: u16 = 4;
 /// Interval at which a room compares its occupants with the route table, and deletes expired events.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a room waits for the unavailable presence of a session that has lost its route.
@@ -313,7 +312,7 @@ impl Actor<'_> {
                 >= config.rooms.per_node.div_ceil(2) as i64,
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
-            has_older_node: self.node.links.spoken() < PRIVATE_EVENTS_VERSION,
+            has_older_node: !self.node.links.supports(ProtocolFeature::RoomPrivateMessages),
             stores_followers: self.node.storage.has_push_ledgers(),
             config,
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
@@ -35,10 +36,6 @@ use super::stored::{self, Interruption};
 pub const PASSWORD_OPTION: &str = "roomsecret";
 /// Maximum number of affiliations in an [`Update`]. They have to fit into one commit.
 pub const MAX_UPDATED_AFFILIATIONS: usize = 100;
-/// The first version of the protocol between nodes that has [`Change::Update`], and refusals that name their condition.
-const UPDATE_VERSION: u16 = 5;
-/// The first version that has [`Change::UpdateWithNick`].
-const NICK_VERSION: u16 = 6;
 
 /// Why a room was not read or changed. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -591,11 +588,12 @@ pub async fn change(
         let text = format!("domain isolation separates {user} from {room}");
         return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text });
     }
-    let has_older_node = node.links.spoken() < UPDATE_VERSION;
+    let has_older_node = !node.links.supports(ProtocolFeature::RoomUpdates);
     if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
         return Err(RoomError::OlderNode);
     }
-    if matches!(change, Change::UpdateWithNick(..)) && node.links.spoken() < NICK_VERSION {
+    if matches!(change, Change::UpdateWithNick(..)) && !node.links.supports(ProtocolFeature::RoomNickUpdates)
+    {
         return Err(RoomError::OlderNode);
     }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;

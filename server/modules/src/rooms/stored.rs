@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::room_events::{Event, Notice};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
@@ -26,8 +27,6 @@ use crate::archive::{described, results};
 
 /// The history is searched for in this many pages of up to 500 messages. The others are reactions, markers and the like.
 const MAX_HISTORY_PAGES: usize = 40;
-/// The first version of the protocol between nodes that has [`CreateOrEndRoom`] and tombstones.
-const TOMBSTONES_VERSION: u16 = 4;
 
 /// Why a room cannot continue with the state in its memory.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +75,7 @@ pub(super) async fn load(node: &NodeContext, room: &BareJid) -> Result<Rows, Int
 }
 
 async fn tombstone(node: &NodeContext, room: &BareJid) -> Result<Option<RoomTombstone>, StorageError> {
-    match node.links.spoken() >= TOMBSTONES_VERSION {
+    match node.links.supports(ProtocolFeature::RoomTombstones) {
         true => node.storage.ask(GetRoomTombstone { room: room.clone() }).await,
         false => Ok(None),
     }
@@ -91,7 +90,7 @@ pub(super) async fn commit(
     let is_counted =
         |change: &RoomChange| matches!(change, RoomChange::Created { .. } | RoomChange::Destroyed(_));
     let creates_or_ends = tombstone.is_some() || commit.changes.iter().any(is_counted);
-    let is_made = match creates_or_ends && node.links.spoken() >= TOMBSTONES_VERSION {
+    let is_made = match creates_or_ends && node.links.supports(ProtocolFeature::RoomTombstones) {
         true => node.storage.run(CreateOrEndRoom { commit, tombstone }).await?,
         false => node.storage.run(commit).await?,
     };

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::UserEvent;
 use althing_engine::routing;
@@ -16,10 +17,10 @@ use althing_engine::routing::nodes::account_events;
 use althing_engine::session::member_lists::MemberLists;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ChangeGroupMember, ChangeGroupMembers, Command, CreateDomainGroup, CreateGroup, DeleteGroup,
-    GetGroupMembers, Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, ListGroups,
-    MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, Query,
-    StorageError, SummarizeAccounts, UpdateGroupRosters, current_cause, with_cause,
+    ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, DeleteGroup, GetGroupMembers,
+    Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, ListGroups, MAX_CHANGED_MEMBERS,
+    MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, StorageError, SummarizeAccounts,
+    UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -306,7 +307,7 @@ impl Update {
             let users: Vec<BareJid> = batch.iter().map(|(user, _)| user.clone()).collect();
             let nonce = u64::from_be_bytes(self.node.random().ok_or(StorageError::Busy)?);
             let change = ChangeGroupMembers { name: self.name.clone(), users, is_member, nonce };
-            let is_known = self.node.storage.engine.has_version(Command::from(change.clone()).since());
+            let is_known = self.node.storage.engine.supports(ProtocolFeature::DerivedRosters);
             let unfinished = if is_known { self.change_derived(change).await? } else { change.users };
             for user in unfinished {
                 if !is_known {
@@ -477,7 +478,7 @@ fn is_online(node: &NodeContext, user: &BareJid) -> bool {
 /// Removes a user whose account is about to be deleted from all groups. The store would do so too, but notifies nobody.
 pub(crate) async fn leave_all(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), GroupError> {
     let question = SummarizeAccounts { users: vec![user.clone()] };
-    if !node.storage.engine.has_version(Query::from(question.clone()).since()) {
+    if !node.storage.engine.supports(ProtocolFeature::AccountActivity) {
         return Ok(());
     }
     let summary = node.storage.ask(question).await?.pop().flatten();

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
@@ -21,7 +22,6 @@ use althing_storage::{
 
 use super::Uploads;
 use super::bucket::{Bucket, BucketError};
-use super::quota::RECORD_SINCE;
 
 /// Delay between two rounds.
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -172,7 +172,7 @@ async fn settle_slots(
     now: Timestamp,
 ) -> Result<(), StorageError> {
     let mut after = None;
-    while Scope::OneNode.includes(node) && node.links.spoken() >= RECORD_SINCE {
+    while Scope::OneNode.includes(node) && node.links.supports(ProtocolFeature::UploadRecords) {
         let due = node.storage.ask(FindDueSlots { after, now }).await?;
         for ids in [&due.open[..], &due.closed[..]].concat().chunks(FILES_PER_CHANGE) {
             let (mut uploaded, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use althing_cluster::executor::TaskRefusal;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{CopyUpload, ReadUpload, TaskReply, UploadCopy};
@@ -22,9 +23,6 @@ use althing_storage::{DiskFile, UploadId};
 use super::http::Refusal;
 use super::writer::{self, Digest, FileWriter};
 use super::{Uploads, remote};
-
-/// The first version of the protocol between nodes that knows copies.
-const SINCE: u16 = 4;
 
 /// Maximum number of copies that run or wait. A task of another node may wait for each, so this is well below the number of
 /// tasks at which a link stops reading.
@@ -49,7 +47,7 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes that keep copies. `None` if no copies are made: on a single server, and while a node runs an older release.
 pub(super) fn replicas(node: &NodeContext) -> Option<Vec<NodeId>> {
     let engine = &node.storage.engine;
-    engine.replicas().filter(|_| engine.has_version(SINCE))
+    engine.replicas().filter(|_| engine.supports(ProtocolFeature::UploadCopies))
 }
 
 /// Whether this node is one of the [`replicas`].

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use althing_base::config::Upload as Settings;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -13,9 +14,6 @@ use althing_storage::{
 
 use super::cleanup::ROUND_INTERVAL;
 use super::slot::Slot;
-
-/// The first version of the protocol between nodes that knows [`RecordUpload`], which the files of components need.
-pub(super) const RECORD_SINCE: u16 = 4;
 
 /// The time after which a slot counts as empty if the bucket does not have its file.
 pub(super) const UNUSED_AFTER: Duration = Duration::from_secs(60 * 60);
@@ -71,7 +69,7 @@ pub(super) async fn record(node: &NodeContext, slot: &Slot, holder: u64) -> Resu
     let now = node.now();
     let (owner, id, upload) = (slot.user.clone(), slot.id, slot.file(holder, now));
     let limit_bytes = limit_bytes(&node.config().upload, &owner, slot.is_lasting);
-    if node.links.spoken() < RECORD_SINCE {
+    if !node.links.supports(ProtocolFeature::UploadRecords) {
         let limit = limit_bytes.map(|bytes| UploadLimit { bytes, now });
         return node.storage.run(StoreUpload { user: owner, id, upload, limit }).await;
     }

@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use minidom::Element;
 
 use althing_base::config::{Config, Upload as Settings};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
@@ -89,7 +90,7 @@ impl Service {
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));
         };
-        if owner.node().is_none() && node.links.spoken() < quota::RECORD_SINCE {
+        if owner.node().is_none() && !node.links.supports(ProtocolFeature::UploadRecords) {
             return Err(busy("files can be uploaded when all nodes run the same release"));
         }
         let unavailable = |error: &StorageError| {

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_base::config::{Backend, Config};
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    BackupHistory, BackupRun, ChangeBackupHistory, GetBackupHistory, GetLastBackup, Query, RecordBackup,
+    BackupHistory, BackupRun, ChangeBackupHistory, GetBackupHistory, GetLastBackup, RecordBackup,
     StorageError,
 };
 
@@ -33,7 +34,7 @@ pub struct Results {
 /// Whether all members support the history, which the schedule needs.
 #[must_use]
 pub fn has_history(node: &NodeContext) -> bool {
-    node.storage.engine.has_version(Query::from(GetBackupHistory).since())
+    node.storage.engine.supports(Feature::BackupHistory)
 }
 
 /// Records that a backup is complete now.
@@ -53,7 +54,7 @@ pub async fn record_run(node: &NodeContext, run: BackupRun) -> Result<(), Storag
 /// Reads the results, and updates this node's metric and conditions.
 pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
     let mut results = Results::default();
-    if !node.storage.engine.has_version(Query::from(GetLastBackup).since()) {
+    if !node.storage.engine.supports(Feature::LastBackup) {
         return Ok(results);
     }
     results.last_success = node.storage.ask(GetLastBackup).await?;
@@ -68,9 +69,8 @@ pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
 
 /// Keeps the metric and the conditions up to date. Never returns.
 pub async fn follow(node: Arc<NodeContext>) {
-    let version = Query::from(GetLastBackup).since();
     let round = async || {
-        if !node.lease.holds() || !node.storage.engine.has_version(version) {
+        if !node.lease.holds() || !node.storage.engine.supports(Feature::LastBackup) {
             return Ok(Next::NotReady);
         }
         let is_enabled = refresh(&node).await?.history.enabled_at.is_some();

@@ -8,8 +8,9 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup, TaskKind, TaskReply};
+use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_modules::upload::{Absence, read_for_backup};
 use althing_storage::DiskFile;
@@ -36,9 +37,8 @@ impl BackupSources {
         let has_replica = engine.backup_source().is_ok();
         // A replica with a nearly full disk may have stopped applying changes.
         let is_low = engine.free_space().await?.is_some_and(|space| space.is_low);
-        let is_remote = engine.postgres().is_none()
-            && (!has_replica || is_low)
-            && engine.has_version(TaskKind::BeginBackup.since());
+        let is_remote =
+            engine.postgres().is_none() && (!has_replica || is_low) && engine.supports(Feature::RemoteBackup);
         let Some(mut replicas) = engine.replicas().filter(|_| is_remote) else {
             return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
         };

@@ -15,9 +15,10 @@ use tokio::time::Instant;
 use althing_base::config::Config;
 use althing_base::runtime::clock::{self, Offset, offset_of, system_offset, time_at};
 use althing_cluster::cluster::Cluster;
+use althing_cluster::feature::Feature;
 use althing_cluster::lease::boot_time;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ClockReading, ReadClock, TaskKind, TaskReply};
+use althing_cluster::task::{ClockReading, ReadClock, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
@@ -216,7 +217,7 @@ async fn ask(node: &NodeContext, voter: NodeId) -> Option<Vote> {
     if voter == node.node_id {
         return Some(Vote { system: system_offset(), settled: None });
     }
-    if !node.links.is_connected(voter) || node.links.spoken_by(voter) < TaskKind::ReadClock.since() {
+    if !node.links.is_connected(voter) || !node.links.peer_supports(voter, Feature::ClockReading) {
         return None;
     }
     let began = boot_time();

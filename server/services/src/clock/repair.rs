@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use althing_base::runtime::clock::time_at;
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::jid::BareJid;
@@ -20,8 +21,6 @@ use althing_storage::{
 use super::timekeeper::Times;
 use super::{keeper_of, update};
 
-/// The first protocol version with these queries and changes.
-const SINCE: u16 = 6;
 /// The interval at which the job checks whether a search is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A search that finds anything is repeated after this time. By then, all nodes have followed the correction.
@@ -34,7 +33,8 @@ pub async fn run(node: Arc<NodeContext>) {
     let (mut searched, mut repeat_at, mut last_times) = (None::<u64>, None::<Instant>, None::<Times>);
     let round = async || {
         let (keeper, engine) = (keeper_of(&node), &node.storage.engine);
-        let is_available = node.lease.holds() && engine.has_version(SINCE) && !engine.is_restoring();
+        let is_available =
+            node.lease.holds() && engine.supports(Feature::ClockRepair) && !engine.is_restoring();
         let Some(times) = keeper.settled().filter(|_| is_available) else { return Ok(Next::NotReady) };
         // After a jump forward, the times that were found may no longer be in the future.
         let has_jumped = last_times.replace(times).is_some_and(|last| times.has_jumped(last));

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
 use althing_base::rules::{alerts, own_xml};
+use althing_cluster::feature::Feature;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
@@ -21,7 +22,7 @@ use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    EventText, FindDueWatches, FindWaitingMessages, GetAccountStatus, Query, RecordUndelivered, StorageError,
+    EventText, FindDueWatches, FindWaitingMessages, GetAccountStatus, RecordUndelivered, StorageError,
     WaitingMessage, WaitingMessages,
 };
 
@@ -39,11 +40,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Checks the oldest messages that were stored before a time. Returns whether there were any.
 pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool, StorageError> {
     let due = FindDueWatches { before, now: node.now() };
-    let WaitingMessages { chunks, messages } =
-        match node.storage.engine.has_version(Query::from(due.clone()).since()) {
-            true => node.storage.ask(due).await?,
-            false => node.storage.ask(FindWaitingMessages { before }).await?,
-        };
+    let WaitingMessages { chunks, messages } = match node.storage.engine.supports(Feature::DueWatches) {
+        true => node.storage.ask(due).await?,
+        false => node.storage.ask(FindWaitingMessages { before }).await?,
+    };
     if chunks.is_empty() {
         return Ok(false);
     }

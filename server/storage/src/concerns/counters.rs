@@ -7,6 +7,8 @@
 //! creates its row above the shared value. From then on all commands use that row, including those of nodes that have not yet
 //! learned of the upgrade.
 
+use althing_cluster::feature::Feature;
+
 use crate::concern::{Fault, ReadRows, Rows, Tx};
 use crate::keyspace::{Holds, Keyspace, hash};
 
@@ -15,7 +17,8 @@ const COUNTERS: Keyspace = Keyspace::of_ids(0x90, Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[COUNTERS];
 
 /// The first version of the protocol between nodes that has counters per bucket.
-pub const COUNTERS_VERSION: u16 = 6;
+#[deprecated(since = "0.6.0", note = "use `Feature::BucketCounters` of `althing_cluster`")]
+pub const COUNTERS_VERSION: u16 = Feature::BucketCounters.since();
 
 /// The number of buckets of each counter. It is part of the storage format.
 const BUCKETS: u64 = 1_024;

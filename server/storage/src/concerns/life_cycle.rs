@@ -4,6 +4,7 @@
 //! only note their change, and [`Storage`](crate::Storage) wraps them in [`WithLifeCycle`] once all nodes know it.
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ use crate::{Command, LifeCycle, MessageChange, MessageOwner, StorageError, Store
 pub(crate) const ROWS: &[Keyspace] = &[];
 
 /// The first version of the protocol between nodes that has the life cycle.
-pub const LIFE_CYCLE_VERSION: u16 = 6;
+#[deprecated(since = "0.6.0", note = "use `Feature::LifeCycle` of `althing_cluster`")]
+pub const LIFE_CYCLE_VERSION: u16 = Feature::LifeCycle.since();
 
 fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Result<(), Fault> {
     if !rows.has_account(user)? {

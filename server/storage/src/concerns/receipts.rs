@@ -245,7 +245,7 @@ mod tests {
         let (stamp, xml) = (Timestamp::from_millis(5), "x".into());
         let message = StoreMessage { id: id(1), stamp, xml, owners: Vec::new(), name: None };
         let command = Command::from(receipt(message));
-        assert_eq!(command.since(), crate::storage::RECEIPTS_VERSION);
+        assert_eq!(command.since(), 6);
         assert_golden!(Command, [(format!("02a8{}050178000000006464", id(1)), command)]);
     }
 }

@@ -67,5 +67,4 @@ pub use schema::FORMAT;
 pub use status::{Counters, Durability, Status};
 pub(crate) use store::InCluster;
 pub use store::Postgres;
-pub(crate) use undo::UNDO_VERSION;
 pub use writers::Identity;

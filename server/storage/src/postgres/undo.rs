@@ -19,9 +19,6 @@ use super::tables::{self, Page, Scan};
 use super::writers::{LOCK_ALL_WRITERS, Writing, signed};
 use crate::embedded::keys;
 
-/// The first version of the protocol between nodes whose transactions save old values.
-pub(crate) const UNDO_VERSION: u16 = 5;
-
 /// A row about the store: the second at which it expires by the clock of the database (i64), and the ID of the backup.
 pub(super) const MARKER: &[u8] = b"mbackup";
 

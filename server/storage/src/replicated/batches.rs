@@ -1,11 +1,10 @@
 //! Sends the queries of a [`Together`](crate::Together) to the replicas of other nodes in few requests of bounded size.
 
+use althing_cluster::feature::Feature;
+
 use super::{Replicated, unsendable};
 use crate::concerns::together::READ_BATCH_BYTES;
 use crate::{Answer, Answers, Query, ReadBatch, StorageBackend as _, StorageError};
-
-/// The first version of the protocol between nodes that has [`ReadBatch`].
-const VERSION: u16 = 6;
 
 /// Maximum number of queries in a request. It bounds the time for which the request occupies a reader thread.
 const MAX_QUERIES: usize = 256;
@@ -15,7 +14,7 @@ impl Replicated {
     pub(super) fn can_batch(&self, query: &Query) -> bool {
         let version = self.log.version();
         matches!(query, Query::Together(_))
-            && version >= VERSION
+            && Feature::ReadBatches.is_in(version)
             && flatten(query).iter().all(|part| part.since() <= version)
     }
 

@@ -12,6 +12,7 @@ pub mod references;
 pub mod table;
 pub mod tasks;
 pub mod tree;
+pub mod versions;
 
 pub use tree::Tree;
 
@@ -50,6 +51,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     queues::queues(tree, table::NOT_QUEUES, &mut findings);
     races::unawaited_reads(tree, &mut findings);
     tasks::supervised(tree, table::UNSUPERVISED, &mut findings);
+    versions::raw_comparisons(tree, table::VERSION_PLACES, &mut findings);
     references::log_fields(tree, &mut findings);
     references::metrics(tree, &mut findings);
     findings.sort();

@@ -142,6 +142,16 @@ const SLED_PLACES: &[&str] = &[
     "cluster/src/durable/",
 ];
 
+/// The files that may compare protocol versions, each with its reason. All others ask for a `Feature`.
+pub const VERSION_PLACES: &[(&str, &str)] = &[
+    ("cluster/src/feature.rs", "the table"),
+    ("server/storage/src/engine.rs", "implements `supports`"),
+    ("server/storage/src/format.rs", "the ladder of formats"),
+    ("server/storage/src/replicated/", "checks every change and query, whatever its type"),
+    ("server/storage/src/postgres/store.rs", "checks every change, whatever its type"),
+    ("server/admin/src/control/moving.rs", "checks the changes and queries that an import or export sends"),
+];
+
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
     (

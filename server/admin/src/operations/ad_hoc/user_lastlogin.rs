@@ -1,11 +1,12 @@
 //! Shows when users have logged in last (XEP-0133 §4.9).
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::StanzaError;
 use althing_proto::time::Timestamp;
-use althing_storage::{Query, SummarizeAccounts};
+use althing_storage::SummarizeAccounts;
 
 use super::{Call, Step, accounts, accounts_field, failed, form, known, result, sessions};
 
@@ -46,7 +47,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
 /// The last login that the store knows. It knows none while a node of an older release runs.
 async fn stored(call: &Call, user: &BareJid) -> Result<Option<Timestamp>, StanzaError> {
     let (storage, question) = (&call.node.storage, SummarizeAccounts { users: vec![user.clone()] });
-    if !storage.engine.has_version(Query::from(question.clone()).since()) {
+    if !storage.engine.supports(Feature::AccountActivity) {
         return Ok(None);
     }
     let summary = storage.ask(question).await.map_err(|error| failed(&error))?.pop().flatten();

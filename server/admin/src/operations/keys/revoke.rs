@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
-use althing_engine::auth::login_tokens::RIGHTS_VERSION;
 use althing_storage::{RemoveApiKey, RetireApiKey};
 
 use crate::operations::values::Changed;
@@ -33,7 +33,7 @@ impl Operation for RevokeKey {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let (storage, name) = (&call.node.storage, self.name.clone());
-        if self.keep_sessions && !storage.engine.has_version(RIGHTS_VERSION) {
+        if self.keep_sessions && !storage.engine.supports(Feature::Rights) {
             return Err(Error::unavailable("sessions can be kept once all nodes run this release"));
         }
         let is_found = match self.keep_sessions {

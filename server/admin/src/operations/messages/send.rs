@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
 use althing_engine::routing::messages::submission::{Submission, submit};
 use althing_proto::ns;
@@ -22,8 +23,6 @@ const JSON: &str = "urn:xmpp:json:0";
 /// XEP-0490 §5.2: the receiver must not see this, and only a session can publish it.
 const DISPLAYED_STATE: &str = "urn:xmpp:mds:displayed:0";
 const MAX_ID_BYTES: usize = 255;
-/// The first version of the cluster protocol in which rooms give posts an `id` attribute.
-const ROOM_IDS_VERSION: u16 = 6;
 
 /// Send a message
 ///
@@ -109,7 +108,7 @@ impl Operation for SendMessage {
         let mut message = self.content(call, kind)?;
         // A room fills in the archive id, which it chooses itself. The tombstones of a retraction need an id before that.
         let is_named_by_room = is_for_room
-            && call.node.storage.engine.has_version(ROOM_IDS_VERSION)
+            && call.node.storage.engine.supports(Feature::RoomPostIds)
             && !message.has_child("retract", ns::RETRACTION);
         if let Some(name) = self.id.or_else(|| (!is_named_by_room).then(|| id.to_string())) {
             if !(1..=MAX_ID_BYTES).contains(&name.len()) {

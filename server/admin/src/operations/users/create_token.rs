@@ -5,6 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::feature::Feature;
 use althing_engine::auth::login_tokens;
 use althing_engine::core::rights::{Access, Rights};
 use althing_storage::GetAccess;
@@ -74,7 +75,7 @@ impl Operation for CreateLoginToken {
             None | Some(TokenAccess::Full) => Access::Token,
             Some(TokenAccess::Chat) => Access::Chat,
         };
-        if access == Access::Chat && !call.node.storage.engine.has_version(login_tokens::RIGHTS_VERSION) {
+        if access == Access::Chat && !call.node.storage.engine.supports(Feature::Rights) {
             return Err(Error::unavailable("chat tokens are available once all nodes run this release"));
         }
         let rights = Rights { access, key: call.caller.key() };

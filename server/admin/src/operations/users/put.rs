@@ -4,13 +4,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use althing_cluster::feature::Feature;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::source_of;
 use althing_engine::auth::{self, CreateError};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stream::PasswordVerdict;
-use althing_storage::{Account, CreateAccount, GetAccountStatus, ListDeletions, Query};
+use althing_storage::{Account, CreateAccount, GetAccountStatus, ListDeletions};
 
 use super::no_account;
 use crate::operations::values::Password;
@@ -132,7 +133,7 @@ async fn create(call: &Call<'_>, user: &BareJid, password: Option<Secret>) -> Re
 
 async fn is_being_deleted(call: &Call<'_>, user: &BareJid) -> Result<bool, Error> {
     let storage = &call.node.storage;
-    let is_known = storage.engine.has_version(Query::from(ListDeletions).since());
+    let is_known = storage.engine.supports(Feature::StepwiseDeletion);
     Ok(is_known && storage.ask(ListDeletions).await?.contains(user))
 }
 

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use althing_base::metrics::Direction;
 use althing_base::rules::delivery_rules::{Rule, is_receipt};
+use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
@@ -40,9 +41,6 @@ use crate::routing::router::{self, Origin};
 use crate::routing::servers::{self, Pair, sending};
 use crate::routing::slow::Pace;
 use crate::routing::{drive, rooms};
-
-/// The first version of the protocol between nodes that has records of sends, and [`Request::Post`].
-const SUBMISSION_VERSION: u16 = 5;
 
 /// A message of an application.
 #[derive(Debug)]
@@ -176,7 +174,7 @@ async fn submit_after(
     if stanza.to_standalone().len() > MAX_MESSAGE_BYTES {
         return Err(SendError::TooLarge);
     }
-    if !node.storage.engine.has_version(SUBMISSION_VERSION) {
+    if !node.storage.engine.supports(Feature::SendRecords) {
         return Err(SendError::Unavailable("a node of the cluster runs an older release"));
     }
     if !node.lease.holds() && !node.lease.serving().await {

@@ -29,13 +29,12 @@ mod threads;
 
 pub use althing_proto::stream::server::Pair;
 
-use crate::core::context::NodeContext;
+use althing_cluster::feature::Feature;
 
-/// The first version of the protocol between nodes that has federation.
-const FEDERATION_VERSION: u16 = 4;
+use crate::core::context::NodeContext;
 
 /// Whether federation is on, and all nodes of the cluster run a release that has it.
 #[must_use]
 pub fn is_active(node: &NodeContext) -> bool {
-    node.config().federation.enabled && node.links.spoken() >= FEDERATION_VERSION
+    node.config().federation.enabled && node.links.supports(Feature::Federation)
 }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use althing_base::runtime::wait;
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::supervisor::catch_panic;
 use althing_cluster::task::{SendToServer, TaskReply};
@@ -26,7 +27,7 @@ use althing_storage::{ListOutboxes, OutboxHead, StorageError};
 use super::sending::ITEM_OVERHEAD_BYTES;
 use super::strangers::site_of;
 use super::threads::{self, Threads};
-use super::{FEDERATION_VERSION, Pair, failures, is_active, sender, sending};
+use super::{Pair, failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
 use crate::routing::components::balance::{mix, stable_hash};
@@ -303,7 +304,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
 }
 
 async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
-    if node.links.spoken() < FEDERATION_VERSION {
+    if !node.links.supports(Feature::Federation) {
         return Ok(Next::NotReady);
     }
     node.state::<Senders>().wake_all();

@@ -14,12 +14,13 @@ use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
 use althing_base::rules::privacy_rules::needs_roster;
 use althing_base::rules::published_presence;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{
     Denial, GetAccess, GetApiKey, GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice,
-    LoadOwnRoster, Login, LoginData, OwnRoster, Query, StorageError,
+    LoadOwnRoster, Login, LoginData, OwnRoster, StorageError,
 };
 
 use super::background::IncomingStanza;
@@ -345,7 +346,7 @@ impl Session {
             let device =
                 Vec::from_iter(device.map(|device| GetTokenDevice { user: account.clone(), device }));
             let own = LoadOwnRoster { owner: account.clone() };
-            let is_known = node.storage.engine.has_version(Query::from(own.clone()).since());
+            let is_known = node.storage.engine.supports(Feature::DerivedRosters);
             let (last, own) =
                 (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
             let access = GetAccess { user: account.clone() };

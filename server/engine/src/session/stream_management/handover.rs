@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use althing_base::rules::own_xml;
 use althing_base::rules::published_presence::Interests;
 use althing_base::rules::room_events::Occupancy;
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::wire;
@@ -159,15 +160,6 @@ pub struct LaterFields {
     pub interests: Interests,
 }
 
-/// The first protocol version with other servers, whose state is encoded after the rooms.
-const KNOWS_SERVERS: u16 = 4;
-
-/// The first protocol version with [`SleepFields`], which are encoded next.
-const KNOWS_SLEEP: u16 = 5;
-
-/// The first protocol version with [`Rights`], which are encoded last.
-const KNOWS_RIGHTS: u16 = 6;
-
 /// The state of a sleeping session in a transfer. This type never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SleepFields {
@@ -291,13 +283,13 @@ impl TransferredSession {
         bytes.extend(wire::encode(&self.more)?);
         bytes.extend(wire::encode(&self.rooms)?);
         let has_more = self.remote != Remote::default() || !self.queued.is_empty() || self.device.is_some();
-        let sleep = self.sleep.as_ref().filter(|_| version >= KNOWS_SLEEP);
-        if version >= KNOWS_SERVERS && (has_more || sleep.is_some()) {
+        let sleep = self.sleep.as_ref().filter(|_| Feature::SleepTransfer.is_in(version));
+        if Feature::Federation.is_in(version) && (has_more || sleep.is_some()) {
             bytes.extend(wire::encode(&(&self.remote, &self.queued, self.device))?);
         }
         if let Some(sleep) = sleep {
             bytes.extend(wire::encode(sleep)?);
-            if version >= KNOWS_RIGHTS {
+            if Feature::Rights.is_in(version) {
                 bytes.extend(wire::encode(&self.rights)?);
             }
         }

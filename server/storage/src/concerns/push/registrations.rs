@@ -1,5 +1,6 @@
 //! Push registrations, the credentials that they depend on, and their removal.
 
+use althing_cluster::feature::Feature;
 use althing_cluster::wire::{self, WireError};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
@@ -10,7 +11,7 @@ use super::{LedgerRow, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePush
 use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx};
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::private::namespace_key;
-use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Query, Storage, StorageError};
+use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Storage, StorageError};
 
 /// The credentials of the session that made a registration. Revoking either ends the registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,8 +129,8 @@ pub(crate) fn revoke_registrations(
 impl Storage {
     /// Whether all nodes run a release that knows [`PushOrigin`] and [`GetPushStatus`].
     #[must_use]
-    pub fn has_push_origins(&self, user: &BareJid) -> bool {
-        self.engine.has_version(Query::from(GetPushStatus { user: user.clone(), keys: Vec::new() }).since())
+    pub fn has_push_origins(&self, _user: &BareJid) -> bool {
+        self.engine.supports(Feature::PushOrigins)
     }
 
     /// Removes registrations and their pending notifications, and returns their number. It can be retried after an error.
@@ -192,9 +193,9 @@ impl Lookup for GetPushStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Answer;
     use crate::conformance::jid;
     use crate::tagged::assert_golden;
+    use crate::{Answer, Query};
 
     #[test]
     fn a_row_without_an_origin_has_the_encoding_of_older_releases() {

@@ -118,6 +118,6 @@ fn golden_bytes() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let inner = hex(&Command::from(message.clone()).encode().unwrap()[2..]);
     let command = Command::from(StoreOfflineMessage { message, handled: None, shares: SHARES });
-    assert_eq!(command.since(), crate::storage::SHARES_VERSION);
+    assert_eq!(command.since(), 4);
     assert_golden!(Command, [(format!("003c{inner}003228"), command)]);
 }

@@ -1,0 +1,178 @@
+//! PURE: the table of everything that a node may only use once other nodes know it, with its first protocol version.
+//!
+//! Code asks for a feature by name, and never compares version numbers:
+//!
+//! | question                                                    | call                                           |
+//! |-------------------------------------------------------------|------------------------------------------------|
+//! | Do all peers support it?                                    | [`Links::supports`]                            |
+//! | Does one peer support it?                                   | [`Links::peer_supports`]                       |
+//! | Has the cluster committed its version, which is permanent?  | [`ClusterMetadata::supports`]                  |
+//! | May the store be asked for it?                              | `Engine::supports` of `althing_storage`        |
+//! | Does the version of a connection or an encoding include it? | [`Feature::is_in`]                             |
+//!
+//! [`Links::supports`]: crate::link::Links::supports
+//! [`Links::peer_supports`]: crate::link::Links::peer_supports
+//! [`ClusterMetadata::supports`]: crate::routes::metadata::ClusterMetadata::supports
+
+use crate::link::hello::VERSION_MAX;
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident since $since:literal,)*) => {
+        /// A feature of the protocol between nodes. It is unrelated to the features of service discovery (XEP-0030).
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Feature {
+            /// The first protocol version that has the feature. It never changes.
+            #[must_use]
+            pub const fn since(self) -> u16 {
+                match self { $(Feature::$name => $since,)* }
+            }
+        }
+
+        const _: () = {
+            $(assert!(Feature::$name.is_in(VERSION_MAX), "a feature of a new protocol version needs a higher VERSION_MAX");)*
+        };
+    };
+}
+
+features! {
+    /// The cluster metadata in the log of `routes`.
+    Metadata since 4,
+    /// The route command `NodeLeft`, which tells an orderly stop from a crash.
+    NodeLeft since 4,
+    /// A leader can ask how the installation of a snapshot is progressing.
+    SnapshotInstallation since 4,
+    /// A node without a replica reads a backup from another node.
+    RemoteBackup since 4,
+    /// SASL2 (XEP-0388) is offered to clients.
+    Sasl2 since 4,
+    /// Stored devices, which own the login tokens.
+    TokenDevices since 4,
+    /// Federation, and the state that a moving session has for remote servers.
+    Federation since 4,
+    /// Limits on the share of an inbox that one sender can fill.
+    InboxShares since 4,
+    /// An account is deleted in several steps.
+    StepwiseDeletion since 4,
+    /// The stored time of the last login, and summaries of accounts.
+    AccountActivity since 4,
+    /// Stored invitations.
+    Invitations since 4,
+    /// Stored bans of networks.
+    Bans since 4,
+    /// Imports, and the record of the SCRAM keys that imported accounts lack.
+    Imports since 4,
+    /// Options and positions of pubsub nodes, and their deletion in steps.
+    PubsubOptions since 4,
+    /// Rooms commit private messages.
+    RoomPrivateMessages since 4,
+    /// Destroyed rooms leave tombstones.
+    RoomTombstones since 4,
+    /// Uploaded files are copied to other nodes.
+    UploadCopies since 4,
+    /// `RecordUpload` and the settlement of upload slots, which the files of components need.
+    UploadRecords since 4,
+
+    /// Raft logs are stored in segment files.
+    LogSegments since 5,
+    /// Transactions in PostgreSQL save old values for a running backup.
+    PostgresUndo since 5,
+    /// A moving session carries its sleep state.
+    SleepTransfer since 5,
+    /// Records of sends, which make the API's sends idempotent, and posts to rooms.
+    SendRecords since 5,
+    /// Stored pending push notifications, and the followers of rooms.
+    PushLedgers since 5,
+    /// The event log.
+    Events since 5,
+    /// Roster items are derived from groups, whose members change in batches.
+    DerivedRosters since 5,
+    /// Accounts are linked to directory entries.
+    Directories since 5,
+    /// Domains that are added at runtime.
+    AddedDomains since 5,
+    /// Stored server-wide block lists.
+    BlockLists since 5,
+    /// Stored password reset links.
+    ResetLinks since 5,
+    /// The stored time of the last backup.
+    LastBackup since 5,
+    /// The queries that find a user's traces in the data of others.
+    Erasure since 5,
+    /// An operator updates a room in one change, and refusals name their condition.
+    RoomUpdates since 5,
+
+    /// The connections to a peer share one heartbeat.
+    SharedHeartbeat since 6,
+    /// Leaders accept that a learner loses acknowledged entries, so it can defer its flushes.
+    DeferredFlush since 6,
+    /// A node relays a resumed connection to the node that owns the session.
+    Relay since 6,
+    /// Nodes read each other's clocks.
+    ClockReading since 6,
+    /// Nodes report their usage without sending their history.
+    UsageReports since 6,
+    /// Several queries are sent to a replica in one request.
+    ReadBatches since 6,
+    /// A change of an account applies its life cycle to all rows.
+    LifeCycle since 6,
+    /// Nodes enforce the rights of login tokens and API keys, and a moving session carries them.
+    Rights since 6,
+    /// Counters have one row per bucket instead of one shared row.
+    BucketCounters since 6,
+    /// Delivery receipts have their own inbox quota.
+    Receipts since 6,
+    /// Read positions, unlisted room members and their queries.
+    ReadPositions since 6,
+    /// Push marks are sorted into buckets, and settled by acknowledgements.
+    PushBuckets since 6,
+    /// The origin and the status of push registrations.
+    PushOrigins since 6,
+    /// Each node expires the messages of its share of the accounts. Before, the first node expires all.
+    RetentionShares since 6,
+    /// The queries and changes that repair stored times in the future.
+    ClockRepair since 6,
+    /// The query for watched messages that are due.
+    DueWatches since 6,
+    /// Failed actions are recorded in the audit log.
+    FailedActions since 6,
+    /// The stored history of backups, which the schedule needs.
+    BackupHistory since 6,
+    /// A restore can replace unused accounts.
+    UnusedAccounts since 6,
+    /// `ExtendedImport`, and the queries that export its data.
+    ExtendedImport since 6,
+    /// Isolated domains and event cutoffs.
+    IsolatedDomains since 6,
+    /// Groups can belong to a domain.
+    DomainGroups since 6,
+    /// The query for a user's affiliations with the nodes of pubsub services.
+    ServiceAffiliations since 6,
+    /// Rooms give posts an `id` attribute.
+    RoomPostIds since 6,
+    /// An operator's update of a room includes a nickname.
+    RoomNickUpdates since 6,
+}
+
+impl Feature {
+    /// Whether a protocol version has the feature.
+    #[must_use]
+    pub const fn is_in(self, version: u16) -> bool {
+        version >= self.since()
+    }
+}
+
+/// The version after `since` in the table of tasks or of route commands: a number, or the name of a [`Feature`].
+macro_rules! first_version {
+    ($number:literal) => {
+        $number
+    };
+    ($feature:ident) => {
+        $crate::feature::Feature::$feature.since()
+    };
+}
+pub(crate) use first_version;

@@ -173,6 +173,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("expired", "number", "Number of pending messages that were deleted because they have expired."),
     ("files", "number", "Number of uploaded files."),
     ("filter", "text", "The current log filter, in the format of `log.filter`."),
+    ("format", "number", "Storage format of the embedded store or of the PostgreSQL tables."),
     ("from", "JID", "Sender of the stanza."),
     ("group", "text", "Raft group: `routes` or `store`."),
     ("host", "text", "DNS name for which a certificate is ordered."),

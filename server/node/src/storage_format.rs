@@ -4,20 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_engine::core::context::NodeContext;
-use althing_storage::format;
+use althing_storage::format::LADDER;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay after a failure, which usually is a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Returns after the switch. A single server makes it immediately, a cluster when it has committed the protocol version.
+/// Returns on the last step. A single server climbs immediately, a cluster to each step when it has committed its protocol version.
 pub(crate) async fn switch_after_upgrade(node: Arc<NodeContext>) {
-    while node.config().cluster.enabled && node.routes.table().metadata().version < format::SINCE {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-    while let Err(error) = node.storage.engine.switch_format().await {
-        tracing::warn!(%error, "could not upgrade the storage format; retrying in a minute");
-        tokio::time::sleep(RETRY_DELAY).await;
+    for &step in LADDER.steps() {
+        while node.config().cluster.enabled && !step.is_reached_at(node.routes.table().metadata().version) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        while let Err(error) = node.storage.engine.raise_format(step).await {
+            tracing::warn!(%error, format = step.embedded, "could not upgrade the storage format; retrying in a minute");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 }

@@ -8,9 +8,10 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
+use crate::format::{LADDER, Step};
 use crate::postgres::Postgres;
 use crate::replicated::Replicated;
-use crate::{FreeSpace, StorageError, format};
+use crate::{FreeSpace, StorageError};
 
 /// Where the rows of a store are.
 #[derive(Clone)]
@@ -134,21 +135,31 @@ impl Engine {
         self.group().is_none_or(|group| group.log.version() >= version)
     }
 
-    /// Makes earlier releases refuse this store: see [`mod@format`]. PostgreSQL's number is raised before the next change is written.
+    /// Makes all earlier releases with another [format](crate::format) refuse this store. PostgreSQL's number is raised before the
+    /// next change is written.
     ///
     /// # Errors
     /// The disk is nearly full, or the store has failed.
     pub async fn switch_format(&self) -> Result<(), StorageError> {
-        if let Some(database) = self.postgres() {
-            database.switch_format();
-        }
-        if let Some(local) = self.local() { local.switch_format().await } else { Ok(()) }
+        self.raise_format(LADDER.last()).await
     }
 
-    /// The format of a backup that is made now, which is also the newest that can be restored.
+    /// As [`switch_format`](Self::switch_format), but only up to `step`. It has no effect on a store that has reached this step.
+    ///
+    /// # Errors
+    /// The disk is nearly full, or the store has failed.
+    #[doc(hidden)]
+    pub async fn raise_format(&self, step: Step) -> Result<(), StorageError> {
+        if let Some(database) = self.postgres() {
+            database.raise_format(step);
+        }
+        if let Some(local) = self.local() { local.raise_format(step).await } else { Ok(()) }
+    }
+
+    /// The format of a backup that is made now, which is also the newest that can be restored: the highest that all nodes read.
     #[must_use]
     pub fn backup_format(&self) -> u32 {
-        if self.has_version(format::SINCE) { format::CURRENT } else { format::EARLIER }
+        self.group().map_or(LADDER.last(), |group| LADDER.at(group.log.version())).embedded
     }
 
     /// The nodes with replicas, the leader first; `None` for a single server.

@@ -8,7 +8,7 @@ use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_services::backup::file::Head;
-use althing_storage::format::{CURRENT, EARLIER};
+use althing_storage::format::LADDER;
 use althing_storage::{
     AccountUse, BeginRestore, DiscardUnusedAccounts, Engine, FindAccountUse, FinishRestore, StorageError,
 };
@@ -17,14 +17,14 @@ use super::moving::run;
 
 /// Begins a restore if the backup fits this server.
 pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<bool> {
-    if ![EARLIER, CURRENT].contains(&head.format) {
+    let Some(step) = LADDER.find(head.format) else {
         bail!(
-            "the backup has rows of format {}, made by release {}; this node reads formats {EARLIER} and {CURRENT}: restore it \
+            "the backup has rows of format {}, made by release {}; this node reads formats {LADDER}: restore it \
              with the release that made it",
             head.format,
             head.release
         );
-    }
+    };
     if head.format > node.storage.engine.backup_format() {
         bail!(
             "the backup was made by release {}, but a member of this cluster runs an earlier release or has never started: \
@@ -71,7 +71,7 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
             Ok(false)
         }
         // A stopped server has not raised its format yet.
-        Ok(true) if head.format == CURRENT => Ok(node.storage.engine.switch_format().await.map(|()| true)?),
+        Ok(true) => Ok(node.storage.engine.raise_format(step).await.map(|()| true)?),
         begun => begun,
     }
 }

@@ -100,6 +100,11 @@ impl Command {
         }
     }
 
+    /// The first protocol version that knows the command, including the change that it wraps.
+    pub(crate) fn required_version(&self) -> u16 {
+        self.since().max(self.innermost().since())
+    }
+
     /// Whether [`WithLifeCycle`] can alter the effect of the command.
     pub(crate) fn has_life_cycle(&self) -> bool {
         let is_for_absent =

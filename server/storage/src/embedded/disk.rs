@@ -6,7 +6,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use althing_cluster::durable;
 
@@ -16,13 +16,15 @@ use super::fault::Fault;
 use super::lsm::Lsm;
 use super::tree::Tree;
 use super::{EmbeddedOptions, keys, parts};
-use crate::{StorageEngine, format};
+use crate::StorageEngine;
+use crate::format::{self, Ladder, Step};
 
 /// The open files of a store.
 pub(crate) struct Disk {
     database: Database,
-    /// Whether the store is known to have [`format::CURRENT`].
-    is_switched: AtomicBool,
+    ladder: Ladder,
+    /// The format of the step that the store is known to have reached.
+    format: AtomicU32,
     /// Locked while the database is open. Declared last, so that it is released after `database`.
     lock: File,
 }
@@ -49,19 +51,19 @@ pub(crate) struct Opened {
 }
 
 impl Disk {
-    fn new(database: Database, lock: File) -> Self {
-        Disk { database, is_switched: AtomicBool::new(false), lock }
+    fn new(database: Database, lock: File, ladder: Ladder) -> Self {
+        Disk { database, ladder, format: AtomicU32::new(ladder.first().embedded), lock }
     }
 
     /// Opens or creates the store below `dir`. Rows of another engine are copied first.
-    pub(crate) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Opened, StorageError> {
+    pub(crate) fn open(dir: &Path, options: EmbeddedOptions, ladder: Ladder) -> Result<Opened, StorageError> {
         let path = folder(dir, options.engine);
         let lock = lock(dir, &path)?;
-        takeover::prepare(dir, &lock, options)?;
+        takeover::prepare(dir, &lock, options, ladder)?;
         // Only the owner may read the store, since the keys in it allow to log in as any user.
         durable::create_private(&path).map_err(|error| io(&path, "create", &error))?;
         let OpenDatabase { database, rows, spill } = Database::open(&path, options)?;
-        let disk = Disk::new(database, lock);
+        let disk = Disk::new(database, lock, ladder);
         guarded(&path, "read", || disk.check_format(&path, rows.is_empty()))??;
         Ok(Opened { path, disk, rows, spill })
     }
@@ -69,7 +71,7 @@ impl Disk {
     /// Checks the format number, and writes it to a new store. A store without a number is new, unless the lock file
     /// says that it was in use: sled takes some damaged files for an empty database.
     fn check_format(&self, path: &Path, is_empty: bool) -> Result<Result<(), StorageError>, Fault> {
-        let expected = self.database.initial_format();
+        let expected = self.database.initial_format(self.ladder);
         let Some(found) = self.database.format()? else {
             let was_used = self.lock.metadata()?.len() > 0;
             if was_used || !is_empty {
@@ -81,31 +83,39 @@ impl Disk {
             lock.sync_all()?;
             return Ok(Ok(()));
         };
-        self.is_switched.store(found == format::CURRENT, Ordering::Relaxed);
-        if found == expected || found == format::CURRENT {
+        if found == expected {
             return Ok(Ok(()));
         }
-        if found == format::EARLIER {
+        if found == self.ladder.first().embedded {
             // This release also reads the older format. The new number prevents that an older release opens the store:
             // it would take the first part of a row for the whole row.
             return self.database.set_format(expected).map(Ok);
         }
-        Ok(Err(StorageError::WrongVersion { path: path.to_owned(), found, expected: format::CURRENT }))
+        if self.ladder.find(found).is_none() {
+            return Ok(Err(wrong_format(path, found, self.ladder)));
+        }
+        self.format.store(found, Ordering::Relaxed);
+        Ok(Ok(()))
     }
 
-    /// Whether the store has [`format::CURRENT`].
-    pub(crate) fn is_switched(&self) -> bool {
-        self.is_switched.load(Ordering::Relaxed)
+    /// Whether the store is on this step or a higher one.
+    pub(crate) fn has_reached(&self, step: Step) -> bool {
+        self.format.load(Ordering::Relaxed) >= step.embedded
     }
 
-    /// Durably raises the format number to [`format::CURRENT`].
-    pub(crate) fn switch_format(&self) -> Result<(), Fault> {
-        if !self.is_switched() {
-            self.database.set_format(format::CURRENT)?;
-            self.is_switched.store(true, Ordering::Relaxed);
-            format::log_switch();
+    /// Durably raises the format number to that of `step`, unless the store has reached it.
+    pub(crate) fn raise_format(&self, step: Step) -> Result<(), Fault> {
+        if !self.has_reached(step) {
+            self.database.set_format(step.embedded)?;
+            self.format.store(step.embedded, Ordering::Relaxed);
+            format::log_switch(step.embedded);
         }
         Ok(())
+    }
+
+    /// Raises the format number as far as a change of this protocol version needs.
+    pub(crate) fn ensure_format(&self, version: u16) -> Result<(), Fault> {
+        self.raise_format(self.ladder.at(version))
     }
 
     /// Writes a batch to the tree of rows, completely or not at all, even after a crash. The guard that `lock`
@@ -189,11 +199,11 @@ impl Database {
         }
     }
 
-    /// The format number until the switch. A new store has it too, because its cluster may have older members.
-    fn initial_format(&self) -> u32 {
+    /// The format number on the first step. A new store has it too, because its cluster may have older members.
+    fn initial_format(&self, ladder: Ladder) -> u32 {
         match self {
             Database::Sled(_) => parts::FORMAT_VERSION,
-            Database::Fjall(..) => format::EARLIER,
+            Database::Fjall(..) => ladder.first().embedded,
         }
     }
 
@@ -255,6 +265,10 @@ fn folder(dir: &Path, engine: StorageEngine) -> PathBuf {
         StorageEngine::Sled => keys::DIRECTORY,
         StorageEngine::Fjall => keys::FJALL_DIRECTORY,
     })
+}
+
+fn wrong_format(path: &Path, found: u32, ladder: Ladder) -> StorageError {
+    StorageError::WrongVersion { path: path.to_owned(), found, expected: ladder.last().embedded }
 }
 
 fn io(path: &Path, what: &'static str, error: &io::Error) -> StorageError {

@@ -60,6 +60,8 @@ mod writer;
 #[cfg(test)]
 mod engine_tests;
 #[cfg(test)]
+mod format_tests;
+#[cfg(test)]
 mod replica_tests;
 #[cfg(test)]
 mod samples;

@@ -12,8 +12,8 @@ use althing_cluster::durable::Batch;
 /// Maximum size of a value in sled, in bytes.
 pub(super) const PART_BYTES: usize = 6 << 10;
 
-/// The format of a sled store with split rows. In the format before it
-/// ([`EARLIER`](crate::format::EARLIER)) no row is split.
+/// The format of a sled store with split rows. It belongs to the first [step](crate::format), in whose own
+/// format no row is split.
 pub(super) const FORMAT_VERSION: u32 = 3;
 
 /// The keys of all rows are greater than this one.

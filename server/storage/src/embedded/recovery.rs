@@ -8,10 +8,11 @@ use super::rows::Rows;
 use super::{domains, replace, writer};
 use crate::concerns::accounts::DELETIONS;
 use crate::error::StorageError;
+use crate::format::LADDER;
 
 /// Opens or creates the database below `dir`. Blocks until recovery is complete.
 pub(super) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Rows, StorageError> {
-    let rows = Rows::open(dir, options)?;
+    let rows = Rows::open(dir, options, LADDER)?;
     guarded(rows.path(), "empty", || replace::empty_if_unfinished(&rows))?;
     guarded(rows.path(), "read", || rows.load_restoring())?;
     guarded(rows.path(), "rename the domains of", || domains::rename(&rows))?;

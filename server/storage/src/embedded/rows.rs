@@ -17,6 +17,7 @@ use super::tree::{self, RemoteTree, Tree, decode};
 use super::undo::{Purpose, Undo};
 use super::{EmbeddedOptions, keys};
 use crate::StorageError;
+use crate::format::{Ladder, Step};
 
 /// The rows of a store, in a data directory or in memory.
 pub struct Rows {
@@ -53,8 +54,8 @@ pub(crate) struct OpenSnapshot {
 
 impl Rows {
     /// Opens or creates the database below `dir`, without the recovery after a crash.
-    pub(super) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
-        let Opened { path, disk, rows, spill } = Disk::open(dir, options)?;
+    pub(super) fn open(dir: &Path, options: EmbeddedOptions, ladder: Ladder) -> Result<Self, StorageError> {
+        let Opened { path, disk, rows, spill } = Disk::open(dir, options, ladder)?;
         let rows = Rows::new(path, rows, spill, Some(disk));
         guarded(&rows.path, "empty", || rows.spill.clear())?;
         Ok(rows)
@@ -231,14 +232,19 @@ impl Rows {
         self.disk.as_ref().map_or(Ok(()), Disk::flush)
     }
 
-    /// Whether earlier releases refuse these rows.
-    pub(crate) fn is_switched(&self) -> bool {
-        self.disk.as_ref().is_none_or(Disk::is_switched)
+    /// Whether the releases before `step` refuse these rows.
+    pub(crate) fn has_reached(&self, step: Step) -> bool {
+        self.disk.as_ref().is_none_or(|disk| disk.has_reached(step))
     }
 
-    /// Makes earlier releases refuse these rows.
-    pub(crate) fn switch_format(&self) -> Result<(), Fault> {
-        self.disk.as_ref().map_or(Ok(()), Disk::switch_format)
+    /// Makes the releases before `step` refuse these rows.
+    pub(crate) fn raise_format(&self, step: Step) -> Result<(), Fault> {
+        self.disk.as_ref().map_or(Ok(()), |disk| disk.raise_format(step))
+    }
+
+    /// Makes the releases that would misread a change of this protocol version refuse these rows.
+    pub(crate) fn ensure_format(&self, version: u16) -> Result<(), Fault> {
+        self.disk.as_ref().map_or(Ok(()), |disk| disk.ensure_format(version))
     }
 
     /// Whether threads may wait forever for data that could not be written.

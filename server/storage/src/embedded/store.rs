@@ -16,6 +16,7 @@ use super::reader::{self, Read, Readers};
 use super::rows::Rows;
 use super::writer::{self, Caller, Write};
 use super::{recovery, upkeep};
+use crate::format::Step;
 use crate::space::DiskSpace;
 use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
@@ -102,13 +103,13 @@ impl Embedded {
         Arc::clone(&self.space)
     }
 
-    /// See [`Engine::switch_format`](crate::Engine::switch_format).
-    pub(crate) async fn switch_format(&self) -> Result<(), StorageError> {
-        if self.rows.upgrade().is_some_and(|rows| rows.is_switched()) {
+    /// See [`Engine::raise_format`](crate::Engine::raise_format).
+    pub(crate) async fn raise_format(&self, step: Step) -> Result<(), StorageError> {
+        if self.rows.upgrade().is_some_and(|rows| rows.has_reached(step)) {
             return Ok(());
         }
         self.space.admit(SpaceLevel::Enough)?;
-        self.on_writer(|rows| rows.switch_format().map_err(|fault| rows.fail(fault))).await
+        self.on_writer(move |rows| rows.raise_format(step).map_err(|fault| rows.fail(fault))).await
     }
 
     async fn write(&self, command: Command, commit: Commit) -> Result<Reply, StorageError> {

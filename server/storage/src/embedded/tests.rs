@@ -245,9 +245,9 @@ async fn the_format_is_raised_by_the_switch_and_survives_a_change_of_engine() {
     storage.engine.switch_format().await.unwrap();
     storage.close().await.unwrap();
     open(dir.path()).unwrap().close().await.unwrap();
-    expect_format(4);
+    expect_format(crate::format::CURRENT);
     let fjall = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
-    assert!(super::recovery::open(dir.path(), fjall).unwrap().is_switched());
+    assert!(super::recovery::open(dir.path(), fjall).unwrap().has_reached(crate::format::LADDER.last()));
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use super::keys;
 use super::rows::Rows;
 use super::view::View;
 use crate::concerns::accounts::finish_deletion;
-use crate::{Command, Reply, StorageError, format};
+use crate::{Command, Reply, StorageError};
 
 /// Maximum number of commands that share one flush. Readers wait for a batch of this size for some milliseconds.
 const GROUP: usize = 512;
@@ -122,7 +122,7 @@ fn apply(rows: &Rows, commands: Vec<Command>) -> Result<Vec<Result<Reply, Storag
     let written = (|| {
         let mut view = View::new(rows);
         for command in commands {
-            ensure_format(rows, &command)?;
+            rows.ensure_format(command.required_version())?;
             answers.push(command.apply(&mut view).map_err(|fault| rows.explain(fault, "apply a change to")));
             if view.is_full() {
                 write(rows, std::mem::replace(&mut view, View::new(rows)))?;
@@ -156,7 +156,7 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),
             Ok(command) => {
-                ensure_format(rows, &command)?;
+                rows.ensure_format(command.required_version())?;
                 command.apply(&mut view)?
             }
             // Other replicas may know this command. If this one skipped it, its rows would differ from then on.
@@ -179,11 +179,6 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     view.put(keys::MARK, Some(seal(&replies)));
     write(rows, view)?;
     Ok(replies)
-}
-
-/// Makes the format switch before a change that earlier releases do not know.
-fn ensure_format(rows: &Rows, command: &Command) -> Result<(), Fault> {
-    if command.since() >= format::SINCE { rows.switch_format() } else { Ok(()) }
 }
 
 /// Refuses writes after a failure, and while the rows are being replaced.

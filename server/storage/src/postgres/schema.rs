@@ -4,10 +4,11 @@ use tokio_postgres::Row;
 
 use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure, optional};
+use crate::format::{LADDER, log_switch};
 
-/// The format of the tables that this release reads and writes. It also covers the encoding of the rows, and the table and slot of
-/// each key. Format 2 has the tables of format 1, and begins at the [switch](crate::format).
-pub const FORMAT: u32 = 2;
+/// The newest format of the tables that this release reads and writes. It also covers the encoding of the rows, and the table and slot
+/// of each key. The later formats of the [ladder](crate::format) have the tables of format 1.
+pub const FORMAT: u32 = LADDER.last().postgres;
 
 /// How often a statement is tried while other nodes create the same tables. A wait for a lock takes a second.
 const ATTEMPTS: usize = 30;
@@ -35,11 +36,16 @@ const STEPS: &[Step] = &[Step {
     rows: &["INSERT INTO althing_slots SELECT generate_series(0, (SELECT slots - 1 FROM althing_meta))"],
 }];
 
+const _: () = assert!(
+    STEPS.len() == LADDER.first().postgres as usize,
+    "these steps run when a node attaches, so another one would shut out earlier releases during an upgrade"
+);
+
 const CREATE_META: &str = "CREATE TABLE IF NOT EXISTS althing_meta (id bigint PRIMARY KEY, format bigint NOT NULL, \
                            slots bigint NOT NULL, owner bytea, is_taking_over boolean NOT NULL)";
 const INSERT_META: &str = "INSERT INTO althing_meta VALUES (1, 0, $1, NULL, false) ON CONFLICT DO NOTHING";
 const SET_FORMAT: &str = "UPDATE althing_meta SET format = format + 1 WHERE format = $1 RETURNING format";
-const SWITCH_FORMAT: &str = "UPDATE althing_meta SET format = $1 WHERE format < $1";
+const RAISE_FORMAT: &str = "UPDATE althing_meta SET format = $1 WHERE format < $1";
 const READ_META: &str = "SELECT format, slots, owner, is_taking_over FROM althing_meta";
 
 /// Reads the [`Meta`], and keeps it as it is until the transaction ends.
@@ -113,11 +119,11 @@ pub(super) fn upgrade(connection: &Connection, found: u32, slots: u32) -> Result
     Ok(())
 }
 
-/// Raises the format to [`FORMAT`], which earlier releases refuse.
-pub(super) fn switch_format(connection: &Connection) -> Result<(), Failure> {
-    if Meta::read(connection)?.format < FORMAT {
-        transact(connection, |_| connection.query(Call::new(SWITCH_FORMAT).with(i64::from(FORMAT))))?;
-        crate::format::log_switch();
+/// Raises the format, so that earlier releases refuse the tables. It is never lowered.
+pub(super) fn raise_format(connection: &Connection, format: u32) -> Result<(), Failure> {
+    if Meta::read(connection)?.format < format {
+        transact(connection, |_| connection.query(Call::new(RAISE_FORMAT).with(i64::from(format))))?;
+        log_switch(format);
     }
     Ok(())
 }

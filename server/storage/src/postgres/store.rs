@@ -1,7 +1,7 @@
 //! The handle of the store in PostgreSQL, and what its threads share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use althing_cluster::disk::SpaceLevel;
@@ -24,8 +24,9 @@ use super::status::{Counters, Durability, Status};
 use super::writer::Writer;
 use super::writers::{self, Identity, Writing};
 use super::{backup, split, take_over};
+use crate::format::{LADDER, Step};
 use crate::replicated::{Replicated, is_in_order, unknown_elsewhere};
-use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError, format};
+use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
 /// How long closing the store waits for the queued changes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,8 +46,8 @@ pub(super) struct Shared {
     pub(super) pool: Pool,
     /// Locked while a backup is read.
     pub(super) backup: Arc<tokio::sync::Mutex<()>>,
-    /// Whether the writer has to make the format switch before it writes.
-    pub(super) needs_format: AtomicBool,
+    /// The format to which the writer has to raise the tables before it writes.
+    pub(super) needed_format: AtomicU32,
     pub(super) status: watch::Sender<Status>,
     counters: Mutex<Counters>,
 }
@@ -162,7 +163,7 @@ impl Postgres {
             writing: Mutex::default(),
             pool: Pool::default(),
             backup: Arc::default(),
-            needs_format: AtomicBool::new(false),
+            needed_format: AtomicU32::new(LADDER.first().postgres),
             status: watch::Sender::new(Status::default()),
             counters: Mutex::default(),
             options,
@@ -264,9 +265,9 @@ impl Postgres {
         self.shared.status.borrow().is_full
     }
 
-    /// See [`Engine::switch_format`](crate::Engine::switch_format).
-    pub(crate) fn switch_format(&self) {
-        if !self.shared.needs_format.swap(true, Ordering::SeqCst) {
+    /// See [`Engine::raise_format`](crate::Engine::raise_format).
+    pub(crate) fn raise_format(&self, step: Step) {
+        if self.shared.needed_format.fetch_max(step.postgres, Ordering::SeqCst) < step.postgres {
             self.shared.changes.wake();
         }
     }
@@ -305,9 +306,7 @@ impl Postgres {
         if command.needed_space() == SpaceLevel::Enough && self.is_full() {
             return Err(StorageError::DatabaseFull);
         }
-        if command.since() >= format::SINCE {
-            self.switch_format();
-        }
+        self.raise_format(LADDER.at(command.required_version()));
         // A message that is refused overtakes nothing, but its sender sees an error. So it waits for a whole failover.
         let deadline =
             Instant::now() + self.shared.options.patience * if is_in_order(&command) { 3 } else { 1 };
@@ -361,7 +360,7 @@ pub(crate) struct InCluster {
 impl InCluster {
     async fn submit(&self, command: Command, delay: Duration) -> Result<Reply, StorageError> {
         // Older nodes would not keep the rows of this change right.
-        if command.since() > self.group.log.version() {
+        if command.required_version() > self.group.log.version() {
             return Err(unknown_elsewhere(command.name()));
         }
         self.database.submit(command, delay).await

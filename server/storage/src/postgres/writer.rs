@@ -19,6 +19,7 @@ use super::writers::{Attaching, History, Identity, Known, Writing};
 use super::{rewind, status, undo};
 use crate::StorageError;
 use crate::embedded::keys;
+use crate::format::LADDER;
 
 /// Time between two checks of the database, and between two readings of its settings and size.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,8 +58,8 @@ pub(super) struct Writer<'a> {
     is_stalled: bool,
     /// Whether a transaction was committed since the last check.
     has_committed: bool,
-    /// Whether the format switch was made or seen on this connection. A failover can roll it back.
-    has_format: bool,
+    /// The format that was set or seen on this connection. A failover can roll it back.
+    format: u32,
     next_check: Instant,
     next_settings: Instant,
     full_until: Instant,
@@ -80,7 +81,7 @@ impl<'a> Writer<'a> {
             limit: shared.options.batch.max(1),
             is_stalled: false,
             has_committed: false,
-            has_format: false,
+            format: LADDER.first().postgres,
             next_check: now,
             next_settings: now,
             full_until: now,
@@ -153,12 +154,12 @@ impl<'a> Writer<'a> {
     }
 
     fn ensure_format(&mut self) -> Result<(), Failure> {
-        if !self.has_format
-            && self.shared.needs_format.load(Ordering::SeqCst)
+        let needed = self.shared.needed_format.load(Ordering::SeqCst);
+        if self.format < needed
             && let Some(connection) = &self.connection
         {
-            schema::switch_format(connection)?;
-            self.has_format = true;
+            schema::raise_format(connection, needed)?;
+            self.format = needed;
         }
         Ok(())
     }
@@ -185,7 +186,7 @@ impl<'a> Writer<'a> {
     fn try_attach(&mut self, mut identity: Identity) -> Result<(), Failure> {
         // The old connection is closed first, which ends its transaction.
         self.connection = None;
-        self.has_format = false;
+        self.format = LADDER.first().postgres;
         let connection = self.shared.connector.connect()?;
         self.shared.count(|counters| counters.connects += 1);
         // A database that was emptied while the node runs is not taken for a new one.

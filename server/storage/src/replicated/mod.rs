@@ -249,7 +249,7 @@ impl Replicated {
     async fn submit(&self, command: Command, is_unhurried: bool) -> Result<Reply, StorageError> {
         self.check_open()?;
         command.check()?;
-        if command.since() > self.log.version() {
+        if command.required_version() > self.log.version() {
             return Err(unknown_elsewhere(command.name()));
         }
         self.admit(&command)?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
-use althing_storage::postgres::{DatabaseError, Identity, PostgresOptions};
+use althing_storage::format::{LADDER, Step};
+use althing_storage::postgres::{DatabaseError, FORMAT, Identity, PostgresOptions};
 use althing_storage::{ChangeStreams, DeliverySession, GetStream, ListInbox, StreamChange};
 use futures_util::future::{join, join_all};
 
@@ -37,6 +38,33 @@ async fn a_later_format_and_an_emptied_database_are_refused() {
     assert_eq!(refused, Err(DatabaseError::Format { found: 99 }));
     database.sql("DROP TABLE althing_meta, althing_writers, althing_slots, althing_hot, althing_cold").await;
     node.until(|status| status.problem == Some(DatabaseError::Unclaimed)).await;
+}
+
+#[tokio::test]
+async fn the_tables_climb_step_by_step_and_never_descend() {
+    let Some(database) = Database::create().await else { return };
+    let (node, other) = (database.node(1).await, database.node(2).await);
+    let (first, own) = (LADDER.first(), LADDER.last());
+    let next = Step::new(own.since + 1, own.embedded + 1, own.postgres + 1);
+    let stored = async || {
+        let row = database.client.query_one("SELECT format FROM althing_meta", &[]).await.unwrap();
+        u32::try_from(row.get::<_, i64>(0)).unwrap()
+    };
+    let format_after = async |node: &Node, step: Step| {
+        node.storage.engine.raise_format(step).await.unwrap();
+        // The format is raised before the next change.
+        node.create("juliet").await.unwrap();
+        stored().await
+    };
+    assert_eq!(format_after(&node, first).await, 1);
+    assert_eq!(format_after(&node, own).await, FORMAT);
+    assert_eq!(format_after(&other, first).await, FORMAT);
+    assert_eq!(database.node(3).await.has("juliet").await, Ok(true));
+
+    node.storage.engine.raise_format(next).await.unwrap();
+    until(async || stored().await == next.postgres).await;
+    let refused = Node::start(database.options()).database.attach(identity(4)).await;
+    assert_eq!(refused, Err(DatabaseError::Format { found: next.postgres }));
 }
 
 #[tokio::test]

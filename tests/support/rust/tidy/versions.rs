@@ -12,6 +12,7 @@ const VERSIONS: &[&str] = &[
     ".spoken_by(",
     ".agreed()",
     ".since()",
+    ".required_version()",
     "log.version()",
     "metadata().version",
     "metadata().0.version",

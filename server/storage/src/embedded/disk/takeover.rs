@@ -12,8 +12,9 @@ use super::super::super::StorageError;
 use super::super::batch::Batch;
 use super::super::keys::{COPY, OLD};
 use super::super::{EmbeddedOptions, parts};
-use super::{Database, Disk, OpenDatabase, folder, guarded, io};
-use crate::{StorageEngine, format};
+use super::{Database, Disk, OpenDatabase, folder, guarded, io, wrong_format};
+use crate::StorageEngine;
+use crate::format::Ladder;
 
 /// Number of rows in one batch of the copy.
 const ROWS_PER_BATCH: usize = 2_000;
@@ -22,7 +23,12 @@ const ROWS_PER_BATCH: usize = 2_000;
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Copies the rows of a sled store, if there is one and fjall is configured.
-pub(crate) fn prepare(dir: &Path, lock: &File, options: EmbeddedOptions) -> Result<(), StorageError> {
+pub(crate) fn prepare(
+    dir: &Path,
+    lock: &File,
+    options: EmbeddedOptions,
+    ladder: Ladder,
+) -> Result<(), StorageError> {
     let (old, new) = (folder(dir, StorageEngine::Sled), folder(dir, StorageEngine::Fjall));
     if options.engine == StorageEngine::Sled {
         return if new.exists() { Err(StorageError::OtherEngine { path: new }) } else { Ok(()) };
@@ -32,7 +38,7 @@ pub(crate) fn prepare(dir: &Path, lock: &File, options: EmbeddedOptions) -> Resu
         return Ok(());
     }
     if !new.exists() {
-        copy(dir, &old, options).inspect_err(|_| drop(fs::remove_dir_all(dir.join(COPY))))?;
+        copy(dir, &old, options, ladder).inspect_err(|_| drop(fs::remove_dir_all(dir.join(COPY))))?;
         rename(dir, &dir.join(COPY), &new)?;
     }
     rename(dir, &old, &dir.join(OLD))?;
@@ -43,7 +49,7 @@ pub(crate) fn prepare(dir: &Path, lock: &File, options: EmbeddedOptions) -> Resu
     Ok(())
 }
 
-fn copy(dir: &Path, old: &Path, options: EmbeddedOptions) -> Result<(), StorageError> {
+fn copy(dir: &Path, old: &Path, options: EmbeddedOptions, ladder: Ladder) -> Result<(), StorageError> {
     let copy = dir.join(COPY);
     if copy.exists() {
         fs::remove_dir_all(&copy).map_err(|error| io(&copy, "remove", &error))?;
@@ -51,22 +57,15 @@ fn copy(dir: &Path, old: &Path, options: EmbeddedOptions) -> Result<(), StorageE
     let sled = EmbeddedOptions { engine: StorageEngine::Sled, ..options };
     let OpenDatabase { database: from, rows, .. } = Database::open(old, sled)?;
     let format = match guarded(old, "read", || from.format())?.unwrap_or_default() {
-        format::EARLIER | parts::FORMAT_VERSION => format::EARLIER,
-        format::CURRENT => format::CURRENT,
-        found => {
-            return Err(StorageError::WrongVersion {
-                path: old.to_owned(),
-                found,
-                expected: format::CURRENT,
-            });
-        }
+        parts::FORMAT_VERSION => ladder.first().embedded,
+        found => ladder.find(found).ok_or_else(|| wrong_format(old, found, ladder))?.embedded,
     };
     super::durable::create_private(&copy).map_err(|error| io(&copy, "create", &error))?;
     let OpenDatabase { database: to, rows: copied, .. } = Database::open(&copy, options)?;
     // The folder of the copy serves as its lock file. No other process uses it, because it has just been
     // created.
     let lock = File::open(&copy).map_err(|error| io(&copy, "open", &error))?;
-    let to = Disk::new(to, lock);
+    let to = Disk::new(to, lock, ladder);
     guarded(old, "copy", || {
         let (mut batch, mut count, mut shown) = (Batch::new(), 0_u64, Instant::now());
         for row in rows.iter() {

@@ -2,13 +2,14 @@
 //! clients exchange messages, talk in chat rooms and use personal eventing.
 //!
 //! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of 0.2.0 or a later release.
-//! Without it, the test is skipped. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
+//! Without it, the test is skipped. `ALTHING_OLDER_RELEASE` adds the same test for a second release, whose protocol version is
+//! older. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use althing_proto::ns;
@@ -25,7 +26,11 @@ use anyhow::{Context, Result, ensure};
 use minidom::Element;
 use tokio::time::{Instant, sleep};
 
-const NAME: &str = "a_cluster_is_upgraded_node_by_node_while_clients_talk";
+/// The name of each test, and the variable that names the binary from which it upgrades.
+const TESTS: [(&str, &str); 2] = [
+    ("a_cluster_is_upgraded_node_by_node_while_clients_talk", "ALTHING_RELEASED"),
+    ("a_cluster_with_an_older_protocol_is_upgraded_while_clients_talk", "ALTHING_OLDER_RELEASE"),
+];
 
 /// Number of chat rooms. They are spread over the nodes, so some of them move when a node stops.
 const ROOMS: usize = 6;
@@ -285,7 +290,7 @@ async fn check_health(cluster: &TestCluster, node: usize) -> Result<()> {
     }
 }
 
-/// While another node runs the earlier release, an upgraded node can go back to it.
+/// An upgraded node can go back to the earlier release while another node runs it, or if both have the same storage format.
 async fn go_back_and_forth(cluster: &mut TestCluster, node: usize, released: &Path) -> Result<()> {
     cluster.node_mut(node).terminate().await?;
     cluster.node_mut(node).set_binary(Some(released.to_owned()));
@@ -294,11 +299,26 @@ async fn go_back_and_forth(cluster: &mut TestCluster, node: usize, released: &Pa
     upgrade(cluster, node).await
 }
 
-/// After the upgrade, the earlier release refuses the data directory and does it no harm.
+/// Whether a release precedes the last row in the manual's table of protocol versions. Its storage format is then older too.
+fn has_older_protocol(released: &Path) -> Result<bool> {
+    let parse =
+        |release: &str| release.trim().split('.').map(|part| part.parse().ok()).collect::<Option<Vec<u32>>>();
+    let output = String::from_utf8(Command::new(released).arg("--version").output()?.stdout)?;
+    let release = output.split_whitespace().nth(1).and_then(parse).context("no version")?;
+    let manual = include_str!("../../docs/contributors/consensus.md");
+    let (_, section) =
+        manual.split_once("## Protocol versions").context("no section on protocol versions")?;
+    let rows =
+        section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
+    let first_with_own_protocol = rows.last().and_then(|row| parse(row.split('|').nth(2)?));
+    Ok(release < first_with_own_protocol.context("no release in the last row")?)
+}
+
+/// After the upgrade, a release with an older storage format refuses the data directory and does it no harm.
 async fn check_refusal(cluster: &mut TestCluster, released: &Path) -> Result<()> {
     let node = cluster.node_mut(0);
     node.until_log_in_segments().await?;
-    node.until_logged(&["the storage format is upgraded"]).await?;
+    node.until_logged(&["the storage format is upgraded", "format="]).await?;
     node.terminate().await?;
     node.set_binary(Some(released.to_owned()));
     node.spawn()?;
@@ -333,7 +353,11 @@ async fn upgrade_all(cluster: &mut TestCluster, released: &Path) -> Result<()> {
             go_back_and_forth(cluster, node, released).await.context("going back")?;
         }
     }
-    check_refusal(cluster, released).await?;
+    if has_older_protocol(released)? {
+        check_refusal(cluster, released).await?;
+    } else {
+        go_back_and_forth(cluster, 0, released).await.context("going back after the upgrade")?;
+    }
     // The cluster keeps the replicas that it had, and takes the commands of this release.
     let all: Vec<usize> = (0..nodes()).collect();
     cluster.until_members(&all, &all).await?;
@@ -358,13 +382,15 @@ async fn run(released: PathBuf) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    let released = std::env::var_os("ALTHING_RELEASED");
-    let is_ignored = released.is_none();
-    let test = libtest_mimic::Trial::test(NAME, || {
-        let released = released.ok_or("ALTHING_RELEASED is not set")?;
-        let result = tokio::runtime::Runtime::new()?.block_on(Box::pin(run(released.into())));
-        result.map_err(|error| format!("{error:#}").into())
+    let tests = TESTS.map(|(name, variable)| {
+        let released = std::env::var_os(variable);
+        let is_ignored = released.is_none();
+        let test = libtest_mimic::Trial::test(name, move || {
+            let released = released.ok_or_else(|| format!("{variable} is not set"))?;
+            let result = tokio::runtime::Runtime::new()?.block_on(Box::pin(run(released.into())));
+            result.map_err(|error| format!("{error:#}").into())
+        });
+        test.with_ignored_flag(is_ignored)
     });
-    let tests = vec![test.with_ignored_flag(is_ignored)];
-    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), tests).exit_code()
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), tests.into()).exit_code()
 }

@@ -3,7 +3,6 @@
 import os
 import pathlib
 import signal
-import subprocess
 import time
 
 import pytest
@@ -16,11 +15,10 @@ from harness.endpoint import DOMAIN
 from harness.health import until_condition
 from harness.node import Cluster, Node
 from harness.postgres import store_config
-from harness.released import RELEASED, ReleasedNode
+from harness.released import OlderNode, needs_release, with_each_release
 from harness.sources import available
 from harness.wait import TIMEOUT_S, until
 
-needs_release = pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
 FILM = os.urandom(4 << 20)
 
 
@@ -88,13 +86,14 @@ def test_backups_become_overdue_if_the_responsible_node_has_no_schedule(tmp_path
 @needs_release
 def test_the_schedule_starts_after_a_rolling_upgrade_and_rotates_earlier_backups(tmp_path):
     folder = tmp_path / "backups"
-    with Cluster(tmp_path, UPLOADS, kind=ReleasedNode) as cluster:
+    with Cluster(tmp_path, UPLOADS, kind=OlderNode) as cluster:
         first, _, last = cluster.nodes
         upload(available(first, *first.add_user()), b"a picture")
         for node in cluster.nodes:
             if node is last:
-                assert "all nodes" in first.run("backup", fails=True)
-                assert first.operate("get_backups")["schedule"]["next"] is None
+                if OlderNode.version() < (0, 5):
+                    assert "all nodes" in first.run("backup", fails=True)
+                    assert first.operate("get_backups")["schedule"]["next"] is None
                 first.run("backup", "--keep", 2, folder)
                 assert last.rows("restore", "--check", *folder.iterdir())[0]["files"] == 1
                 last.run("backup", "--keep", 2, folder)
@@ -113,13 +112,14 @@ def test_the_schedule_starts_after_a_rolling_upgrade_and_rotates_earlier_backups
 
 
 @needs_release
+@with_each_release
 @pytest.mark.parametrize("store", ["embedded", "postgres"])
-def test_a_stopped_server_restores_the_backup_of_an_earlier_release(tmp_path, store):
-    if b" 0.3." in subprocess.check_output([RELEASED, "--version"]):
+def test_a_stopped_server_restores_the_backup_of_an_earlier_release(tmp_path, kind, store):
+    if kind.version() < (0, 4):
         pytest.skip("needs the HTTP API of 0.4.0")
     backup, room = tmp_path / "backup", f"team@conference.{DOMAIN}"
     config = UPLOADS + API + "rooms.service = true\n"
-    with ReleasedNode(tmp_path / "old", config) as old:
+    with kind(tmp_path / "old", config) as old:
         api, ann, ben = Api(old), old.add_user("ann"), old.add_user("ben")
         old.run("room", "create", room, "--owner", ann.jid)
         for to in (ben.jid, room):

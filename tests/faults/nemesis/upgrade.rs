@@ -1,5 +1,5 @@
-//! A rolling upgrade from `ALTHING_RELEASED`, and then a rolling restart. Sessions of the earlier release move with their clients
-//! at first, and are relayed once all nodes are upgraded. No resumption may fail.
+//! A rolling upgrade from `ALTHING_RELEASED`, and then a rolling restart. Sessions move with their clients while a node runs a release
+//! before 0.5.0, and are relayed otherwise. No resumption may fail.
 
 use std::process::Command;
 

@@ -9,7 +9,7 @@ from harness.api import API, Api, create_key
 from harness.client import Client, register
 from harness.node import Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
-from harness.released import RELEASED, SWITCHED, ReleasedNode
+from harness.released import OlderNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING, outcome
 
@@ -556,9 +556,9 @@ def test_a_page_counts_only_the_newest_conversations(api, ann):
         assert is_exact or fin.find("{*}more") is not None
 
 
-@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
+@needs_release
 def test_conversations_stay_listed_and_read_during_a_rolling_upgrade(tmp_path):
-    cluster = Cluster(tmp_path, CONFIG, kind=ReleasedNode)
+    cluster = Cluster(tmp_path, CONFIG, kind=OlderNode)
     first, *others = cluster.nodes
     if first.execute("api-key", "--help", code=None).returncode:
         pytest.skip("this release has no API")
@@ -574,11 +574,12 @@ def test_conversations_stay_listed_and_read_during_a_rolling_upgrade(tmp_path):
             ann.publish_position(chat, ids[0])
         expected = {(ben.jid, "2", 1), (room, "2", 1)}
         assert set(ann.conversations()) == expected
-        assert api.request("POST", f"{ann.path}/conversations/{room}/read", {}).error == "unavailable"
+        if OlderNode.version() < (0, 5):
+            assert api.request("POST", f"{ann.path}/conversations/{room}/read", {}).error == "unavailable"
         for node in others:
             node.change_release(is_upgraded=True)
             cluster.start()
-        first.until_logged(SWITCHED)
+        first.until_switched()
         assert set(ann.conversations()) == expected
         assert ann.mark_read(room) and ann.mark_read(ben.jid)
         assert ann.conversations(unread_only=True) == []

@@ -23,7 +23,7 @@ from harness.endpoint import DOMAIN, Account
 from harness.ldap import BASE, MockDirectory
 from harness.node import ROOT, SECRET, Cluster, Node
 from harness.postgres import store_config
-from harness.released import RELEASED, SWITCHED, ReleasedNode
+from harness.released import needs_release, with_each_release
 from harness.wait import eventually, until
 from harness.xmpp import bind2, outcome
 
@@ -472,9 +472,10 @@ def test_a_change_has_the_documented_effects(server, stack, change):
     user.check(read_manual()[change])
 
 
-@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
-def test_access_from_the_last_release_survives_the_upgrade_and_can_be_revoked(tmp_path, directory, stack):
-    node = ReleasedNode(tmp_path, stack.enter_context(store_config()) + configuration(directory))
+@needs_release
+@with_each_release
+def test_access_from_an_earlier_release_survives_the_upgrade_and_can_be_revoked(tmp_path, directory, stack, kind):
+    node = kind(tmp_path, stack.enter_context(store_config()) + configuration(directory))
     if node.execute("console", "--help", code=None).returncode:
         pytest.skip("this release has no console or login tokens")
     stack.enter_context(node)
@@ -486,7 +487,7 @@ def test_access_from_the_last_release_survives_the_upgrade_and_can_be_revoked(tm
         user.acquire_access()
     node.change_release(is_upgraded=True)
     node.until_ready()
-    node.until_logged(SWITCHED)
+    node.until_switched()
     new, rows = Server([node] * 3, directory), read_manual()
     # The restart has closed the connections, and this server records no events.
     skipped = {"sessions": "-", "events": "-"}

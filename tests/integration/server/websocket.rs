@@ -99,9 +99,11 @@ async fn without_tls_nobody_logs_in_but_behind_a_proxy_that_has_it() {
     let features = plain.begin().await.unwrap();
     let offered: Vec<&str> = features.children().map(Element::name).collect();
     assert_eq!(offered, ["limits"], "no way to log in: {features:?}");
-    let more = "X-Forwarded-For: 203.0.113.9\r\nX-Forwarded-Proto: https\r\n";
-    let mut proxied = WebSocket::open(&node.endpoint(), false, more).await.unwrap();
-    proxied.log_in(&alice).await.unwrap();
+    for scheme in ["X-Forwarded-Proto: https", "X-Forwarded-Proto: wss", "Forwarded: proto=wss"] {
+        let more = format!("X-Forwarded-For: 203.0.113.9\r\n{scheme}\r\n");
+        let mut proxied = WebSocket::open(&node.endpoint(), false, &more).await.unwrap();
+        proxied.log_in(&alice).await.expect(scheme);
+    }
 }
 
 /// The limit applies to the address of the client, not to that of the proxy.

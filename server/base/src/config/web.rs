@@ -26,7 +26,7 @@ section! {
         /// minute. A change applies to new sessions.
         bosh_inactivity_s: u64 = 150, in 1..=3600;
         /// Addresses or networks (`10.0.0.0/8`) of reverse proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted on
-        /// `listen.web` and `listen.api`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
+        /// `listen.web` and `listen.api`. If the proxy reports `https` or `wss`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new();
     }
 }

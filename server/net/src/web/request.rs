@@ -137,8 +137,28 @@ impl<'a> Fields<'a> {
                 break;
             }
         }
-        let scheme = self.one(&HeaderName::from_static("x-forwarded-proto"));
-        Client { address, secured: scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) }
+        Client { address, secured: self.reports_tls() }
+    }
+
+    /// Whether the proxies report a scheme, and only schemes with TLS. Traefik reports a WebSocket as `wss`.
+    fn reports_tls(&self) -> bool {
+        let name = HeaderName::from_static("x-forwarded-proto");
+        // A proxy that sets only this field passes the client's own `Forwarded` through, so this one takes precedence.
+        let schemes: Vec<&str> = if self.0.contains_key(&name) {
+            self.all(&name).flat_map(|value| value.split(',')).collect()
+        } else {
+            self.forwarded_schemes().collect()
+        };
+        let has_tls =
+            |scheme: &&str| ["https", "wss"].iter().any(|it| scheme.trim().eq_ignore_ascii_case(it));
+        !schemes.is_empty() && schemes.iter().all(has_tls)
+    }
+
+    /// The `proto` of the last element of `Forwarded` (RFC 7239 §5.4). Earlier elements can come from the client.
+    fn forwarded_schemes(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let last = self.all(&header::FORWARDED).next_back().and_then(|value| value.rsplit(',').next());
+        let pairs = last.unwrap_or_default().split(';').filter_map(|pair| pair.trim().split_once('='));
+        pairs.filter(|(name, _)| name.eq_ignore_ascii_case("proto")).map(|(_, value)| value.trim_matches('"'))
     }
 }
 
@@ -411,6 +431,31 @@ mod tests {
         assert_eq!(told("", true), (PEER.to_string(), false));
         assert_eq!(told("X-Forwarded-For: x, 10.1.1.1\r\n", true), ("10.1.1.1".to_owned(), false));
         assert!(!told("X-Forwarded-Proto: http\r\n", true).1);
+    }
+
+    #[test]
+    fn a_trusted_proxy_can_report_tls_in_either_field() {
+        for (fields, expected) in [
+            ("X-Forwarded-Proto: wss", true),
+            ("X-Forwarded-Proto: WSS", true),
+            ("X-Forwarded-Proto: https, wss", true),
+            ("X-Forwarded-Proto: ws", false),
+            ("X-Forwarded-Proto: ", false),
+            ("X-Forwarded-Proto: https,http", false),
+            ("X-Forwarded-Proto: https\r\nX-Forwarded-Proto: http", false),
+            ("Forwarded: proto=wss", true),
+            ("Forwarded: for=\"[2001:db8::1]:80\"; Proto=\"HTTPS\";by=_a", true),
+            ("Forwarded: proto=http, for=192.0.2.1;proto=https", true),
+            ("Forwarded: proto=https, for=192.0.2.1;proto=ws", false),
+            ("Forwarded: proto=https\r\nForwarded: for=192.0.2.1", false),
+            ("Forwarded: host=https", false),
+            ("Forwarded: proto=https\r\nX-Forwarded-Proto: http", false),
+            ("Forwarded: proto=http\r\nX-Forwarded-Proto: https", true),
+        ] {
+            let request = request(&UPGRADE.replacen("Host:", &format!("{fields}\r\nHost:"), 1));
+            assert_eq!(client(&config(), request.headers(), PEER, true).secured, expected, "{fields}");
+            assert!(!client(&config(), request.headers(), PEER, false).secured, "{fields}");
+        }
     }
 
     #[test]

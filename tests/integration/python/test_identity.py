@@ -11,6 +11,7 @@ from harness.client import Client, session
 from harness.console import Visitor
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster
+from harness.released import RELEASED, ReleasedNode
 from harness.wait import until
 from harness.xmpp import bind2, name, outcome
 
@@ -70,6 +71,12 @@ def say(client, room, content):
     return client.wait_for(f".[@id='{id}']")
 
 
+def is_resumed(node, account, client):
+    stream = Client(node).open().authenticate(account)
+    stream.send(xmpp.resume(client.sasl_result.find(".//{*}enabled").get("id")))
+    return name(stream.next("resumed", "failed")) == "resumed"
+
+
 def author(message):
     return message.find("{*}occupant-id").get("id")
 
@@ -106,12 +113,67 @@ def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
 
 def test_a_session_with_the_old_password_cannot_take_the_account_back(nodes, api):
     ann = put(api, Account.unique("ann"))
-    owner, thief = session(nodes[0], ann, bind2()), session(nodes[1], ann, bind2())
-    for password in ("second", "third"):
-        assert owner.ask("set", xmpp.registration(Account(ann.jid, password))).get("type") == "result"
+    thief = session(nodes[1], ann, bind2())
+    put(api, ann, password="second")
     for payload in (xmpp.registration(ann), "<query xmlns='jabber:iq:register'><remove/></query>"):
         assert outcome(thief.ask("set", payload)) == "not-authorized"
-    session(nodes[2], Account(ann.jid, "third"), bind2()).sync()
+    session(nodes[2], Account(ann.jid, "second"), bind2()).sync()
+
+
+def test_only_the_session_that_changes_the_password_continues(nodes, api):
+    ann = put(api, Account.unique("ann"))
+    owner, others = session(nodes[0], ann, bind2(xmpp.ENABLE)), [session(node, ann, bind2()) for node in nodes]
+    for password in ("second", "third"):
+        assert owner.register(Account(ann.jid, password)) == "result"
+    assert [name(other.stream_error()[0]) for other in others] == ["not-authorized"] * 3
+    owner.drop()
+    assert is_resumed(nodes[1], Account(ann.jid, "third"), owner)
+
+
+@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
+def test_a_password_change_ends_sessions_on_nodes_of_the_last_release(tmp_path):
+    with Cluster(tmp_path, kind=ReleasedNode) as cluster:
+        new, old, _ = cluster.nodes
+        ann = old.add_user()
+        new.change_release(is_upgraded=True)
+        cluster.start()
+        owner, other = session(new, ann, bind2()), session(old, ann, bind2())
+        assert owner.register(Account(ann.jid, "second")) == "result"
+        assert name(other.stream_error()[0]) == "not-authorized"
+        owner.sync()
+
+
+def test_an_administrator_ends_other_sessions_only_with_their_own_password(nodes, api):
+    def change(account):
+        command = "<command xmlns='http://jabber.org/protocol/commands' node='{}' {}>{}</command>"
+        node = "http://jabber.org/protocol/admin#change-user-password"
+        id = admin.ask("set", command.format(node, "", ""), DOMAIN)[0].get("sessionid")
+        values = {"accountjid": account.jid, "password": "another"}
+        fields = "".join(f"<field var='{var}'><value>{value}</value></field>" for var, value in values.items())
+        form = f"<x xmlns='jabber:x:data' type='submit'>{fields}</x>"
+        assert outcome(admin.ask("set", command.format(node, f"sessionid='{id}'", form), DOMAIN)) == "result"
+
+    ann = put(api, Account.unique("ann"))
+    admin = session(nodes[0], put(api, ADMIN), bind2())
+    laptop, anns = session(nodes[1], ADMIN, bind2()), session(nodes[1], ann, bind2())
+    change(ann)
+    laptop.sync()
+    anns.sync()
+    change(ADMIN)
+    assert name(laptop.stream_error()[0]) == "not-authorized"
+    admin.sync()
+
+
+def test_the_session_that_changed_the_password_survives_the_shutdown_of_its_node(nodes, api):
+    ann = put(api, Account.unique("ann"))
+    phone = session(nodes[2], ann, xmpp.agent("phone"), xmpp.request_token("HT-SHA-256-NONE"), bind2(xmpp.ENABLE))
+    assert phone.register(Account(ann.jid, "second")) == "result"
+    phone.drop()
+    nodes[2].end(signal.SIGTERM)
+    try:
+        assert is_resumed(nodes[0], Account(ann.jid, "second"), phone)
+    finally:
+        nodes[2].start()
 
 
 def test_messages_wait_for_a_disabled_account(nodes, api):

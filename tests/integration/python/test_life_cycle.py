@@ -45,6 +45,7 @@ CHANGES = {
     "user passwd": [PASSWD],
     "user passwd --end-sessions": [f"{PASSWD} --end-sessions"],
     "password reset by link": ["reset_password"],
+    "password change in a client": ["change_own_password"],
     "user revoke for the device": ["revoke_each_device"],
     "user revoke --all": ["user revoke {jid} --all"],
     "api-key revoke": ["api-key revoke {name}"],
@@ -66,6 +67,7 @@ USUAL = (
     "user disable",
     "user disable, then enable",
     "user passwd --end-sessions",
+    "password change in a client",
     "user revoke --all",
     "api-key revoke",
     "user delete, then add with the same password",
@@ -268,12 +270,16 @@ class User:
                 getattr(self, step)()
             else:
                 self.server.first.run(*step.format_map(vars(self)).split(), stdin=NEW_PASSWORD)
-            if step.startswith((PASSWD, "reset_password")):
+            if step.startswith((PASSWD, "reset_password", "change_own_password")):
                 self.current = Account(self.jid, NEW_PASSWORD)
 
     def reset_password(self):
         form = urlencode({"password": NEW_PASSWORD, "repeated": NEW_PASSWORD})
         assert fetch(self.server.first, "POST", self.reset_link, form) == 200
+
+    def change_own_password(self):
+        with contextlib.closing(session(self.server.first, self.account, bind2())) as client:
+            request(client, "set", xmpp.registration(Account(self.jid, NEW_PASSWORD)))
 
     def revoke_each_device(self):
         for device in self.server.first.rows("user", "devices", self.jid):

@@ -112,13 +112,14 @@ def test_a_device_cannot_register_during_its_revocation(team):
     until(lambda: not team.registrations(), "the registration is gone")
 
 
-def test_a_new_password_keeps_the_registrations_of_the_remaining_sessions(node, team):
+@pytest.mark.parametrize("has_token", [True, False])
+def test_a_new_password_keeps_only_the_registration_of_the_device_that_set_it(node, team, has_token):
     team.phone("other", has_token=True).close()
     team.phone("plain").close()
-    own = team.phone("own", has_token=True)
+    own = team.phone("own", has_token=has_token)
     assert own.register(Account(team.user.jid, "another secret")) == "result"
     own.close()
-    team.assert_alerted("own", "plain")
+    team.assert_alerted("own")
     node.run("user", "passwd", team.user.jid, "--password-stdin", "--end-sessions", stdin="a third secret")
     team.assert_alerted()
 

@@ -246,6 +246,22 @@ pub(super) async fn end_sessions(
     ended
 }
 
+/// Ends the sessions of `user` on all nodes, whatever their credentials, except the one with the bind `own`.
+pub(super) async fn end_other_sessions(node: &NodeContext, user: &BareJid, own: Option<BindIndex>) {
+    update_routes(node).await;
+    let mut others = Vec::new();
+    node.routes.visit_account(user, &mut |jid, route| {
+        if Some(route.index) != own {
+            others.push((route.node, EndRevokedSession { jid: jid.clone(), owner: route.index }));
+        }
+    });
+    let asked = others.into_iter().map(|(member, task)| node.links.ask(member, task.into(), ANSWER_TIMEOUT));
+    let unanswered = join_all(asked).await.iter().filter(|reply| reply.is_err()).count();
+    if unanswered > 0 {
+        warn!(jid = %user, sessions = unanswered, "sessions with the old password are not known to have ended");
+    }
+}
+
 /// Waits for sessions that were bound on another node a moment ago. Without a response, the route table is used as it is.
 pub(super) async fn update_routes(node: &NodeContext) {
     let _ = timeout(ROUTES_TIMEOUT, node.routes.barrier()).await;

@@ -45,11 +45,20 @@ pub fn announce<'a>(
     Box::pin(async move {
         let change = AccountChange { user, change, by };
         let ended = end_sessions(node, change).await;
-        for follow_up in notify_modules(node, change).await? {
-            follow_up.await;
-        }
+        run_hooks(node, change).await?;
         Ok(ended)
     })
+}
+
+/// Calls the hooks of all modules, and runs their follow-ups.
+pub(super) async fn run_hooks(
+    node: &Arc<NodeContext>,
+    change: AccountChange<'_>,
+) -> Result<(), StorageError> {
+    for follow_up in notify_modules(node, change).await? {
+        follow_up.await;
+    }
+    Ok(())
 }
 
 /// Calls the hooks of all modules, in the order of the modules. The caller runs the follow-ups.

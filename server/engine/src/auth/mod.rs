@@ -20,6 +20,7 @@ use althing_storage::{
 };
 
 use crate::core::context::NodeContext;
+use crate::core::module::AccountChange;
 use crate::core::rights::Rights;
 use crate::session::handle::SessionHandle;
 
@@ -73,7 +74,8 @@ pub async fn create_account(
 
 /// Sets a new password for `user`, for all mechanisms. Returns `false` if there is no such account.
 ///
-/// This revokes the tokens of all devices and ends their sessions, except the session `by` that makes the change.
+/// This revokes all device and login tokens, and ends their sessions. If the change comes from a session `by` of `user`, that
+/// session continues, and all others end: the old password may have leaked, and a client has no other way to end them.
 ///
 /// # Errors
 /// [`CreateError`], except [`CreateError::Exists`].
@@ -86,17 +88,25 @@ pub async fn set_password(
     if sources::source_of(node, user).is_some() {
         return Err(CreateError::HasSource);
     }
+    let by = by.filter(|jid| jid.to_bare() == *user);
+    // Until the commit, someone with the old password can take over the resource, so the bind identifies the session.
+    let own_bind = by.and_then(|jid| node.routes.locate(jid)).map(|route| route.index);
     let credentials = derive(node, password).await?;
-    if let Some(session) = by.and_then(|jid| node.sessions.get(node.routes.locate(jid)?.index)) {
+    if let Some(session) = own_bind.and_then(|index| node.sessions.get(index)) {
         let mut stamps = session.own_passwords.lock();
         *stamps =
             credentials.stamp().into_iter().chain(stamps.iter().copied()).take(MAX_OWN_PASSWORDS).collect();
     }
-    let is_set = node.storage.run(SetCredentials { user: user.clone(), credentials }).await?;
-    if is_set {
-        life_cycle::announce(node, user, LifeCycle::PasswordChanged, by).await?;
+    if !node.storage.run(SetCredentials { user: user.clone(), credentials }).await? {
+        return Ok(false);
     }
-    Ok(is_set)
+    if by.is_some() {
+        devices::end_other_sessions(node, user, own_bind).await;
+        life_cycle::run_hooks(node, AccountChange { user, change: LifeCycle::PasswordChanged, by }).await?;
+    } else {
+        life_cycle::announce(node, user, LifeCycle::PasswordChanged, None).await?;
+    }
+    Ok(true)
 }
 
 /// Whether someone else has changed the password since `session` logged in. Such a session must not take the account back.

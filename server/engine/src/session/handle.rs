@@ -523,7 +523,13 @@ impl SessionHandle {
         };
         // If the session has ended, the sender of the answer was dropped with the message.
         let _ = sent.await;
-        handed.await.unwrap_or(Err(TransferError::Unknown))
+        let mut handed = handed.await.unwrap_or(Err(TransferError::Unknown))?;
+        // The session's own password change has revoked its device, for which the next node would end it.
+        let at_login = self.client().and_then(|connection| connection.grant?.stamp);
+        if self.own_passwords.lock().first().is_some_and(|own| Some(*own) != at_login) {
+            handed.device = None;
+        }
+        Ok(handed)
     }
 
     /// Ends the session and waits until its contacts are notified and its route is removed. Has no effect if the session has

@@ -8,23 +8,45 @@ use std::sync::Arc;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::{AccountChange, Reaction};
 use althing_engine::session::handle::SessionHandle;
-use althing_storage::{GetAccess, GetTokenDevice, LifeCycle, PushSelection, PushServiceId, StorageError};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_storage::{
+    GetAccess, GetTokenDevice, LifeCycle, ListPrivate, PushSelection, PushServiceId, StorageError,
+};
+
+use super::{MOST, PUSH, Registration};
 
 pub(crate) fn on_life_cycle<'a>(node: &'a Arc<NodeContext>, change: AccountChange<'a>) -> Reaction<'a> {
     let AccountChange { user, change, by } = change;
-    let selection = match change {
-        LifeCycle::PasswordChanged => {
-            let except = by.and_then(|by| node.sessions.get(node.routes.locate(by)?.index)?.device);
-            Some(PushSelection::OfTokens { except })
-        }
-        other => PushSelection::revoked_by(other),
-    };
     Box::pin(async move {
-        if let Some(selection) = selection {
+        let selections = match (change, by) {
+            (LifeCycle::PasswordChanged, Some(own)) => select_other_devices(node, user, own).await?,
+            (LifeCycle::PasswordChanged, None) => vec![PushSelection::OfTokens { except: None }],
+            (other, _) => Vec::from_iter(PushSelection::revoked_by(other)),
+        };
+        for selection in selections {
             node.storage.remove_push_registrations(user, selection).await?;
         }
         Ok(None)
     })
+}
+
+/// Selects all registrations except those of the session `own`. Without a device token, only the resource identifies them.
+async fn select_other_devices(
+    node: &NodeContext,
+    user: &BareJid,
+    own: &FullJid,
+) -> Result<Vec<PushSelection>, StorageError> {
+    let own_device = node.routes.locate(own).and_then(|route| node.sessions.get(route.index)?.device);
+    let is_own = |registration: Registration| match registration.origin.device.zip(own_device) {
+        Some((device, own_device)) => device == own_device,
+        None => {
+            registration.origin.key.is_none()
+                && registration.resource.as_deref() == Some(own.resource().as_str())
+        }
+    };
+    let rows = node.storage.list(ListPrivate::of(user, PUSH, MOST)).await?;
+    let others = rows.iter().filter(|(_, row)| !Registration::decode(row).is_ok_and(is_own));
+    Ok(others.map(|(key, _)| PushSelection::One(PushServiceId::of(user, key))).collect())
 }
 
 /// Removes a new registration if its session was revoked while the request was queued.

@@ -128,7 +128,7 @@ fn complete(username: String, password: String) -> Result<AccountRequest, Reques
     Ok(AccountRequest::Password { username, password: Secret::new(password) })
 }
 
-/// §3.3: changes the password. The keys for all SASL mechanisms are computed again.
+/// §3.3: changes the password, and ends the user's other sessions. The keys for all SASL mechanisms are computed again.
 fn change(
     packet: &Packet,
     account: &BareJid,

@@ -106,7 +106,7 @@ export class Conversation {
     const query = this.#feed.query(this.isGroup ? {} : { with: this.id }, xml`<before>${oldestId}</before>`);
     // If the oldest loaded entry has expired, so have all before it.
     const page = await (oldestId ? query.catch(tolerate("item-not-found")) : query);
-    const entries = page?.entries.filter((entry) => entry.conversation === this.id && !entry.isAside) ?? [];
+    const entries = page?.entries.filter((entry) => entry.conversation === this.id && !entry.isAside && !entry.inviter) ?? [];
     const newest = entries.at(-1);
     if (newest && !oldestId) await this.#feed.reach(newest);
     if (this.#timeline.start !== start) return;
@@ -262,7 +262,7 @@ export class Conversation {
     const user = parseAddress(id);
     // Making an admin a member would be a demotion.
     if (!(await this.members()).some((member) => member.id === user)) await this.#requireGroup().affiliate(user, "member");
-    // Unlike an invitation through the room, this one (XEP-0249) is archived, so it survives a reload.
+    // Unlike an invitation through the room, this one (XEP-0249) is archived in the chat, so it survives a reload.
     const invitation = xml`<body>Join the group "${this.title}": xmpp:${this.id}?join</body><x xmlns="${NS.invitation}" jid="${this.id}"/>`;
     await this.#list.get(user).#sendMessage(invitation);
   }

@@ -88,6 +88,8 @@ export function readEntry(message, user, time, archiveId) {
     isGroup,
     /** A private message between occupants, or a room's notice. */
     isAside: !isGroup && Boolean(room) && !child(room, "invite"),
+    /** The user on whose behalf a room sends this invitation (XEP-0045 §7.8.2). */
+    inviter: !isGroup && sender === bare ? bareOf(attr(child(room, "invite"), "from")) : "",
     sender,
     /** Nicknames change hands, so the occupant id identifies an author in a group (XEP-0421). */
     author: isGroup ? attr(child(message, "occupant-id", NS.occupant), "id") || sender : bare,

@@ -3,7 +3,7 @@
 import { Conversation } from "./conversation.js";
 import { readEntry, readResult } from "./entry.js";
 import { Feed } from "./feed.js";
-import { bareOf, coalesce, domainOf, nameOf, retry, sleep } from "./util.js";
+import { bareOf, coalesce, domainOf, evict, nameOf, retry, sleep } from "./util.js";
 import { NS, attr, child, children, readError, stanza, text, xml } from "./xml.js";
 
 /** @import { Entry } from "./entry.js" */
@@ -12,6 +12,7 @@ const REFRESH_PAGE_SIZE = 50;
 const REFRESH_INTERVAL_MS = 500;
 /** The time of a live message is an estimate. */
 const CLOCK_SLACK_MS = 60_000;
+const REMEMBERED_INVITATIONS = 1_000;
 
 export class List {
   /** @type {Set<import("./group.js").Group>} */
@@ -22,6 +23,8 @@ export class List {
   #services = new Set();
   /** The conversations to look up, each with the time at which the search ends. Null stands for all. @type {Map<Conversation | null, number>} */
   #stale = new Map();
+  /** The keys of the invitations that rooms have sent. Each can arrive both live and from the archive. @type {Set<string>} */
+  #invitations = new Set();
   /** The rows of the running request. @type {Element[]} */
   #rows = [];
   /** @type {Promise<unknown>} */
@@ -31,7 +34,7 @@ export class List {
   constructor(context, contacts) {
     this.context = context;
     this.contacts = contacts;
-    this.feed = new Feed(context, context.stream.user, (entry) => this.#route(entry)?.add(entry));
+    this.feed = new Feed(context, context.stream.user, (entry) => (entry.inviter ? this.#addInvitation(entry) : this.#route(entry)?.add(entry)));
     if (context.roomService) this.#services.add(context.roomService);
   }
 
@@ -57,6 +60,22 @@ export class List {
     if (entry.isAside || entry.isGroup !== this.#services.has(domainOf(entry.conversation))) return undefined;
     // A stranger's typing does not start a conversation.
     return entry.id || entry.content ? this.get(entry.conversation) : this.find(entry.conversation);
+  }
+
+  /**
+   * An invitation through a local room appears in the chat with the inviter. The server archives it under the room's address
+   * and does not list it, so the conversation treats it as unarchived.
+   * @param {Entry} entry
+   */
+  #addInvitation(entry) {
+    const { key, inviter } = entry;
+    if (this.#invitations.has(key)) return;
+    evict(this.#invitations.add(key), REMEMBERED_INVITATIONS);
+    const invitation = { ...entry, id: "" };
+    if (this.#services.has(domainOf(entry.sender))) {
+      Object.assign(invitation, { conversation: inviter, author: inviter, address: inviter, name: nameOf(inviter) });
+    }
+    this.#route(invitation)?.add(invitation);
   }
 
   /** @param {string} service */
@@ -94,12 +113,8 @@ export class List {
     } else {
       this.find(from)?.receiveNotice(message);
       const entry = readEntry(carbon ?? message, user, this.context.now());
-      // An invitation through a local room (XEP-0045 §7.8.2) appears in the chat with the inviter.
-      const inviter = bareOf(attr(child(child(carbon ?? message, "x", NS.mucUser), "invite"), "from"));
-      if (inviter && entry.sender === entry.conversation && this.#services.has(domainOf(entry.sender))) {
-        Object.assign(entry, { conversation: inviter, author: inviter, address: inviter, name: nameOf(inviter) });
-      }
-      this.#route(entry)?.receive(entry);
+      if (entry.inviter) this.#addInvitation(entry);
+      else this.#route(entry)?.receive(entry);
     }
   }
 

@@ -200,15 +200,29 @@ test("a group's new name and a removal are noticed, but only from the room", asy
   assert.equal(team.hasLeft, true);
 });
 
-test("an invitation that was waiting at login is listed, although it is not archived", async (t) => {
+test("an invitation that was waiting at login is listed, although the server's list omits it", async (t) => {
   const server = new Server();
   const invitation = `<x xmlns="${NS.mucUser}"><invite from="${BEN}"/></x><x xmlns="${NS.invitation}" jid="${TEAM}"/>`;
-  server.intercept = (stanza) => void (child(stanza, "c", NS.caps) && server.push(`<message from="${TEAM}">${invitation}</message>`));
+  const stored = `<stanza-id xmlns="${NS.ids}" by="${ANN}" id="old"/><delay xmlns="${NS.delay}" stamp="2020-01-01T00:00:00Z"/>`;
+  server.intercept = (stanza) => void (child(stanza, "c", NS.caps) && server.push(`<message from="${TEAM}">${invitation}${stored}</message>`));
   const { chat } = await server.connect(t);
   const list = async () => (await chat.conversations()).items.map(({ id, lastMessage }) => [id, lastMessage.invitation]);
   assert.deepEqual(await list(), [[BEN, TEAM]]);
   server.listed.set(BEN, 0);
   assert.deepEqual(await list(), [[BEN, TEAM]]);
+});
+
+test("an invitation through a room appears once, whether it arrives live or from the archive", async (t) => {
+  const server = new Server();
+  const { ben, messages } = await server.connect(t);
+  const start = `from="${TEAM}"><x xmlns="${NS.mucUser}"><invite from="${BEN}"/></x><x xmlns="${NS.invitation}" jid="${TEAM}"/>`;
+  await ben.send("before");
+  for (const id of ["live", "missed"]) {
+    server.archives[ANN].push({ id, peer: TEAM, time: new Date().toISOString(), xml: `<message xmlns="${NS.client}" ${start}</message>` });
+  }
+  server.push(`<message ${start}<stanza-id xmlns="${NS.ids}" by="${ANN}" id="live"/></message>`);
+  await ben.send("after");
+  assert.deepEqual(messages.filter((it) => it.invitation).map((it) => [it.key, it.conversation]), [["live", BEN], ["missed", BEN]]);
 });
 
 test("a message that bounces after its commit can be discarded", async (t) => {

@@ -34,6 +34,17 @@ const ALERTS: [(&str, &str); 2] = [
 /// XEP-0384 0.3 and 0.8.
 const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
 
+/// XEP-0380.
+const EXPLICIT_ENCRYPTION: &str = "urn:xmpp:eme:0";
+
+/// Whether an element of this namespace can alert a user, or updates one that did, such as the end of a call. These are archived,
+/// so that an alerted client finds the cause.
+pub(super) fn is_conversation_namespace(namespace: &str) -> bool {
+    FOLLOW_UPS.iter().chain(&CALLS).chain(&ALERTS).any(|(_, known)| *known == namespace)
+        || OMEMO.contains(&namespace)
+        || namespace == EXPLICIT_ENCRYPTION
+}
+
 /// Whether a message to `account` alerts it. Its own messages, from another device, do not.
 #[must_use]
 pub fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
@@ -70,7 +81,7 @@ pub fn is_call(stanza: &Element) -> bool {
 /// Whether the server cannot read the message (XEP-0380, XEP-0384).
 #[must_use]
 pub fn is_encrypted(message: &Element) -> bool {
-    message.has_child("encryption", "urn:xmpp:eme:0") || omemo(message).is_some()
+    message.has_child("encryption", EXPLICIT_ENCRYPTION) || omemo(message).is_some()
 }
 
 fn omemo(message: &Element) -> Option<&Element> {

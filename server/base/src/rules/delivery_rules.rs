@@ -39,6 +39,7 @@
 //! |--------------------------------------------------|-----|-----|
 //! | normal, chat: with a body                        | yes | yes |
 //! | normal, chat: a receipt (XEP-0184), a chat marker (XEP-0333) | yes | yes |
+//! | normal, chat: an invitation, a call, a subject, a mention, a follow-up, or encrypted content | yes | yes |
 //! | normal, chat: other content                      | yes | no  |
 //! | normal, chat: chat states only (XEP-0085), or without content | no | no |
 //! | headline                                         | no  | no  |
@@ -47,6 +48,8 @@
 //! | with `<store/>` (XEP-0334): normal, chat, headline | yes | yes |
 //! | with `<no-permanent-store/>`                     | as above | no |
 //! | with `<no-store/>`                               | no  | no  |
+//!
+//! Some clients purge their pending messages (XEP-0013) and read only the archive, so it has everything that they show to users.
 //!
 //! If hints contradict each other, the one that stores less applies. Hints, ids, threads and delays do not count as content. A
 //! headline with `<store/>` is stored only if a session is available, because the router discards headlines to absent receivers
@@ -57,6 +60,8 @@ use minidom::Element;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
+
+use super::alerts;
 
 /// The state of the account or resource that a stanza is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -244,6 +249,15 @@ fn weight(child: &Element) -> ContentKind {
         // XEP-0424 §5: clients that have already received the message learn from the archive that it was retracted.
         ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => ContentKind::Lasting,
         (name, ns::CHAT_MARKERS) if MARKERS.contains(&name) => ContentKind::Lasting,
+        // XEP-0045 §7.8.2.
+        ("x", ns::MUC_USER) if child.children().any(|it| matches!(it.name(), "invite" | "decline")) => {
+            ContentKind::Lasting
+        }
+        // XEP-0027 and XEP-0373 are the two kinds of OpenPGP.
+        ("subject", ns::CLIENT) | ("x", "jabber:x:encrypted") | ("openpgp", "urn:xmpp:openpgp:0") => {
+            ContentKind::Lasting
+        }
+        (_, namespace) if alerts::is_conversation_namespace(namespace) => ContentKind::Lasting,
         // XEP-0313 §4.2: an archive result is part of a response, and of no use to a later session.
         ("result", ns::MAM) => ContentKind::None,
         // XEP-0045 §7.5: the mark of a private message in a room.
@@ -272,7 +286,7 @@ mod storage_policy_tests {
     const BODY: &str = "<body>x</body>";
     const RECEIPT: &str = "<received xmlns='urn:xmpp:receipts' id='1'/>";
     const MARKER: &str = "<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>";
-    const OTHER: &str = "<x xmlns='jabber:x:conference' jid='r@m'/>";
+    const OTHER: &str = "<move xmlns='urn:example:game'/>";
     const STATE: &str = "<composing xmlns='http://jabber.org/protocol/chatstates'/><thread>t</thread>";
     const ASKS: &str = "<request xmlns='urn:xmpp:receipts'/><markable xmlns='urn:xmpp:chat-markers:0'/>\
                         <origin-id xmlns='urn:xmpp:sid:0' id='1'/>";
@@ -329,6 +343,36 @@ mod storage_policy_tests {
             }
         }
         assert_eq!(cells, 19 * CONTENTS.len());
+    }
+
+    #[test]
+    fn content_that_clients_show_is_archived_without_a_body() {
+        for content in [
+            "<x xmlns='jabber:x:conference' jid='r@m'/>",
+            "<x xmlns='http://jabber.org/protocol/muc#user'><invite from='a@b'/></x>",
+            "<x xmlns='http://jabber.org/protocol/muc#user'><decline from='a@b'/></x>",
+            "<propose xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+            "<retract xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+            "<invite xmlns='urn:xmpp:call-invites:0'/>",
+            "<left xmlns='urn:xmpp:call-invites:0' id='1'/>",
+            "<mentions xmlns='urn:xmpp:mmn:0'/>",
+            "<reactions xmlns='urn:xmpp:reactions:0' id='1'/>",
+            "<replace xmlns='urn:xmpp:message-correct:0' id='1'/>",
+            "<subject>s</subject>",
+            "<encryption xmlns='urn:xmpp:eme:0' namespace='urn:example'/>",
+            "<encrypted xmlns='eu.siacs.conversations.axolotl'/>",
+            "<encrypted xmlns='urn:xmpp:omemo:2'/>",
+            "<x xmlns='jabber:x:encrypted'/>",
+            "<openpgp xmlns='urn:xmpp:openpgp:0'/>",
+        ] {
+            for (hint, archive) in [("", true), ("<no-permanent-store xmlns='urn:xmpp:hints'/>", false)] {
+                let xml = format!("<message>{content}{hint}</message>");
+                let policy = policy_of(&Stanza::from_own(xml.as_bytes()).unwrap());
+                assert_eq!(policy, StoragePolicy { is_pending: true, archive }, "{xml}");
+            }
+        }
+        let notice = format!("<message><x xmlns='{}'><status code='101'/></x></message>", ns::MUC_USER);
+        assert!(!policy_of(&Stanza::from_own(notice.as_bytes()).unwrap()).archive);
     }
 
     #[test]

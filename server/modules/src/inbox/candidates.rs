@@ -86,7 +86,8 @@ impl<'a> Candidates<'a> {
             if let Some(time) = head.latest
                 && (head.kind == ConversationKind::Room || self.contacts.insert(head.with.clone()))
             {
-                self.found.insert(Position { time, with: head.with.to_string() }, head);
+                // Rooms are added first. An invitation from one can have the same time as its last message.
+                self.found.entry(Position { time, with: head.with.to_string() }).or_insert(head);
             }
         }
     }
@@ -176,6 +177,18 @@ mod tests {
             assert_eq!(take(&mut candidates, 1).await, [format!("{contact}@d")]);
         }
         assert!(take(&mut candidates, 1).await.is_empty() && candidates.is_complete);
+    }
+
+    #[actix_rt::test]
+    async fn an_invitation_does_not_hide_its_room() {
+        let user = BareJid::new("user@d").unwrap();
+        let storage = archive(&user, 0..0).await;
+        let mut candidates = Candidates::of(&storage, &user, None).await.unwrap();
+        for kind in [ConversationKind::Room, ConversationKind::Chat] {
+            let (with, latest) = (BareJid::new("room@rooms.d").unwrap(), Some(Timestamp::from_millis(1)));
+            candidates.add(vec![ConversationHead { with, kind, latest }]);
+        }
+        assert_eq!(candidates.next_batch(9).await.unwrap()[0].head.kind, ConversationKind::Room);
     }
 
     #[actix_rt::test]

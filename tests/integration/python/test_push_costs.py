@@ -72,6 +72,29 @@ def test_a_chat_to_an_online_phone_takes_one_commit_and_a_share(cluster, api):
     assert chats <= commits(cluster.nodes) - before <= chats + (time.monotonic() - began) / UNHURRIED_S + 5
 
 
+@pytest.mark.parametrize(
+    "payload",
+    [
+        f"<enable xmlns='urn:xmpp:push:0' jid='{SERVICE}' node='n'/>",
+        f"<disable xmlns='urn:xmpp:push:0' jid='{SERVICE}' node='other'/>",
+        "<offline xmlns='http://jabber.org/protocol/offline'><purge/></offline>",
+    ],
+    ids=["enable", "disable", "purge"],
+)
+def test_a_request_that_changes_nothing_takes_no_commit(cluster, api, payload):
+    _, phone = new_phone(api, cluster.nodes[1])
+    requests = 20
+
+    def cost():
+        before = commits(cluster.nodes)
+        for _ in range(requests):
+            assert outcome(phone.ask("set", payload)) == "result"
+        return commits(cluster.nodes) - before
+
+    # Periodic jobs commit too.
+    until(lambda: cost() < requests / 4, "the requests only read")
+
+
 def test_receipts_share_commits_and_keep_their_order(cluster, api):
     senders = [new_phone(api, cluster.nodes[0])[1] for _ in range(8)]
     _, phone = new_phone(api, cluster.nodes[1])
@@ -146,3 +169,29 @@ def test_a_room_reads_its_absent_members_together(cluster, api, service):
 
     # Periodic jobs read too, so the cheapest round counts.
     until(lambda: cost() < 2 * members, "a message costs fewer than two reads per member")
+
+
+def test_registering_again_cancels_a_retry_and_stores_a_new_secret(cluster, api, service):
+    def enable(secret):
+        values = {"FORM_TYPE": "http://jabber.org/protocol/pubsub#publish-options", "secret": secret}
+        fields = "".join(f"<field var='{var}'><value>{value}</value></field>" for var, value in values.items())
+        form = f"<x xmlns='jabber:x:data' type='submit'>{fields}</x>"
+        request = f"<enable xmlns='urn:xmpp:push:0' jid='{SERVICE}' node='again'>{form}</enable>"
+        assert outcome(phone.ask("set", request)) == "result"
+
+    account, (_, sender) = Account.unique("phone"), new_phone(api, cluster.nodes[0])
+    api.put(f"/v1/users/{account.jid}", {"password": account.password})
+    state = lambda: api.get(f"/v1/users/{account.jid}/delivery")["push"][0]
+    phone = Client(cluster.nodes[1]).open().log_in(account, resource="phone")
+    enable("old")
+    enable("new")
+    phone.close()
+    sender.chat(account.jid, "hello")
+    push = service.wait_for(".//{*}publish[@node='again']")
+    assert push.findtext(".//{*}field[@var='secret']/{*}value") == "new"
+    error = "<error type='wait'><internal-server-error xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>"
+    service.send(f"<iq type='error' id='{push.get('id')}' from='{SERVICE}' to='{push.get('from')}'>{error}</iq>")
+    until(lambda: state()["retry_at"], "the failure is stored")
+    phone = Client(cluster.nodes[1]).open().log_in(account, resource="phone")
+    enable("new")
+    assert state()["retry_at"] is None

@@ -48,7 +48,7 @@ use althing_storage::{
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use notify::Pushes;
-use registrations::{Registrations, end_earlier_session, has_registered, settle};
+use registrations::{Registered, Registrations, end_earlier_session, has_registered, settle};
 use revocation::undo_if_revoked;
 
 pub(crate) use althing_base::rules::alerts::is_alert;
@@ -241,7 +241,8 @@ fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
         || node.components().domain(node.routes.as_ref(), domain).is_some()
 }
 
-/// §6: stores a registration. It replaces an earlier one for the same service and node.
+/// §6: stores a registration. It replaces an earlier one for the same service and node. Some clients register after every
+/// resumption, so only changes are committed.
 fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, view: &View<'_>) -> Outcome {
     let resource =
         packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
@@ -262,10 +263,16 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
             let existing = Registrations::read(&node, &owner).await?;
             existing.delete_revoked(&node).await?;
             let earlier = existing.services.into_iter().find(|it| it.id == service);
-            let row = PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row };
-            node.storage.run(PutPrivateWithQuota { row, bound }).await?;
-            if let Some(session) = &session {
-                undo_if_revoked(&node, session, service).await?;
+            let unchanged = earlier.as_ref().filter(|it| it.row == row);
+            if unchanged.is_some_and(Registered::is_settled) {
+                return Ok(());
+            }
+            if unchanged.is_none() {
+                let row = PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row };
+                node.storage.run(PutPrivateWithQuota { row, bound }).await?;
+                if let Some(session) = &session {
+                    undo_if_revoked(&node, session, service).await?;
+                }
             }
             if let Some(earlier) = earlier.and_then(|it| it.registration.resource)
                 && Some(&earlier) != resource.as_ref()
@@ -304,14 +311,16 @@ fn disable(
         let storage = &context.storage;
         let disabled = async {
             let rows = storage.list(ListPrivate::of(&owner, PUSH, MOST)).await?;
+            let mut is_changed = false;
             for (key, _) in rows {
                 let Some(registered) = PushService::of_key(&key) else { continue };
                 if registered.jid == service && (node.is_none() || registered.node == node) {
                     let (user, namespace) = (owner.clone(), PUSH.to_owned());
                     storage.run(DeletePrivate { user, namespace, key }).await?;
+                    is_changed = true;
                 }
             }
-            settle(&context, &owner, Vec::new()).await
+            if is_changed { settle(&context, &owner, Vec::new()).await } else { Ok(()) }
         };
         match disabled.await {
             Ok(()) => vec![Effect::Route(packet.stanza.result(None))],

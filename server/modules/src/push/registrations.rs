@@ -15,9 +15,9 @@ use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_storage::{
-    GetInboxSummary, GetPushLedger, GetPushStatus, ListPrivate, PushOrigin, PushOutcome, PushPosition,
-    PushRecord, PushResult, PushSelection, PushServiceId, PushStatus, RecordPushResults, SettlePushes,
-    StorageError,
+    GetInboxSummary, GetPushLedger, GetPushStatus, ListPrivate, PushMark, PushOrigin, PushOutcome,
+    PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus, RecordPushResults,
+    SettlePushes, StorageError,
 };
 
 use super::notify::Pushes;
@@ -39,6 +39,11 @@ pub(super) struct Registered {
 }
 
 impl Registered {
+    /// Whether the ledger has it, with no notification that is owed or has failed.
+    pub(super) fn is_settled(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.mark() == PushMark::default())
+    }
+
     /// The session of the resource that has registered.
     pub(super) fn route(&self, node: &NodeContext, account: &BareJid) -> Option<Route> {
         node.routes.locate(&account.with_resource_str(self.registration.resource.as_deref()?).ok()?)

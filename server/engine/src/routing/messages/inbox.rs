@@ -292,6 +292,10 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn purge(&self) -> Result<u32, StorageError> {
+        // Some clients purge at every login, usually with nothing pending. A read is cheaper than a commit.
+        if self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0 {
+            return Ok(0);
+        }
         let live = self.live().await?;
         self.node.storage.purge_inbox(&self.account, self.device, live).await
     }

@@ -1,0 +1,104 @@
+//! A device that lags behind gets the carbon copy (XEP-0280) of every chat, whatever has become of the session that received the
+//! original. Its stream stays intact, so it has no reason to query the archive.
+
+#![allow(clippy::unwrap_used, reason = "the whole file is a test")]
+
+use althing_proto::ns;
+use althing_tests::client::Client;
+use althing_tests::cluster::{LONG_LEASES, TestCluster};
+use althing_tests::deadline::eventually;
+use althing_tests::endpoint::Endpoint;
+use althing_tests::login::{connect, newcomer};
+use althing_tests::node::TestNode;
+use althing_tests::resumable::{Resumable, SM};
+use minidom::Element;
+
+/// The smallest window and send buffer, so that a few messages make a device lag.
+const LIMITS: &str = "[limits]\nunacked_stanzas = 16\noutbox_bytes = 65536\n\
+                      stanza_bytes = 65536\nblock_entries = 1000\nblock_bytes = 16384\n";
+const WINDOW_STANZAS: usize = 16;
+/// More than half of the send buffer. Behind such a message, stored messages wait in the session.
+const LARGE_BODY_BYTES: usize = 40_000;
+
+struct Scene {
+    phone: Resumable,
+    desk: Resumable,
+    sender: Client,
+}
+
+impl Scene {
+    /// The phone has received and acknowledged the chat `copied`, while the desk was not reading.
+    async fn start(of_phone: &Endpoint, of_others: &Endpoint) -> Scene {
+        let phone = Resumable::newcomer(of_phone).await.unwrap();
+        let mut desk = connect(of_others, &phone.account, "desk").await.unwrap();
+        desk.iq("set", None, &format!("<enable xmlns='{}'/>", ns::CARBONS)).await.unwrap();
+        let desk = Resumable::come_online(phone.account.clone(), desk).await.unwrap();
+        let mut scene = Scene { phone, desk, sender: newcomer(of_others, "sender").await.unwrap() };
+
+        let (phone, desk) = (scene.phone.client.jid().to_owned(), scene.desk.client.jid().to_owned());
+        for _ in 0..WINDOW_STANZAS {
+            scene.send(&desk, "filler", "?").await;
+        }
+        scene.send(&desk, "filler", &"x".repeat(LARGE_BODY_BYTES)).await;
+        scene.send(&phone, "copied", "?").await;
+        scene.phone.message("copied").await.unwrap();
+        let handled = scene.phone.handled;
+        scene.phone.client.send(&format!("<a xmlns='{SM}' h='{handled}'/><r xmlns='{SM}'/>")).await.unwrap();
+        scene.phone.until(|element| element.is("a", SM)).await.unwrap();
+        scene
+    }
+
+    async fn send(&mut self, to: &str, id: &str, body: &str) {
+        let message = format!("<message type='chat' to='{to}' id='{id}'><body>{body}</body></message>");
+        self.sender.send(&message).await.unwrap();
+    }
+
+    /// Lets the desk read again, and returns the chats that follow the fillers.
+    async fn catch_up(&mut self) -> Vec<String> {
+        let desk = self.desk.client.jid().to_owned();
+        self.send(&desk, "last", "?").await;
+        let stanzas = self.desk.read_up_to("last").await.unwrap();
+        let messages = stanzas.iter().filter(|stanza| stanza.name() == "message");
+        messages.map(describe).filter(|chat| chat != "filler").collect()
+    }
+}
+
+/// The id of a chat, or `copy of` and the id of its original.
+fn describe(message: &Element) -> String {
+    let Some(copy) = message.get_child("received", ns::CARBONS) else {
+        return message.attr("id").unwrap().to_owned();
+    };
+    let original = copy.get_child("forwarded", ns::FORWARD).unwrap().get_child("message", ns::CLIENT);
+    format!("copy of {}", original.unwrap().attr("id").unwrap())
+}
+
+#[tokio::test]
+async fn the_copy_arrives_while_the_recipient_stays() {
+    let node = TestNode::start(LIMITS).await.unwrap();
+    let mut scene = Scene::start(&node.endpoint(), &node.endpoint()).await;
+    assert_eq!(scene.catch_up().await, ["copy of copied"]);
+}
+
+#[tokio::test]
+async fn the_copy_arrives_after_the_recipient_has_logged_out() {
+    let node = TestNode::start(LIMITS).await.unwrap();
+    let mut scene = Scene::start(&node.endpoint(), &node.endpoint()).await;
+    scene.phone.client.send("</stream:stream>").await.unwrap();
+    node.until_metric("althing_sessions", |sessions| sessions == 2.0).await.unwrap();
+    assert_eq!(scene.catch_up().await, ["copy of copied"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_copy_arrives_after_the_recipient_has_moved_to_another_node() {
+    let mut cluster = TestCluster::start(3, &format!("{LIMITS}{LONG_LEASES}")).await.unwrap();
+    let mut scene = Scene::start(&cluster.endpoint(1), &cluster.endpoint(0)).await;
+    assert!(cluster.node_mut(1).terminate().await.unwrap());
+    scene.phone.resume(&cluster.endpoint(2)).await.unwrap();
+    let route = || cluster.route(0, scene.phone.client.jid());
+    eventually("the move", route, |route| {
+        route.sessions.iter().all(|it| it.node.as_deref() != Some("node-1"))
+    })
+    .await
+    .unwrap();
+    assert_eq!(scene.catch_up().await, ["copy of copied"]);
+}

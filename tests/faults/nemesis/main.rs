@@ -1,7 +1,7 @@
 //! `make nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
 //! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
 //! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`). Sleeping phones have to get an alert after each text
-//! (`src/nemesis/phones.rs`).
+//! (`src/nemesis/phones.rs`). Accounts with several devices have to get each chat on all of them (`carbons.rs`).
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `slow` they are only starved or get a slow disk;
@@ -10,6 +10,7 @@
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
+mod carbons;
 mod database;
 mod journey;
 mod members;
@@ -30,6 +31,8 @@ use althing_tests::login::{Account, connect};
 use althing_tests::members::FOUNDERS;
 use althing_tests::nemesis::checker::{Figures, Rules, Violation, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
+use althing_tests::nemesis::device_checker;
+use althing_tests::nemesis::devices::{self, Devices};
 use althing_tests::nemesis::log::Log;
 use althing_tests::nemesis::phones::{PHONES, Phones};
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
@@ -150,6 +153,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let seconds = number("ALTHING_NEMESIS_SECONDS", 60) as u64;
     let began = Instant::now();
     let (mut in_rooms, mut of_database, mut hits) = (Report::default(), None, Hits::default());
+    let mut on_devices = device_checker::Report::default();
     let (faults, outcome) = match Scene::open(network, seed).await {
         Ok(mut scene) => {
             let outcome = Box::pin(scene.run(Duration::from_secs(seconds))).await;
@@ -160,6 +164,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
                 println!("the logs of the nodes cannot be written: {error}");
             }
             in_rooms = std::mem::take(&mut scene.in_rooms);
+            on_devices = std::mem::take(&mut scene.on_devices);
             hits = std::mem::take(&mut scene.hits);
             of_database = scene.database_faults;
             (std::mem::take(&mut scene.faults), outcome)
@@ -179,14 +184,16 @@ async fn report(network: Option<Lab>) -> ExitCode {
             let enough = faults.len() >= LEAST_FAULTS
                 && figures.acknowledged >= LEAST_ACKNOWLEDGED
                 && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS
+                && on_devices.owed >= carbons::LEAST_OWED
                 && hits.is_enough()
                 && of_database.is_none_or(DatabaseFaults::is_enough);
             if !enough {
                 println!(
-                    "too little happened: {} faults, {} acknowledged, {} in rooms, {hits}",
+                    "too little happened: {} faults, {} acknowledged, {} in rooms, {} owed to devices, {hits}",
                     faults.len(),
                     figures.acknowledged,
-                    in_rooms.acknowledged
+                    in_rooms.acknowledged,
+                    on_devices.owed
                 );
             }
             let is_disrupted = Script::chosen() == Script::Upgrade
@@ -194,7 +201,9 @@ async fn report(network: Option<Lab>) -> ExitCode {
             if is_disrupted {
                 println!("BREACH a rolling restart has ended a stream or refused a message");
             }
-            (figures, enough && !is_disrupted && violations.is_empty() && in_rooms.violations.is_empty())
+            let is_clean =
+                violations.is_empty() && in_rooms.violations.is_empty() && on_devices.violations.is_empty();
+            (figures, enough && !is_disrupted && is_clean)
         }
         Err(error) => {
             println!("the run was broken off: {error:#}");
@@ -205,7 +214,8 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let (time, faults) = (began.elapsed().as_secs(), faults.len());
     let of_database = of_database.map(|faults| format!("; database: {faults}")).unwrap_or_default();
     println!(
-        "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}; {hits}{of_database}"
+        "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}; \
+         on devices: {on_devices}; {hits}{of_database}"
     );
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -274,6 +284,7 @@ struct Scene {
     stage: watch::Sender<Stage>,
     users: Vec<JoinHandle<Log>>,
     phones: Phones,
+    devices: Devices,
     progress: JoinHandle<()>,
     plan: Plan,
     /// The number of members: the first nodes.
@@ -283,6 +294,7 @@ struct Scene {
     /// The owner of the rooms, who reads them at the end.
     owner: Account,
     in_rooms: Report,
+    on_devices: device_checker::Report,
     hits: Hits,
     /// The beginning and the end of each fault, in milliseconds.
     faults: Vec<(u64, u64)>,
@@ -324,7 +336,8 @@ impl Scene {
         let accounts: Vec<Account> = (0..CLIENTS).map(|_| Account::fresh("person")).collect();
         let owner = Account::fresh("owner");
         let sleepers: Vec<Account> = (0..PHONES).map(|_| Account::fresh("phone")).collect();
-        for account in accounts.iter().chain(&sleepers).chain([&owner]) {
+        let with_devices: Vec<Account> = (0..devices::ACCOUNTS).map(|_| Account::fresh("devices")).collect();
+        for account in accounts.iter().chain(&sleepers).chain(&with_devices).chain([&owner]) {
             let (data, jid) = (cluster.node(0).setup().data(), account.bare(DOMAIN));
             admin::add_user(&data, &jid, &account.password).await?;
         }
@@ -342,6 +355,7 @@ impl Scene {
         let (stage, stages) = watch::channel(Stage::Talk);
         let user = |own| tokio::spawn(User::new(own, Arc::clone(&crowd), stages.clone()).run());
         let users = (0..CLIENTS).map(user).collect();
+        let devices = Devices::start(Arc::clone(&crowd), with_devices);
         let observed = Arc::clone(&crowd);
         let progress = tokio::spawn(async move {
             loop {
@@ -366,12 +380,14 @@ impl Scene {
             stage,
             users,
             phones,
+            devices,
             progress,
             plan,
             nodes: if script == Script::Journey { 1 } else { script.nodes() },
             replicas: FOUNDERS,
             owner,
             in_rooms: Report::default(),
+            on_devices: device_checker::Report::default(),
             hits: Hits::default(),
             faults: Vec::new(),
         };
@@ -420,6 +436,7 @@ impl Scene {
         }
         self.stage.send_replace(Stage::Settle);
         self.phones.stop_writing();
+        self.devices.settle();
         self.until(HEAL_TIMEOUT, "all that was written acknowledged", |crowd| {
             let behind = crowd.behind(Stage::Settle);
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
@@ -452,6 +469,7 @@ impl Scene {
         for user in self.users.drain(..) {
             logs.push(within_time(HEAL_TIMEOUT, "leaving", async { Ok(user.await?) }).await?);
         }
+        self.on_devices = Box::pin(self.check_devices()).await?;
         self.until_alerted().await?;
         Ok(logs)
     }
@@ -588,6 +606,10 @@ impl Scene {
         }
         if let Some(database) = &self.database {
             std::fs::write(folder.join("primary"), database.primary.log())?;
+        }
+        for (device, log) in self.devices.logs().iter().enumerate() {
+            let lines: Vec<String> = log.iter().map(|(at, event)| format!("{at} {event:?}\n")).collect();
+            std::fs::write(folder.join(format!("device-{device}")), lines.concat())?;
         }
         for log in self.crowd.room_logs() {
             let lines: Vec<String> =

@@ -33,7 +33,7 @@ pub struct Rules<'a> {
 
 impl Rules<'_> {
     /// The time between `from` and `to` without faults.
-    fn whole(&self, from: u64, to: u64) -> u64 {
+    pub(super) fn whole(&self, from: u64, to: u64) -> u64 {
         let broken = |(begin, end): &(u64, u64)| (*end).min(to).saturating_sub((*begin).max(from));
         to.saturating_sub(from).saturating_sub(self.faults.iter().map(broken).sum())
     }

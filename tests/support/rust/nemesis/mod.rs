@@ -9,12 +9,16 @@
 //! | `user`    | a client with XEP-0198 that reconnects to any node and writes such a log |
 //! | `crowd`   | the state that the clients of a run share                                |
 //! | `checker` | checks all logs against the delivery guarantees                          |
+//! | `devices` | accounts with several devices that use carbon copies                     |
+//! | `device_checker` | checks that each of their streams gets every chat once, in order  |
 //! | `phones`  | sleeping phones, and the check that each text alerts them                |
 //! | `room_log` | the observations of the clients in chat rooms                           |
 //! | `room_checker` | checks them against the guarantees of rooms                         |
 
 pub mod checker;
 pub mod crowd;
+pub mod device_checker;
+pub mod devices;
 pub mod log;
 pub mod phones;
 pub mod plan;

@@ -86,7 +86,7 @@ test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## run the reco
 test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
 	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks
 
-ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres simulation nemesis nemesis-federation clients web web-test http-test ops
+ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -187,6 +187,10 @@ nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1),
 
 nemesis-federation: $(ALTHING) ## run that fault test between two clusters that federate
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
+
+.PHONY: session-model
+session-model: ## drive the session's state machines through random orders of events; SEED (default 1), RUNS (default 100,000)
+	@ALTHING_MODEL_SEED=$$(($(SEED) * 1000000)) ALTHING_MODEL_RUNS=$(or $(RUNS),100000) $(CARGO) test -q --workspace --lib -- session::tests::promises
 
 SIMULATE = $(CARGO) test --profile simulation -p althing-simulation --test simulation -- --nocapture
 

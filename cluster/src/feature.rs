@@ -156,6 +156,9 @@ features! {
     RoomPostIds since 6,
     /// An operator's update of a room includes a nickname.
     RoomNickUpdates since 6,
+
+    /// The claim of a resumption says how old its connection is.
+    ConnectionAge since 7,
 }
 
 impl Feature {

@@ -15,13 +15,13 @@ pub mod core {
     }
 
     moved! {
-        acknowledgements => session::stream_management::acknowledgements, "moved to `session::stream_management`";
-        handover => session::stream_management::handover, "moved to `session::stream_management`";
+        acknowledgements => session::stream::acknowledgements, "moved to `session::stream`";
+        handover => session::transfer::handover, "moved to `session::transfer`";
         pressure => session::pressure, "moved to `session::pressure`";
         roster_pushes => session::state::roster_pushes, "moved to `session::state`";
         session => session::state, "moved to `session::state`";
         session_handle => session::handle, "moved to `session::handle`";
-        stream_records => session::stream_management::stream_records, "moved to `session::stream_management`";
+        stream_records => session::stream::records, "moved to `session::stream::records`";
     }
 }
 
@@ -36,7 +36,7 @@ pub mod modules {
 /// The sockets for clients, components, browsers and other servers.
 pub mod net {
     pub use althing_base::tls::{self, certificate, sni};
-    pub use althing_engine::session::resume;
+    pub use althing_engine::session::transfer::resume;
     pub use althing_net::*;
 
     /// The steps of a login.

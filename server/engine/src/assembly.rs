@@ -55,7 +55,7 @@ use crate::session::logouts::Logouts;
 use crate::session::member_lists::MemberLists;
 use crate::session::node_loss::NodeLossWatch;
 use crate::session::sleepers::Sleepers;
-use crate::session::stream_management::stream_records::Records;
+use crate::session::stream::records::Records;
 use crate::session::workload::HeavyShare;
 
 /// The parts of the context of a node. [`NodeContext`] describes the fields.

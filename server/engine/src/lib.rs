@@ -2,6 +2,7 @@
 
 pub mod assembly;
 pub mod auth;
+mod compat;
 pub mod core;
 pub mod routing;
 pub mod session;

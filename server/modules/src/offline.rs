@@ -2,7 +2,7 @@
 //! strangers an account writes (XEP-0205 §4).
 //!
 //! `server/engine/src/routing/messages/stored_messages.rs` stores the messages for absent users. When a session becomes available,
-//! `server/engine/src/session/actor/offline_messages.rs` sends them.
+//! `server/engine/src/session/delivery.rs` sends them.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;

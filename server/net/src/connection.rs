@@ -37,7 +37,7 @@ use althing_engine::session::bind::bind;
 use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle};
 use althing_engine::session::outbox::{Attachment, Outbox};
 use althing_engine::session::pressure::Pressure;
-use althing_engine::session::resume;
+use althing_engine::session::transfer::resume;
 use althing_engine::session::workload::{LOGIN_WORK, Pace};
 use althing_modules as modules;
 use althing_proto::jid::BareJid;

@@ -37,8 +37,9 @@ use althing_engine::assembly::{NodeParts, workers};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::priority::WorkPriority;
 use althing_engine::routing::servers::senders;
-use althing_engine::session::stream_management::stream_records;
-use althing_engine::session::{bans, handoff, last_logins, node_loss};
+use althing_engine::session::stream::records;
+use althing_engine::session::transfer::handoff;
+use althing_engine::session::{bans, last_logins, node_loss};
 use althing_net::listener;
 use althing_services::certificates::renewal;
 use althing_services::clock::{self, Clock};
@@ -200,7 +201,7 @@ impl Node {
         // first attempt, which may have been on another node.
         let learner = Arc::clone(&context);
         let mut learning = Box::pin(async move {
-            stream_records::learn_secret(Arc::clone(&learner)).await;
+            records::learn_secret(Arc::clone(&learner)).await;
             learner.share_salts();
         });
         // A former single server has no store until `althing cluster init`, which needs the admin socket.

@@ -15,7 +15,7 @@ use althing_engine::routing::components::Ending;
 use althing_engine::routing::rooms::backlog;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::{EndReason, SessionHandle};
-use althing_engine::session::handoff::Handoff;
+use althing_engine::session::transfer::handoff::Handoff;
 use althing_net::relay::Relays;
 use althing_proto::stream::error::StreamCondition;
 

@@ -117,7 +117,7 @@ const CORE: &[(&str, &str, &str)] = &[
     (
         "XEP-0203",
         "Delayed Delivery, by the server alone for its own domain",
-        "server/engine/src/session/actor/offline_messages.rs",
+        "server/engine/src/session/inbox_reads.rs",
     ),
     ("XEP-0334", "Message Processing Hints", "server/base/src/rules/delivery_rules.rs"),
     (

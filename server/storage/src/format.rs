@@ -14,6 +14,7 @@ pub const LADDER: Ladder = Ladder::new(&[
     // Protocol version, embedded store and backups, PostgreSQL.
     Step::new(0, 2, 1),
     Step::new(6, 4, 2),
+    Step::new(7, 5, 3),
 ]);
 
 const _: () =

@@ -568,7 +568,11 @@ def test_conversations_stay_listed_and_read_during_a_rolling_upgrade(tmp_path):
         api = Api(first)
         ann, ben = User(api), User(api)
         room = ben.create_room()
-        ben.affiliate(room, ann, "member")
+        if OlderNode.version() < (0, 5):
+            ben.affiliate(room, ann, "member")
+        else:
+            # Later releases list a room to which another user has added the member only after a visit.
+            api.put(f"/v1/rooms/{room}/members/{ann.jid}", {})
         for chat, to in ((ben.jid, ann.jid), (room, room)):
             ids = [post(api, ben.jid, to, text) for text in "12"]
             ann.publish_position(chat, ids[0])

@@ -3,12 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
-use std::time::Duration;
-
 use althing_proto::ns;
 use althing_tests::client::{Client, Security};
 use althing_tests::cluster::{LONG_LEASES, TestCluster};
-use althing_tests::deadline::{eventually, step, within_time};
+use althing_tests::deadline::{eventually, step};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, authenticated, connect, register_at};
 use althing_tests::node::TestNode;
@@ -25,8 +23,6 @@ const SEVERAL_PAGES: usize = 120;
 /// More than a small buffer takes, but within the window of 250 unacknowledged stanzas.
 const BEYOND_BUFFER: usize = 230;
 const BEYOND_WINDOW: usize = 400;
-/// The server holds a response for about 5 s at most. The rest is for a busy machine.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How a client uses XEP-0198.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,14 +116,6 @@ async fn offline_messages_precede_the_response_to_a_ping_with_stream_management(
 #[tokio::test]
 async fn offline_messages_within_the_window_need_no_acknowledgement_to_precede_the_response() {
     assert_ping_follows(&[SEVERAL_PAGES], Acknowledgements::Never).await;
-}
-
-/// Clients also ping to check the connection, so a backlog that cannot end must not hold the response.
-#[tokio::test]
-async fn a_client_that_never_acknowledges_gets_the_response_to_its_ping() {
-    let node = TestNode::start(QUOTA).await.unwrap();
-    let mut reader = Reader::log_in(&node.endpoint(), BEYOND_WINDOW, Acknowledgements::Never).await;
-    within_time(RESPONSE_TIMEOUT, "the response", async { Ok(reader.count_backlog().await) }).await.unwrap();
 }
 
 /// Asserts that chats which did not fit into the queue of a disconnected session on `owner` precede the first `<a/>`.

@@ -13,14 +13,14 @@ const SERVER_ALIASES: &[(&str, &str)] = &[
     ("::runtime", "althing_base::runtime"),
     ("::rules", "althing_base::rules"),
     ("::core", "althing_engine::core"),
-    ("::core::stream_records", "althing_engine::session::stream_management::stream_records"),
+    ("::core::stream_records", "althing_engine::session::stream::records"),
     ("::routing", "althing_engine::routing"),
     ("::session", "althing_engine::session"),
     ("::auth", "althing_engine::auth"),
     ("::modules", "althing_modules"),
     ("::net", "althing_net"),
     ("::net::login", "althing_engine::session::bind"),
-    ("::net::resume", "althing_engine::session::resume"),
+    ("::net::resume", "althing_engine::session::transfer::resume"),
     ("::net::tls", "althing_base::tls"),
     ("::node", "althing_node"),
 ];
@@ -35,6 +35,22 @@ const NODE_ALIASES: &[(&str, &str)] = &[
     ("::renewal", "althing_services::certificates::renewal"),
 ];
 
+/// Former modules of `althing_engine`, and where their log lines are now.
+const ENGINE_ALIASES: &[(&str, &str)] = &[
+    ("::session::actor::attachment", "althing_engine::session::actor::connection"),
+    ("::session::actor::handlers", "althing_engine::session::actor::account"),
+    ("::session::actor::handlers", "althing_engine::session::actor::start"),
+    ("::session::actor::offline_messages", "althing_engine::session::actor::messages"),
+    ("::session::actor::order", "althing_engine::session::actor::messages"),
+    ("::session::actor::resumption", "althing_engine::session::actor::connection"),
+    ("::session::actor::resumption", "althing_engine::session::actor::end"),
+    ("::session::actor::sleep", "althing_engine::session::actor::connection"),
+    ("::session::handoff", "althing_engine::session::transfer::handoff"),
+    ("::session::resume", "althing_engine::session::transfer::resume"),
+    ("::session::stream_management", "althing_engine::session::stream"),
+    ("::session::stream_management::stream_records", "althing_engine::session::stream::records"),
+];
+
 /// The directives of `filter`, without the spaces around them, which the library would take for a part of a name. Those for
 /// `althing_server` and `althing_node` also apply to the crates that these re-export.
 ///
@@ -46,6 +62,7 @@ pub fn directives(filter: &str) -> Result<String, String> {
         return Err(format!("\"{word}\" is neither a level nor module=level"));
     }
     let all = expand(directives.into_iter().map(str::to_owned).collect(), "althing_server", SERVER_ALIASES);
+    let all = expand(all, "althing_engine", ENGINE_ALIASES);
     let directives = expand(all, "althing_node", NODE_ALIASES).join(",");
     EnvFilter::try_new(&directives).map_err(|error| error.to_string())?;
     Ok(directives)
@@ -133,6 +150,10 @@ mod tests {
         assert!(is_logged("althing_node=debug", "althing_admin::operations::users"));
         assert!(is_logged("althing_server::node::acme=debug", "althing_services::acme::order"));
         assert!(is_logged("althing_node::admin::socket=debug", "althing_admin::control::socket"));
+        let moved = "althing_engine::session::transfer::resume";
+        assert!(is_logged("info,althing_engine::session::resume=debug", moved));
+        assert!(is_logged("info,althing_server::session::resume=debug", moved));
+        assert!(!is_logged("info,althing_engine::session::handoff=debug", moved));
         assert!(!is_logged("althing_node::acme=debug", "althing_services::webhooks"));
         assert!(!is_logged("althing_node=warn,althing_server=debug", "althing_admin::api"));
         assert!(!is_logged("althing_admin=warn,althing_node=debug", "althing_admin::control"));

@@ -23,7 +23,7 @@ use althing_proto::stanza::Kind;
 use super::context::NodeContext;
 use super::effect::effects_after_close;
 use super::pipeline::{Effects, Packet};
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// The bounds of a module's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -34,7 +34,7 @@ use super::module::Statistic;
 use super::own_requests::Requests;
 use super::pipeline::Registry;
 use crate::session::handle::SessionRegistry;
-use crate::session::stream_management::stream_records::Records;
+use crate::session::stream::records::Records;
 
 /// The shared context of a node.
 pub struct NodeContext {

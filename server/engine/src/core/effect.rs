@@ -1,6 +1,6 @@
 //! Effects: the actions that modules and the core of a session request, as values.
 //!
-//! `session/actor.rs` performs the effects that concern a session, and `routing/` all others.
+//! `session/actor/effects.rs` performs the effects that concern a session, and `routing/` all others.
 
 use std::fmt;
 use std::sync::Arc;

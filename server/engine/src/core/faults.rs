@@ -1,5 +1,5 @@
-//! Deliberate bugs that prove that the fault tests (`make nemesis`) detect them. They exist only in a binary with the feature
-//! `faults`, which activates the one that the environment variable `ALTHING_FAULT` names.
+//! Deliberate bugs that prove that the fault tests (`make nemesis`) and the session model detect them. They exist only in unit tests,
+//! and in a binary with the feature `faults`, which activates the one that the environment variable `ALTHING_FAULT` names.
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,10 +10,16 @@ pub(crate) enum Fault {
     DrainDeletes,
     /// `handled-not-committed`: the commit of a message does not include the number of handled stanzas of its stream.
     HandledNotCommitted,
+    /// `orphan-skipped`: a session passes a message whose recipients are gone, and relies on finding it in the inbox.
+    OrphanSkipped,
+    /// `original-follows-copy`: a message that another device has left is sent although the client has its carbon copy.
+    OriginalFollowsCopy,
+    /// `response-overtakes`: the response that ends a client's catch-up does not wait for the backlog.
+    ResponseOvertakes,
 }
 
 /// Whether this bug is active.
-#[cfg(feature = "faults")]
+#[cfg(all(feature = "faults", not(test)))]
 #[must_use]
 pub(crate) fn makes(fault: Fault) -> bool {
     use std::sync::OnceLock;
@@ -24,13 +30,29 @@ pub(crate) fn makes(fault: Fault) -> bool {
         Fault::AckBeforeCommit => "ack-before-commit",
         Fault::DrainDeletes => "drain-deletes",
         Fault::HandledNotCommitted => "handled-not-committed",
+        Fault::OrphanSkipped => "orphan-skipped",
+        Fault::OriginalFollowsCopy => "original-follows-copy",
+        Fault::ResponseOvertakes => "response-overtakes",
     };
     NAMED.get_or_init(|| std::env::var("ALTHING_FAULT").unwrap_or_default()) == name
 }
 
 /// No bug is active.
-#[cfg(not(feature = "faults"))]
+#[cfg(not(any(feature = "faults", test)))]
 #[must_use]
 pub(crate) const fn makes(_: Fault) -> bool {
     false
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The bug that a unit test has activated on its thread.
+    pub(crate) static ACTIVE: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+}
+
+/// Whether this bug is active.
+#[cfg(test)]
+#[must_use]
+pub(crate) fn makes(fault: Fault) -> bool {
+    ACTIVE.get() == Some(fault)
 }

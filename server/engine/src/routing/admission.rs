@@ -24,7 +24,7 @@ use super::{Next, bounce, new_accounts, rooms};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// Lets one message be stored.
 pub(super) struct Permit {

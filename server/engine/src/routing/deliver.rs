@@ -10,7 +10,7 @@ use super::nodes::address_queues::Congested;
 use super::nodes::transit::{self, InFlightStanza};
 pub use super::receivers::*;
 use crate::core::context::NodeContext;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// Delivers `stanza` to `receivers`. Returns those that do not keep up.
 ///

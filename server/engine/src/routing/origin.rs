@@ -3,7 +3,7 @@
 use althing_cluster::routes::BindIndex;
 
 use crate::session::state::SessionState;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// The origin of a stanza.
 #[derive(Debug, Clone, Copy)]

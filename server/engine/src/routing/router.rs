@@ -35,7 +35,7 @@ use crate::core::message_entry::CopyDirection;
 use crate::core::own_requests::is_answer_for_domain;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::{message_entry, pipeline};
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// Routes a stanza as soon as it is admitted.
 pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {

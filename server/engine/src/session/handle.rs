@@ -1,16 +1,14 @@
-//! The interface of a session for other parts of the node: its handle, the messages that its actor accepts, and the registry of
-//! this node's sessions.
+//! The interface of a session for other parts of the node: its handle, and the inputs of its actor.
 
-use std::any::Any;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod registry;
+
+use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Weak};
 
-use actix::dev::ToEnvelope;
 use actix::prelude::SendError;
-use actix::{Actor, Addr, Handler, MailboxError, Message, MessageResponse, Recipient};
-use futures_util::future::BoxFuture;
+use actix::{MailboxError, Message, MessageResponse, Recipient};
+use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -21,7 +19,6 @@ use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
 use althing_base::rules::published_presence::PublishedPresence;
 use althing_base::rules::room_events::Publication;
-use althing_base::runtime::wait;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
@@ -29,19 +26,23 @@ use althing_proto::ns;
 use althing_proto::sasl::{DeviceId, PasswordStamp};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
+use althing_proto::stream::management::Count;
 use althing_proto::stream::server::Pair;
+use althing_proto::stream::{Continuation, Framing};
 use althing_proto::time::Timestamp;
 
+use super::outbox::Attachment;
 use super::pressure::Pressure;
-use super::stream_management::acknowledgements::AckGuard;
-use super::stream_management::handover::{Claim, TransferError, TransferredSession};
+use super::stream::acknowledgements::AckGuard;
+use super::transfer::handover::{Claim, TransferError, TransferredSession};
+pub use crate::compat::session_actor::*;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
 use crate::core::rights::Rights;
 use crate::core::screening::Screening;
+pub use registry::{SessionRegistry, StartAction};
 
 /// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
 const REPLACE_PRESENCE_BYTES: usize = 64 << 10;
@@ -98,62 +99,78 @@ pub struct ClientConnection {
     pub rights: Rights,
 }
 
-/// Defines the trait of the actor behind a handle, with one method for each message that the actor accepts.
-macro_rules! session_actor {
-    ($($post:ident($message:ty),)* ; $($ask:ident($question:ty) -> $answer:ty,)*) => {
-        /// The actor behind a handle. It processes messages in the order in which these methods are called.
-        pub trait SessionActor: std::fmt::Debug + Send + Sync {
-            $(
-                #[doc = "Sends the message unless the mailbox is full."]
-                #[doc = ""]
-                #[doc = "# Errors"]
-                #[doc = "The mailbox is full, or the actor has ended."]
-                fn $post(&self, message: $message) -> Result<(), SendError<$message>>;
-            )*
-            $(
-                #[doc = "Sends the message. The future waits for the answer."]
-                fn $ask(&self, message: $question) -> BoxFuture<'static, Result<$answer, MailboxError>>;
-            )*
-        }
+/// Presence of occupants of rooms. More is added until the session takes it.
+pub(crate) type PresenceGroup = Arc<Mutex<Option<Vec<Stanza>>>>;
 
-        impl<A> SessionActor for Addr<A>
-        where
-            A: Actor $(+ Handler<$message>)* $(+ Handler<$question>)*,
-            A::Context: Sized $(+ ToEnvelope<A, $message>)* $(+ ToEnvelope<A, $question>)*,
-        {
-            $(
-                fn $post(&self, message: $message) -> Result<(), SendError<$message>> {
-                    self.try_send(message)
-                }
-            )*
-            $(
-                fn $ask(&self, message: $question) -> BoxFuture<'static, Result<$answer, MailboxError>> {
-                    Box::pin(self.send(message))
-                }
-            )*
-        }
-    };
+/// Where the response to an [`Input`] goes. It is dropped if the session has ended.
+pub(crate) type Reply<T> = oneshot::Sender<T>;
+
+/// Everything that a session's actor accepts, in the order of its mailbox. The methods of [`SessionHandle`] explain the variants.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) enum Input {
+    Stanza(Stanza, OtherReceivers),
+    Presences(Vec<Stanza>),
+    Occupants(PresenceGroup),
+    Message(Arc<Entry>),
+    /// Makes the session look at [`Pressure::unread_number`].
+    Overflow,
+    Event(UserEvent),
+    RoomEvents(Arc<Publication>),
+    Lost(Arc<Lost>),
+    Server(ServerEvent),
+    JobEffects(JobEffects, Reply<bool>),
+    Advance(Work, Reply<Progress>),
+    CheckReceipts(Reply<bool>),
+    CountReceived(Arc<HashMap<StanzaId, usize>>, Reply<usize>),
+    Detach(Reply<bool>),
+    CloseIfIdle(Reply<bool>),
+    CanMove(Reply<bool>),
+    Attach(Box<Attach>, Reply<Option<Count>>),
+    /// With the time at which the claiming connection was opened, if that is known.
+    Prepare(Prepare, Option<Instant>, Reply<Result<(), TransferError>>),
+    HandOver(HandOver),
+    End(EndReason, Reply<()>),
 }
 
-session_actor! {
-    deliver(Deliver),
-    show(Show),
-    show_occupants(Occupants),
-    notify_message(NewMessage),
-    notify(Notify),
-    notify_room_events(RoomEvents),
-    notify_lost(LostSessions),
-    notify_server_event(ServerEvent),
-    ;
-    return_effects(JobEffects) -> bool,
-    can_move(CanMove) -> bool,
-    check_receipts(CheckReceipts) -> bool,
-    advance(Advance) -> Progress,
-    detach(Detach) -> bool,
-    close_if_idle(CloseIfIdle) -> bool,
-    prepare(Prepare) -> Result<(), TransferError>,
-    hand_over(HandOver) -> (),
-    end(End) -> (),
+/// The mailbox behind a handle.
+pub(crate) trait Mailbox: std::fmt::Debug + Send + Sync {
+    /// Adds an input unless the mailbox is full.
+    fn post(&self, input: Input) -> Result<(), Refused>;
+    /// Adds an input, immediately if there is space. The future completes when it is processed or the session has ended.
+    fn send(&self, input: Input) -> BoxFuture<'static, ()>;
+}
+
+impl Mailbox for Recipient<Input> {
+    fn post(&self, input: Input) -> Result<(), Refused> {
+        Ok(self.try_send(input)?)
+    }
+
+    fn send(&self, input: Input) -> BoxFuture<'static, ()> {
+        Recipient::send(self, input).map(drop).boxed()
+    }
+}
+
+/// An authenticated connection that claims a session. Nodes exchange this type, so it never changes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AttachRequest {
+    /// The client's proof and count.
+    pub claim: Claim,
+    /// The connection.
+    pub connection: ClientConnection,
+    /// The state of its parser.
+    pub stream: Continuation,
+}
+
+/// Starts to serve an attached connection. It is called on the session's thread, and must eventually detach or end the session.
+pub type Serve = Box<dyn FnOnce(Arc<SessionHandle>, Attachment, AttachRequest) + Send>;
+
+/// A connection that wants to attach to a running session.
+pub(crate) struct Attach {
+    pub(crate) handle: Arc<SessionHandle>,
+    pub(crate) request: AttachRequest,
+    pub(crate) opened: Option<Instant>,
+    pub(crate) serve: Serve,
 }
 
 /// The interface of a session for other parts of the node.
@@ -175,15 +192,11 @@ pub struct SessionHandle {
     pub rights: Rights,
     /// The last passwords that this session has set, newest first. Several changes can be in progress.
     pub(crate) own_passwords: Mutex<Vec<PasswordStamp>>,
-    actor: Box<dyn SessionActor>,
-    /// The same actor. Other crates implement [`SessionActor`], also through `Handler`s, so it cannot gain messages.
-    counter: Option<Recipient<CountReceived>>,
-    /// The same actor, for messages whose types belong to a higher layer.
-    pub(super) address: Option<Box<dyn Any + Send + Sync>>,
+    mailbox: Box<dyn Mailbox>,
     /// The last connection that was attached to the running actor.
     pub(super) attached: Mutex<Option<Box<ClientConnection>>>,
     /// Serializes attachments and transfers. A drain ends a session that it cannot transfer, so it must not meet one halfway.
-    pub(super) claim_turn: tokio::sync::Mutex<()>,
+    claim_turn: tokio::sync::Mutex<()>,
     pressure: Arc<Pressure>,
     shown: Arc<PublishedPresence>,
     /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
@@ -210,11 +223,9 @@ pub struct SessionStart {
 }
 
 impl SessionHandle {
-    /// The handle of a running session.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn with_mailbox(
         start: SessionStart,
-        actor: impl SessionActor + 'static,
+        mailbox: Box<dyn Mailbox>,
         pressure: Arc<Pressure>,
         shown: Arc<PublishedPresence>,
     ) -> Self {
@@ -228,9 +239,7 @@ impl SessionHandle {
             device,
             rights: Rights::default(),
             own_passwords: Mutex::default(),
-            actor: Box::new(actor),
-            counter: None,
-            address: None,
+            mailbox,
             attached: Mutex::default(),
             claim_turn: tokio::sync::Mutex::default(),
             pressure,
@@ -240,10 +249,19 @@ impl SessionHandle {
         }
     }
 
-    /// Sets the actor that responds to [`count_received`](Self::count_received).
-    pub(super) fn with_counter(mut self, counter: Recipient<CountReceived>) -> Self {
-        self.counter = Some(counter);
-        self
+    /// Adds an input that later presence must not overtake. The group is closed afterwards, because until then another thread can
+    /// begin a new one in front of the input.
+    fn post(&self, input: Input) -> Result<(), Refused> {
+        let posted = self.mailbox.post(input);
+        *self.last_occupants.lock() = Weak::new();
+        posted
+    }
+
+    /// Adds an input to the mailbox, immediately if there is space. The future returns the response, or `None` if the session has
+    /// ended.
+    fn ask<T, F: FnOnce(Reply<T>) -> Input>(&self, input: F) -> impl Future<Output = Option<T>> + use<T, F> {
+        let (reply, response) = oneshot::channel();
+        self.mailbox.send(input(reply)).then(|()| response).map(Result::ok)
     }
 
     /// The client's latest connection, which may be closed or on another node.
@@ -273,12 +291,7 @@ impl SessionHandle {
         if !self.pressure.enter_presence(bytes) {
             return Err(Refused::Full);
         }
-        let sent = self.actor.show(Show(presences));
-        self.close_presences();
-        if sent.is_err() {
-            self.pressure.leave_presence(bytes);
-        }
-        Ok(sent?)
+        self.post(Input::Presences(presences)).inspect_err(|_| self.pressure.leave_presence(bytes))
     }
 
     /// Adds a stanza to the session's mailbox. An ending session accepts only broadcasts, because they can be discarded.
@@ -293,18 +306,7 @@ impl SessionHandle {
         if !self.pressure.enter_mailbox(&stanza) {
             return Err(Refused::Full);
         }
-        let sent = self.actor.deliver(Deliver { stanza, share });
-        self.close_presences();
-        if let Err(SendError::Full(refused) | SendError::Closed(refused)) = &sent {
-            self.pressure.leave_mailbox(&refused.stanza);
-        }
-        Ok(sent?)
-    }
-
-    /// Keeps later presence from overtaking what was just added to the mailbox. It follows the addition, because until then
-    /// another thread can begin a new group of presences in front of it.
-    fn close_presences(&self) {
-        *self.last_occupants.lock() = Weak::new();
+        self.post(Input::Stanza(stanza.clone(), share)).inspect_err(|_| self.pressure.leave_mailbox(&stanza))
     }
 
     /// Adds the presence of an occupant to the session's mailbox. A room sends thousands at once, so consecutive ones share one
@@ -333,11 +335,7 @@ impl SessionHandle {
         }
         let shared = Arc::new(Mutex::new(Some(vec![presence])));
         *last = Arc::downgrade(&shared);
-        let sent = self.actor.show_occupants(Occupants(shared)).map_err(Refused::from);
-        if sent.is_err() {
-            self.pressure.leave_occupant(bytes);
-        }
-        sent
+        self.mailbox.post(Input::Occupants(shared)).inspect_err(|_| self.pressure.leave_occupant(bytes))
     }
 
     /// Notifies the session of a message. Returns `false` if the session has ended or is ending. If the mailbox is full, only the
@@ -351,15 +349,14 @@ impl SessionHandle {
             }
             return false;
         }
-        let sent = self.actor.notify_message(NewMessage(Arc::clone(entry)));
-        self.close_presences();
-        match sent {
-            Ok(()) => true,
-            Err(SendError::Full(_)) => {
-                // A message without a number is not stored, so it returns to its sender.
-                entry.number.inspect(|number| self.pressure.add_unread_number(*number)).is_some()
+        match (self.post(Input::Message(Arc::clone(entry))), entry.number) {
+            (Err(Refused::Full), Some(number)) => {
+                self.pressure.add_unread_number(number);
+                // The session may have emptied its mailbox meanwhile. If not, it sees the number after its next input.
+                self.mailbox.post(Input::Overflow) != Err(Refused::Gone)
             }
-            Err(SendError::Closed(_)) => false,
+            // A message without a number is not stored, so it returns to its sender.
+            (posted, _) => posted.is_ok(),
         }
     }
 
@@ -368,9 +365,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
-        let sent = self.actor.notify(Notify(event));
-        self.close_presences();
-        Ok(sent?)
+        self.post(Input::Event(event))
     }
 
     /// Notifies the session of events of a chat room.
@@ -378,13 +373,13 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify_room_events(&self, publication: &Arc<Publication>) -> Result<(), Refused> {
-        Ok(self.actor.notify_room_events(RoomEvents(Arc::clone(publication)))?)
+        self.mailbox.post(Input::RoomEvents(Arc::clone(publication)))
     }
 
     /// Waits until the session has processed all earlier messages. The caller sets the deadline.
     pub async fn caught_up(&self) {
-        // Every message is suitable, because they are processed in order. An error means that the session has ended.
-        let _ = self.actor.can_move(CanMove).await;
+        // Every question is suitable, because inputs are processed in order.
+        self.can_move().await;
     }
 
     /// Passes the effects of a background job to the session, and waits until the session has started to perform them. If they
@@ -399,21 +394,20 @@ impl SessionHandle {
         let (effects, mut order_guard) = (Arc::new(Mutex::new(effects)), Some(order_guard));
         loop {
             let back = JobEffects { effects: Arc::clone(&effects), sender, ack_guard: ack_guard.clone() };
-            match self.actor.return_effects(back).await {
-                Ok(true) => return Effects::new(),
-                Ok(false) => {
+            match self.ask(|reply| Input::JobEffects(back, reply)).await {
+                Some(true) => return Effects::new(),
+                Some(false) => {
                     drop(order_guard.take());
                     self.pressure.relieved().await;
                 }
-                // The session has ended.
-                Err(_) => return std::mem::take(&mut *effects.lock()),
+                None => return std::mem::take(&mut *effects.lock()),
             }
         }
     }
 
     /// Lets the session check whether receipts are overdue. Returns `false` if no further checks are necessary.
     pub async fn check_receipts(&self) -> bool {
-        self.actor.check_receipts(CheckReceipts).await.unwrap_or(false)
+        self.ask(Input::CheckReceipts).await.unwrap_or(false)
     }
 
     /// Notifies the session of other sessions that were lost with a failed node.
@@ -421,9 +415,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
-        let sent = self.actor.notify_lost(LostSessions(lost));
-        self.close_presences();
-        Ok(sent?)
+        self.post(Input::Lost(lost))
     }
 
     /// Notifies the session of an event that concerns other servers.
@@ -431,7 +423,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify_server_event(&self, event: ServerEvent) -> Result<(), Refused> {
-        Ok(self.actor.notify_server_event(event)?)
+        self.mailbox.post(Input::Server(event))
     }
 
     /// Lets the session continue with the work of its own client.
@@ -439,30 +431,35 @@ impl SessionHandle {
     /// # Errors
     /// [`MailboxError`] if the session has ended.
     pub async fn advance(&self, work: Work) -> Result<Progress, MailboxError> {
-        self.actor.advance(Advance(work)).await
+        self.ask(|reply| Input::Advance(work, reply)).await.ok_or(MailboxError::Closed)
     }
 
     /// The client has lost its connection. Returns `false` if the session has to be ended. Otherwise it waits to be resumed, or
     /// already has a new connection.
     pub async fn detach(&self) -> bool {
-        self.actor.detach(Detach).await.unwrap_or(false)
+        self.ask(Input::Detach).await.unwrap_or(false)
     }
 
     /// Closes the connection if the client is idle and can resume its stream. Returns whether it was closed.
     pub async fn close_if_idle(&self) -> bool {
-        self.actor.close_if_idle(CloseIfIdle).await.unwrap_or(false)
+        self.ask(Input::CloseIfIdle).await.unwrap_or(false)
     }
 
-    /// See [`CountReceived`]. The caller sets the deadline.
+    /// How many messages of a room, given with their positions in order, precede the first one that the client has yet to
+    /// acknowledge; 0 if the session is disconnected. The caller sets the deadline.
     pub async fn count_received(&self, positions: Arc<HashMap<StanzaId, usize>>) -> usize {
-        // An actor that does not track acknowledgements is like a client without XEP-0198.
-        let Some(counter) = &self.counter else { return positions.len() };
-        counter.send(CountReceived(positions)).await.unwrap_or(0)
+        self.ask(|reply| Input::CountReceived(positions, reply)).await.unwrap_or(0)
     }
 
     /// Whether the session can be transferred to another connection.
     pub async fn can_move(&self) -> bool {
-        self.actor.can_move(CanMove).await.unwrap_or(false)
+        self.ask(Input::CanMove).await.unwrap_or(false)
+    }
+
+    /// Attaches a connection. Returns the number of the client's stanzas that are handled, or `None` if the session has to move.
+    pub(super) async fn attach(&self, attach: Attach) -> Option<Count> {
+        let _turn = self.claim_turn.lock().await;
+        self.ask(|reply| Input::Attach(Box::new(attach), reply)).await?
     }
 
     /// Transfers the session to the node `to`, where a client resumes it (XEP-0198 §5). The incarnation says which start of this
@@ -475,8 +472,18 @@ impl SessionHandle {
         claim: Claim,
         to: (NodeId, Incarnation),
     ) -> Result<TransferredSession, TransferError> {
+        self.hand_over_to(claim, None, to).await
+    }
+
+    /// As [`hand_over`](Self::hand_over), for a connection that was `opened` at this time.
+    pub(super) async fn hand_over_to(
+        &self,
+        claim: Claim,
+        opened: Option<Instant>,
+        to: (NodeId, Incarnation),
+    ) -> Result<TransferredSession, TransferError> {
         let _turn = self.claim_turn.lock().await;
-        self.prepare(Prepare::Resumed(claim), to, None).await
+        self.prepare(Prepare::Resumed(claim), opened, to, None).await
     }
 
     /// Transfers the session to the node `to`, because this one stops. Waits until `stored` for the store. The connection is
@@ -491,7 +498,7 @@ impl SessionHandle {
         stored: Instant,
     ) -> Result<TransferredSession, TransferError> {
         let _turn = self.claim_turn.lock().await;
-        self.prepare(Prepare::Stopping(stored), to, Some(given)).await
+        self.prepare(Prepare::Stopping(stored), None, to, Some(given)).await
     }
 
     /// As [`give`](Self::give), unless the client is connected or resuming.
@@ -505,24 +512,27 @@ impl SessionHandle {
         if !self.shown.is_client_away() {
             return Err(TransferError::Unknown);
         }
-        self.prepare(Prepare::Stopping(stored), to, Some(given)).await
+        self.prepare(Prepare::Stopping(stored), None, to, Some(given)).await
     }
 
     async fn prepare(
         &self,
         prepare: Prepare,
+        opened: Option<Instant>,
         to: (NodeId, Incarnation),
         given: Option<oneshot::Receiver<()>>,
     ) -> Result<TransferredSession, TransferError> {
-        self.actor.prepare(prepare).await.unwrap_or(Err(TransferError::Unknown))?;
+        self.ask(|reply| Input::Prepare(prepare, opened, reply))
+            .await
+            .unwrap_or(Err(TransferError::Unknown))?;
         let (answer, handed) = oneshot::channel();
         let sent = {
             let _shut = self.gate.write();
             self.pressure.set_ending();
-            self.actor.hand_over(HandOver { to, answer, given })
+            self.mailbox.send(Input::HandOver(HandOver { to, answer, given }))
         };
-        // If the session has ended, the sender of the answer was dropped with the message.
-        let _ = sent.await;
+        // If the session has ended, the sender of the answer was dropped with the input.
+        sent.await;
         let mut handed = handed.await.unwrap_or(Err(TransferError::Unknown))?;
         // The session's own password change has revoked its device, for which the next node would end it.
         let at_login = self.client().and_then(|connection| connection.grant?.stamp);
@@ -538,130 +548,9 @@ impl SessionHandle {
         let end = {
             let _shut = self.gate.write();
             self.pressure.set_ending();
-            self.actor.end(End(reason))
+            self.ask(|reply| Input::End(reason, reply))
         };
-        // An error means that the actor has already ended.
-        let _ = end.await;
-    }
-}
-
-/// An action for a session that has not started yet. It gets `None` if the session does not start.
-pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
-
-/// A walk over all sessions reads this many under one lock. While a bind waits for that lock, all deliveries wait too.
-const SESSIONS_PER_PAGE: usize = 1_024;
-
-/// All sessions of this node.
-#[derive(Default)]
-pub struct SessionRegistry {
-    /// The actions for sessions that are in the route table, but not registered yet.
-    starting: Mutex<HashMap<BindIndex, Vec<StartAction>>>,
-    /// A tree can be read in pages, and never moves all its entries to grow.
-    sessions: RwLock<BTreeMap<BindIndex, Arc<SessionHandle>>>,
-    /// Notifies waiting tasks of each added session.
-    added: tokio::sync::Notify,
-    /// Notifies waiting tasks of each removed session.
-    removed: tokio::sync::Notify,
-}
-
-impl SessionRegistry {
-    /// Adds a session. Its deferred actions run before anybody else can find it, so later stanzas overtake nothing.
-    pub fn insert(&self, handle: Arc<SessionHandle>) {
-        let mut starting = self.starting.lock();
-        starting.remove(&handle.index).into_iter().flatten().for_each(|action| action(Some(&handle)));
-        self.sessions.write().insert(handle.index, handle);
-        self.added.notify_waiters();
-    }
-
-    /// Runs an action when a session is registered, in the order of the calls. Returns `true` for the first action that has to
-    /// wait: its caller has to [cancel](Self::cancel_deferred) the actions if the session does not start.
-    #[must_use]
-    pub fn defer(&self, index: BindIndex, action: StartAction) -> bool {
-        let mut starting = self.starting.lock();
-        if let Some(session) = self.get(index) {
-            action(Some(&session));
-            return false;
-        }
-        let actions = starting.entry(index).or_default();
-        actions.push(action);
-        actions.len() == 1
-    }
-
-    /// Runs the actions that still wait for a session, without the session.
-    pub fn cancel_deferred(&self, index: BindIndex) {
-        let actions = self.starting.lock().remove(&index);
-        actions.into_iter().flatten().for_each(|action| action(None));
-    }
-
-    /// Waits until the session of the bind `index` is registered. The caller sets the deadline.
-    pub async fn added(&self, index: BindIndex) -> Arc<SessionHandle> {
-        wait::until_some(&self.added, || self.get(index)).await
-    }
-
-    /// Waits until the session of the bind `index` is removed. The caller sets the deadline.
-    pub async fn gone(&self, index: BindIndex) {
-        wait::until_some(&self.removed, || self.get(index).is_none().then_some(())).await;
-    }
-
-    /// Removes the session of the bind `index`.
-    pub fn remove(&self, index: BindIndex) {
-        self.sessions.write().remove(&index);
-        self.removed.notify_waiters();
-    }
-
-    /// The session of the bind `index`.
-    #[must_use]
-    pub fn get(&self, index: BindIndex) -> Option<Arc<SessionHandle>> {
-        self.sessions.read().get(&index).cloned()
-    }
-
-    pub(super) fn contains(&self, index: BindIndex) -> bool {
-        self.sessions.read().contains_key(&index)
-    }
-
-    /// All sessions, in the order of their binds. One that begins or ends meanwhile may be missing.
-    #[must_use]
-    pub fn all(&self) -> Vec<Arc<SessionHandle>> {
-        self.pages().flatten().collect()
-    }
-
-    /// [All](Self::all) sessions: those with a connection, and those without.
-    #[must_use]
-    pub fn connected_and_sleeping(&self) -> (Vec<Arc<SessionHandle>>, Vec<Arc<SessionHandle>>) {
-        self.pages().flatten().partition(|session| !session.shown().is_detached())
-    }
-
-    /// The results of `select` for [all](Self::all) sessions. The other tasks of the thread run meanwhile.
-    pub async fn filter_map<T>(&self, mut select: impl FnMut(Arc<SessionHandle>) -> Option<T>) -> Vec<T> {
-        let mut selected = Vec::new();
-        for page in self.pages() {
-            selected.extend(page.into_iter().filter_map(&mut select));
-            tokio::task::yield_now().await;
-        }
-        selected
-    }
-
-    fn pages(&self) -> impl Iterator<Item = Vec<Arc<SessionHandle>>> {
-        let mut start = Some(Unbounded);
-        std::iter::from_fn(move || {
-            let sessions = self.sessions.read();
-            let page = sessions.range::<BindIndex, _>((start?, Unbounded)).take(SESSIONS_PER_PAGE);
-            let page: Vec<_> = page.map(|(_, session)| Arc::clone(session)).collect();
-            start = page.get(SESSIONS_PER_PAGE - 1).map(|last| Excluded(last.index));
-            Some(page)
-        })
-    }
-
-    /// The number of sessions.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.sessions.read().len()
-    }
-
-    /// Whether there are no sessions.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        end.await;
     }
 }
 
@@ -721,46 +610,6 @@ pub enum Progress {
     Ended,
 }
 
-/// Continue with the work of the session's own client.
-#[derive(Message)]
-#[rtype(result = "Progress")]
-pub struct Advance(pub Work);
-
-/// A stanza for this session. It passes the modules for the receiver.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Deliver {
-    /// The stanza.
-    pub stanza: Stanza,
-    /// Which other sessions get the stanza.
-    pub share: OtherReceivers,
-}
-
-/// Notifies the session of a message of its account.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct NewMessage(pub Arc<Entry>);
-
-/// Presences that this session has asked for. They pass the modules for the receiver one after the other.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Show(pub Vec<Stanza>);
-
-/// Presence of occupants of rooms. More is added until the session takes it.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Occupants(pub Arc<Mutex<Option<Vec<Stanza>>>>);
-
-/// An event for all sessions of the account.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Notify(pub UserEvent);
-
-/// Events of a chat room. Their stanzas pass the modules for the receiver.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct RoomEvents(pub Arc<Publication>);
-
 /// The effects of a background job. If the session has ended, the sender of this message takes the effects back. The session
 /// answers `false` and takes nothing if they are for a client that first has to read other data.
 #[derive(Message)]
@@ -773,16 +622,6 @@ pub struct JobEffects {
     /// In the sender's pass: the guard that delays the acknowledgement of the stanza until the effects are performed.
     pub ack_guard: Option<AckGuard>,
 }
-
-/// Check whether receipts are overdue. The answer says whether another check is necessary.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub struct CheckReceipts;
-
-/// These sessions were lost with a failed node.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct LostSessions(pub Arc<Lost>);
 
 /// An event that concerns other servers.
 #[derive(Debug, Clone, Message)]
@@ -805,27 +644,6 @@ pub enum ServerEvent {
         first_bind: BindIndex,
     },
 }
-
-/// The client has lost its connection. The answer is `false` if the session has to be ended.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub struct Detach;
-
-/// Asks the session to close its connection if the client is idle and can resume its stream. The answer is whether it has.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub struct CloseIfIdle;
-
-/// Asks whether the session can be transferred: its stream can be resumed, and it has not ended.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub struct CanMove;
-
-/// Asks how many messages of a room, given with their positions in order, precede the first one that the client has yet to
-/// acknowledge. The response is 0 if the session is disconnected.
-#[derive(Message)]
-#[rtype(result = "usize")]
-pub struct CountReceived(pub Arc<HashMap<StanzaId, usize>>);
 
 /// The stream will continue on another connection. The session answers when all received stanzas are handled. Then [`HandOver`]
 /// follows.
@@ -863,25 +681,6 @@ pub enum EndReason {
     LeaseLost,
 }
 
-/// End the session. The answer follows when its contacts are notified and its route is removed.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct End(pub EndReason);
-
-impl SessionHandle {
-    /// The former name of [`SessionHandle::notify_lost`].
-    #[deprecated(since = "0.4.0", note = "renamed to `SessionHandle::notify_lost`")]
-    pub fn tell_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
-        self.notify_lost(lost)
-    }
-
-    /// The former name of [`SessionHandle::notify_server_event`].
-    #[deprecated(since = "0.4.0", note = "renamed to `SessionHandle::notify_server_event`")]
-    pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
-        self.notify_server_event(event)
-    }
-}
-
 #[cfg(test)]
 mod presence_tests {
     use super::*;
@@ -895,53 +694,31 @@ mod presence_tests {
     #[derive(Debug)]
     struct Contended {
         session: Weak<SessionHandle>,
-        groups: Arc<Mutex<Vec<Group>>>,
+        groups: Arc<Mutex<Vec<PresenceGroup>>>,
     }
 
-    type Group = Arc<Mutex<Option<Vec<Stanza>>>>;
-
-    macro_rules! unused {
-        ($($post:ident($message:ty),)* ; $($ask:ident($question:ty) -> $answer:ty,)*) => {
-            $(fn $post(&self, _: $message) -> Result<(), SendError<$message>> { panic!() })*
-            $(fn $ask(&self, _: $question) -> BoxFuture<'static, Result<$answer, MailboxError>> { panic!() })*
-        };
-    }
-
-    impl SessionActor for Contended {
-        fn deliver(&self, message: Deliver) -> Result<(), SendError<Deliver>> {
-            self.session.upgrade().unwrap().deliver_occupant(presence("other@b/c", "u@b")).unwrap();
-            self.groups.lock().push(Arc::new(Mutex::new(Some(vec![message.stanza]))));
-            Ok(())
-        }
-
-        fn show_occupants(&self, Occupants(group): Occupants) -> Result<(), SendError<Occupants>> {
+    impl Mailbox for Contended {
+        fn post(&self, input: Input) -> Result<(), Refused> {
+            let group = match input {
+                Input::Stanza(stanza, _) => {
+                    self.session.upgrade().unwrap().deliver_occupant(presence("other@b/c", "u@b")).unwrap();
+                    Arc::new(Mutex::new(Some(vec![stanza])))
+                }
+                Input::Occupants(group) => group,
+                _ => panic!("only presence is sent"),
+            };
             self.groups.lock().push(group);
             Ok(())
         }
 
-        unused! {
-            show(Show),
-            notify_message(NewMessage),
-            notify(Notify),
-            notify_room_events(RoomEvents),
-            notify_lost(LostSessions),
-            notify_server_event(ServerEvent),
-            ;
-            return_effects(JobEffects) -> bool,
-            can_move(CanMove) -> bool,
-            check_receipts(CheckReceipts) -> bool,
-            advance(Advance) -> Progress,
-            detach(Detach) -> bool,
-            close_if_idle(CloseIfIdle) -> bool,
-            prepare(Prepare) -> Result<(), TransferError>,
-            hand_over(HandOver) -> (),
-            end(End) -> (),
+        fn send(&self, _: Input) -> BoxFuture<'static, ()> {
+            panic!("nothing is asked")
         }
     }
 
     #[test]
     fn presence_does_not_overtake_in_a_group_that_another_sender_has_begun() {
-        let groups = Arc::<Mutex<Vec<Group>>>::default();
+        let groups = Arc::<Mutex<Vec<PresenceGroup>>>::default();
         let start = SessionStart {
             jid: FullJid::new("u@b/x").unwrap(),
             index: BindIndex(1),
@@ -952,7 +729,12 @@ mod presence_tests {
         };
         let session = Arc::new_cyclic(|session| {
             let actor = Contended { session: Weak::clone(session), groups: Arc::clone(&groups) };
-            SessionHandle::new(start, actor, Arc::new(Pressure::new(1_000_000)), Arc::default())
+            SessionHandle::with_mailbox(
+                start,
+                Box::new(actor),
+                Arc::new(Pressure::new(1_000_000)),
+                Arc::default(),
+            )
         });
         session.deliver(presence("a@b/first", "u@b"), OtherReceivers::Broadcast).unwrap();
         session.deliver_occupant(presence("a@b/second", "u@b")).unwrap();

@@ -14,7 +14,7 @@ use tracing::warn;
 use althing_proto::jid::BareJid;
 use althing_storage::{GetMailboxes, MAX_MAILBOXES, Mailbox};
 
-use super::actor::offline_messages::STORE_RETRY_DELAY;
+use super::delivery::STORE_RETRY_DELAY;
 use crate::core::context::NodeContext;
 
 /// The pause before a query is as long as the previous query took, within these limits. Sessions that ask meanwhile share it.

@@ -2,18 +2,20 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `state` | PURE: what a session knows and decides |
-//! | `stream_management` | XEP-0198: counts of handled stanzas, their records in the store, the state that a resumption moves |
+//! | `lifecycle` | PURE: the phases of a session, from its start to its move or end |
+//! | `delivery` | PURE: which stored message the client gets next, and in which form |
+//! | `state` | PURE: the roster, presence and settings of a session |
+//! | `actor` | feeds these three, and performs their decisions |
 //! | `handle`, `pressure` | what other parts of the node see of a session |
-//! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
+//! | `outbox` | the queue for the client |
+//! | `stream` | XEP-0198: counts of handled stanzas, their records in the store, the resend buffer |
+//! | `bind`, `transfer`, `ending` | how a session begins, moves and ends |
+//! | `inbox_reads`, `inbox_checks` | the requests to the store that `delivery` asks for |
 //! | `credit`, `bursts` | backpressure: the pace of a client's requests, and the node's budget for slow clients |
-//! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
 //! | `eviction` | which disconnected sessions give way at a limit |
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
 //! | `member_lists` | the members of shared roster groups, once for all sessions |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
-//!
-//! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
 
 pub mod account_rates;
 pub mod actor;
@@ -23,12 +25,14 @@ pub mod bans;
 pub mod bind;
 pub(crate) mod bursts;
 mod credit;
+pub mod delivery;
 pub mod ending;
 pub mod eviction;
 pub mod handle;
-pub mod handoff;
 pub mod inbox_checks;
+mod inbox_reads;
 pub mod last_logins;
+mod lifecycle;
 pub mod logouts;
 pub mod member_lists;
 pub mod node_loss;
@@ -36,9 +40,12 @@ pub mod outbox;
 pub mod overview;
 pub mod pressure;
 pub mod recheck;
-pub mod reorder_buffer;
-pub mod resume;
 pub mod sleepers;
 pub mod state;
-pub mod stream_management;
+pub mod stream;
+#[cfg(test)]
+mod tests;
+pub mod transfer;
 pub mod workload;
+
+pub use crate::compat::session_paths::*;

@@ -11,47 +11,40 @@
 mod attachment;
 mod carbon_copies;
 mod queue;
-mod sent_stanzas;
-mod stream_management;
+mod stored;
+mod window;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::HashSet;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
 use althing_proto::time::Timestamp;
-use althing_storage::{DeviceId, InboxAck};
 
-use crate::core::context::{Bound, NodeContext};
-use crate::routing::messages::inbox_acks::InboxAcks;
+use crate::core::bounds::Bound;
 use crate::session::pressure::{BURST_FACTOR, Pressure};
-use crate::session::stream_management::handover::UnacknowledgedStanza;
+pub use crate::session::stream::resend_buffer::MIN_BYTES_PER_TIMEOUT;
+use crate::session::transfer::handover::UnacknowledgedStanza;
 pub use attachment::Attachment;
 pub use carbon_copies::MAX_COPIES;
-use carbon_copies::{CarbonCopies, CopyState};
 use queue::Queue;
 pub use queue::{Entry, OccupantChange};
-pub use stream_management::HandedOver;
-use stream_management::Managed;
+pub use stored::Acknowledger;
+use stored::{StoredAs, StoredInFlight};
+pub use window::HandedOver;
+use window::Managed;
 
 /// If more bytes are queued, broadcast presence is deferred.
 const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
 
 /// One write takes about this many bytes at most, so that the rest of a burst can still be discarded.
 const MAX_WRITE_BYTES: usize = 1 << 20;
-
-/// A client that reads this many bytes within a timeout is slow, not gone. With the default of 60 s, that is 35 kbit/s.
-pub const MIN_BYTES_PER_TIMEOUT: u64 = 256 << 10;
 
 /// The backlog may have this many times the limit.
 const BACKLOG_FACTOR: usize = 8;
@@ -94,6 +87,8 @@ enum Piece {
 #[derive(Debug)]
 pub struct Outbox {
     framing: Framing,
+    /// When the connection that has created the outbox was opened.
+    opened: Instant,
     queue: RefCell<Queue<Piece>>,
     /// Counts deferred presence, for all outboxes of the node.
     deferred: Waiting,
@@ -150,6 +145,7 @@ impl Outbox {
     ) -> Self {
         Outbox {
             framing,
+            opened: Instant::now(),
             queue: RefCell::default(),
             deferred,
             bytes: Cell::new(0),
@@ -171,6 +167,13 @@ impl Outbox {
             is_attached: Cell::new(false),
             released: Notify::new(),
         }
+    }
+
+    /// When the connection that has created the outbox was opened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn opened(&self) -> Instant {
+        self.opened
     }
 
     /// Appends an element, in the form that [`Framing::write`] accepts. Returns whether it has replaced an older presence. An
@@ -585,235 +588,6 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         // If the connection was aborted, the queue may still have items, which must leave the metric.
         self.change(Queue::clear);
-    }
-}
-
-/// Acknowledges messages of one session in the store.
-pub struct Acknowledger {
-    /// The node.
-    pub node: Arc<NodeContext>,
-    /// The account.
-    pub user: BareJid,
-    /// The device of the session, if messages are pending for each device.
-    pub device: Option<DeviceId>,
-    /// The resource of the session.
-    pub resource: String,
-}
-
-impl Acknowledger {
-    /// Records that the client has received a message and all earlier ones, so that its push service need not hear of them.
-    pub fn mark_received_through(&self, id: StanzaId) {
-        let ack = InboxAck { user: self.user.clone(), id, device: self.device };
-        InboxAcks::queue_from(&self.node, ack, Some(self.resource.clone()));
-    }
-
-    /// Records that the client has received a message.
-    pub fn mark_received(&self, id: StanzaId) {
-        InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
-    }
-}
-
-impl fmt::Debug for Acknowledger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Acknowledger").field("user", &self.user).finish_non_exhaustive()
-    }
-}
-
-/// The form in which a stanza brings a stored message to the client.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum StoredAs {
-    /// The message itself, which is pending until the client has it.
-    Pending(StanzaId),
-    /// A carbon copy. Its arrival does not end the delivery to other devices.
-    Copy(StanzaId),
-}
-
-impl StoredAs {
-    /// `None` if the stanza has no stored message.
-    pub(super) fn of(stanza: &UnacknowledgedStanza) -> Option<Self> {
-        stanza.pending_id.map(StoredAs::Pending).or(stanza.known.map(StoredAs::Copy))
-    }
-}
-
-/// The stored messages that are on their way to the client.
-#[derive(Debug, Default)]
-pub(super) struct StoredInFlight {
-    acknowledger: RefCell<Option<Acknowledger>>,
-    /// Messages that the client has not received yet.
-    unreceived: RefCell<HashSet<StanzaId>>,
-    /// Messages in the writer's buffer, each with the position of its end.
-    writing: RefCell<VecDeque<(usize, StoredAs)>>,
-    copies: RefCell<CarbonCopies>,
-    written: Cell<usize>,
-}
-
-impl StoredInFlight {
-    /// Called before the writer's buffer is filled. If it has no bytes, the messages of the previous buffer were written or
-    /// discarded.
-    pub(super) fn begin_buffer(&self, bytes: usize) {
-        if bytes == 0 {
-            self.writing.borrow_mut().clear();
-            self.written.set(0);
-        }
-    }
-
-    /// Records that the writer's buffer contains a stanza, which ends at `end`.
-    pub(super) fn add_to_buffer(&self, stored: Option<StoredAs>, end: usize) {
-        if let Some(stored) = stored {
-            self.writing.borrow_mut().push_back((end, stored));
-        }
-    }
-
-    /// Records that `count` more bytes of the buffer were written.
-    pub(super) fn written(&self, count: usize) {
-        let written = self.written.get() + count;
-        self.written.set(written);
-        while let Some(stored) = self.take_written(written) {
-            self.arrived(Some(stored));
-        }
-    }
-
-    /// Removes the next message that was completely written.
-    fn take_written(&self, written: usize) -> Option<StoredAs> {
-        let mut writing = self.writing.borrow_mut();
-        let (end, stored) = writing.front().copied()?;
-        (end <= written).then(|| {
-            writing.pop_front();
-            stored
-        })
-    }
-
-    /// Records that the client has received a stanza.
-    pub(super) fn arrived(&self, stored: Option<StoredAs>) {
-        let id = match stored {
-            None => return,
-            Some(StoredAs::Pending(id)) => id,
-            Some(StoredAs::Copy(id)) => {
-                self.copies.borrow_mut().mark_received(id);
-                if !self.unreceived.borrow().contains(&id) {
-                    return;
-                }
-                id
-            }
-        };
-        let Some(acknowledger) = &*self.acknowledger.borrow() else { return };
-        self.unreceived.borrow_mut().remove(&id);
-        acknowledger.mark_received_through(id);
-    }
-}
-
-impl Outbox {
-    /// Appends a message that is pending in the store under `id`.
-    ///
-    /// # Errors
-    /// [`Full`].
-    pub fn push_stored(
-        &self,
-        entry: Entry<'_>,
-        bytes: Bytes,
-        id: StanzaId,
-        acknowledger: impl FnOnce() -> Acknowledger,
-    ) -> Result<bool, Full> {
-        self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
-        let length = self.framing.length(&bytes);
-        let since = Some(Instant::now());
-        let stanza =
-            UnacknowledgedStanza { bytes, elsewhere: None, known: None, pending_id: Some(id), since };
-        let pushed = self.append(entry, Piece::Stanza(stanza), length)?;
-        self.stored.unreceived.borrow_mut().insert(id);
-        Ok(pushed)
-    }
-
-    /// Appends the carbon copy of a message that the account has received and that is stored under `id`.
-    ///
-    /// # Errors
-    /// [`Full`].
-    pub fn push_copy(&self, entry: Entry<'_>, bytes: Bytes, id: StanzaId) -> Result<bool, Full> {
-        let pushed = self.push_stanza(entry, bytes, (None, Some(id)))?;
-        self.stored.copies.borrow_mut().add(id, Instant::now());
-        Ok(pushed)
-    }
-
-    /// Lets the carbon copy of a pending message count as the message: it leaves the store when the client has the copy. Returns
-    /// `false` if there is no copy, so the message itself has to be sent.
-    pub fn substitute_copy(&self, id: StanzaId, acknowledger: impl FnOnce() -> Acknowledger) -> bool {
-        let Some(state) = self.stored.copies.borrow().state(id) else { return false };
-        self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
-        match state {
-            CopyState::Received => self.stored.arrived(Some(StoredAs::Pending(id))),
-            CopyState::Sent => self.stored.unreceived.borrow_mut().extend([id]),
-        }
-        true
-    }
-
-    /// Whether the client has received a carbon copy of this message.
-    #[must_use]
-    pub fn has_received_copy(&self, id: StanzaId) -> bool {
-        self.stored.copies.borrow().state(id) == Some(CopyState::Received)
-    }
-
-    /// The messages of which the client has received carbon copies, the oldest first.
-    #[must_use]
-    pub fn received_copies(&self) -> Vec<StanzaId> {
-        self.stored.copies.borrow().received().collect()
-    }
-
-    /// Takes over the stanzas of an interrupted stream. Some of them may be pending in the store.
-    pub(super) fn add_stored(&self, stanzas: &[UnacknowledgedStanza]) {
-        for stored in stanzas.iter().filter_map(StoredAs::of) {
-            match stored {
-                StoredAs::Pending(id) => self.stored.unreceived.borrow_mut().extend([id]),
-                StoredAs::Copy(id) => self.stored.copies.borrow_mut().add(id, Instant::now()),
-            }
-        }
-    }
-
-    /// Sets the [`Acknowledger`] for the stored messages of a resumed stream.
-    pub fn set_acknowledger(&self, acknowledger: Acknowledger) {
-        self.stored.acknowledger.borrow_mut().get_or_insert(acknowledger);
-    }
-
-    /// Whether the outbox may have had stored messages.
-    #[must_use]
-    pub fn had_stored_messages(&self) -> bool {
-        self.stored.acknowledger.borrow().is_some()
-    }
-
-    /// Whether there are stored messages that the client has not received yet.
-    #[must_use]
-    pub fn has_unreceived(&self) -> bool {
-        !self.stored.unreceived.borrow().is_empty()
-    }
-
-    /// Whether `id` is one of them.
-    #[must_use]
-    pub fn is_unreceived(&self, id: StanzaId) -> bool {
-        self.stored.unreceived.borrow().contains(&id)
-    }
-
-    /// Removes stored messages that are not being written yet, when the session ends. Other sessions get them.
-    pub fn release_waiting(&self) {
-        if !self.has_unreceived() {
-            return;
-        }
-        let released = self.change(|queue| {
-            queue.extract(|piece| {
-                matches!(piece, Piece::Stanza(UnacknowledgedStanza { pending_id: Some(_), .. }))
-            })
-        });
-        for piece in released {
-            if let Piece::Stanza(stanza) = piece {
-                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
-            }
-        }
-    }
-}
-
-impl Outbox {
-    /// The former name of [`Outbox::closing_bytes`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Outbox::closing_bytes`")]
-    pub fn last_words(&self, error: Option<&StreamError>) -> Bytes {
-        self.closing_bytes(error)
     }
 }
 

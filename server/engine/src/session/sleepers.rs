@@ -19,7 +19,7 @@ use althing_storage::{StorageError, StreamRecord};
 use super::handle::EndReason;
 use super::pressure::Pressure;
 use super::state::sleep::Schedule;
-use super::stream_management::stream_records;
+use super::stream::records;
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
 
@@ -177,7 +177,7 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut HashSet<[u8; 32]>) -> anyhow
         }
         Ok(())
     };
-    let swept = stream_records::sweep_pages(node, node.now(), || node.lease.holds(), wake_page).await;
+    let swept = records::sweep_pages(node, node.now(), || node.lease.holds(), wake_page).await;
     if swept.is_ok() {
         woken.clear();
     }

@@ -33,7 +33,7 @@ use althing_proto::stream::error::StreamCondition;
 use althing_storage::ArchivePreferences;
 
 use super::state::roster_pushes::{Next, Pushes};
-use super::stream_management::acknowledgements::AckGuard;
+use super::stream::acknowledgements::AckGuard;
 use crate::core::effect::{Audience, Effect, RosterChanged, SessionChange, UserEvent};
 use crate::core::rights::Rights;
 use carbons::Carbons;
@@ -489,20 +489,6 @@ impl SessionState {
     #[must_use]
     pub fn unavailable(&self) -> Stanza {
         Stanza::presence(PresenceType::Unavailable, self.jid.clone(), None)
-    }
-}
-
-impl SessionState {
-    /// The former name of [`SessionState::roster_sent`].
-    #[deprecated(since = "0.4.0", note = "renamed to `SessionState::roster_sent`")]
-    pub fn roster_told(&mut self, version: u64) -> Option<u64> {
-        self.roster_sent(version)
-    }
-
-    /// The former name of [`SessionState::final_presence`].
-    #[deprecated(since = "0.4.0", note = "renamed to `SessionState::final_presence`")]
-    pub fn last_word(&self) -> Stanza {
-        self.final_presence()
     }
 }
 

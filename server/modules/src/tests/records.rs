@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use althing_cluster::routes::BindIndex;
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::stream_management::acknowledgements::ReceivedStanzas;
-use althing_engine::session::stream_management::stream_records;
+use althing_engine::session::stream::acknowledgements::ReceivedStanzas;
+use althing_engine::session::stream::records;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
 use althing_storage::{Answer, Command, GetStream, Query, Reply, StorageBackend, StorageError, StreamRecord};
@@ -76,7 +76,7 @@ impl Stream {
         let bind = node.routes.bind(&jid).await.unwrap().index;
         let writer = Arc::default();
         let received = ReceivedStanzas::new(Count(0), Arc::clone(&writer));
-        received.record(&node, stream_records::key(&jid, HASH), bind, 60);
+        received.record(&node, records::key(&jid, HASH), bind, 60);
         Stream { node, jid, bind, received, refuses, held, writer }
     }
 
@@ -152,7 +152,7 @@ async fn r1_nothing_is_told_of_a_stream_that_the_store_does_not_know() {
 async fn r1_a_store_that_does_not_answer_does_not_say_that_nothing_is_known() {
     let stream = Stream::known().await;
     let other = [8; 32];
-    assert_eq!(stream_records::close(&stream.node, &stream.jid, &other).await, Ok(None));
+    assert_eq!(records::close(&stream.node, &stream.jid, &other).await, Ok(None));
     stream.refuses.store(1, Ordering::SeqCst);
-    assert!(stream_records::close(&stream.node, &stream.jid, &other).await.is_err());
+    assert!(records::close(&stream.node, &stream.jid, &other).await.is_err());
 }

@@ -9,7 +9,7 @@ use althing_base::rules::published_presence::Interests;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::{EndReason, SessionHandle, Work};
 use althing_engine::session::outbox::Outbox;
-use althing_engine::session::resume::resume;
+use althing_engine::session::transfer::resume::resume;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::Count;

@@ -15,11 +15,10 @@ use althing_cluster::link::LinkError;
 use althing_cluster::task::{AttachStream, TaskReply};
 use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::actor::attachment::{self, AttachRequest, Serve};
 use althing_engine::session::bans;
-use althing_engine::session::handle::{EndReason, SessionHandle};
+use althing_engine::session::handle::{AttachRequest, EndReason, Serve, SessionHandle};
 use althing_engine::session::outbox::Attachment;
-use althing_engine::session::resume::{self, Claimed};
+use althing_engine::session::transfer::resume::{self, Claimed};
 use althing_proto::jid::BareJid;
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{Resumption, StreamMachine};
@@ -59,12 +58,19 @@ impl Connection {
         let (node, connection, stream) = (&self.node, self.describe(), self.machine.continuation()?);
         let Claimed { jid, route, claim } =
             resume::locate(node, user, claim, &self.outbox, connection).await?;
-        let request = AttachRequest { claim, connection, stream };
+        let (request, opened) = (AttachRequest { claim, connection, stream }, self.outbox.opened());
         let (destination, handled) = if route.node == node.node_id {
             let (sender, socket) = oneshot::channel();
             let serve = serve_local(Arc::clone(node), socket);
-            let handled =
-                attachment::attach(Arc::clone(node), jid.clone(), route.index, request, serve).await?;
+            let handled = resume::attach_opened(
+                Arc::clone(node),
+                jid.clone(),
+                route.index,
+                request,
+                Some(opened),
+                serve,
+            )
+            .await?;
             node.metrics.streams.resumed(Resumed::Here);
             (Destination::Local(sender), handled)
         } else if !is_linked(node, route.node) {
@@ -75,7 +81,7 @@ impl Connection {
             // Opened first, because the session's bytes can overtake the reply.
             let tunnel = Tunnel::open(node, (route.node, route.incarnation), id, Role::Relay);
             let reply: Result<TaskReply, LinkError> = async {
-                let request = wire::encode(&request)?.into();
+                let request = resume::with_age(node, route.node, wire::encode(&request)?, opened)?;
                 let task = AttachStream { jid: jid.clone(), owner: route.index, id, request };
                 node.links.ask(route.node, task.into(), ATTACH_TIMEOUT).await
             }
@@ -133,7 +139,8 @@ pub fn accept_relayed(
     source: TaskSource,
     task: AttachStream,
 ) -> Result<BoxFuture<'static, Option<Count>>, WireError> {
-    let request: AttachRequest = wire::decode(&task.request)?;
+    let (request, age) = wire::decode_first(&task.request)?;
+    let opened = resume::opened_at(age)?;
     // Opened before the relay's next task runs, which may end it.
     let tunnel = Tunnel::open(node, (source.node, source.incarnation), task.id, Role::Owner);
     let own = Arc::clone(node);
@@ -148,7 +155,7 @@ pub fn accept_relayed(
             tokio::join!(served, tunnel.carry(Box::new(far), Vec::new()));
         });
     });
-    Ok(attachment::attach(Arc::clone(node), task.jid, task.owner, request, serve))
+    Ok(Box::pin(resume::attach_opened(Arc::clone(node), task.jid, task.owner, request, opened, serve)))
 }
 
 /// Continues the stream on the session's thread. `unread` precedes the bytes of `socket`.

@@ -13,8 +13,8 @@ use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{CanTakeSleepers, ClusterTask, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::SessionHandle;
-use althing_engine::session::handoff::{self, Target};
-use althing_engine::session::resume;
+use althing_engine::session::transfer::handoff::{self, Target};
+use althing_engine::session::transfer::resume;
 
 /// A node is crowded if it has more sessions than this, in percent of the mean.
 pub(super) const LIMIT_PERCENT: usize = 120;

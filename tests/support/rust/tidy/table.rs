@@ -21,9 +21,18 @@ pub const LAYERS: &[(&str, &[&[&str]])] = &[
     (
         "server/engine/src/",
         &[
-            &["core", "session::handle", "session::pressure", "session::state", "session::stream_management"],
+            &[
+                "core",
+                "compat::session_actor",
+                "session::handle",
+                "session::outbox",
+                "session::pressure",
+                "session::state",
+                "session::stream",
+                "session::transfer::handover",
+            ],
             &["routing"],
-            &["session"],
+            &["session", "compat"],
             &["auth"],
             &["assembly"],
         ],
@@ -111,7 +120,8 @@ pub const WORDS: &[WordRule] = &[
 const ACTIX_PLACES: &[&str] = &[
     "server/engine/src/session/handle.rs",
     "server/base/src/runtime/workers.rs",
-    "server/engine/src/session/actor",
+    "server/engine/src/session/actor.rs",
+    "server/engine/src/compat/session_actor.rs",
     "server/admin/src/control/",
     "server/node/src/lib.rs",
     "server/src/cli/",
@@ -129,8 +139,10 @@ const NET_PLACES: &[&str] = &[
 ];
 const FAULT_PLACES: &[&str] = &[
     "server/engine/src/routing/messages/stored_messages.rs",
-    "server/engine/src/session/actor/offline_messages.rs",
-    "server/engine/src/session/stream_management/acknowledgements",
+    "server/engine/src/session/delivery.rs",
+    "server/engine/src/session/inbox_reads.rs",
+    "server/engine/src/session/tests/",
+    "server/engine/src/session/stream/acknowledgements",
 ];
 const SLED_PLACES: &[&str] = &[
     "server/storage/src/sled/",
@@ -214,7 +226,6 @@ pub const UNSUPERVISED: &[(&str, &str, &str)] = &[
         "only wakes waiting tasks; it belongs to a thread, which has no supervisor",
     ),
     ("server/engine/src/routing/servers/intake.rs", "empty_lane", "belongs to one stream"),
-    ("server/engine/src/session/actor/receipts.rs", "loop", "the retries of one session"),
     ("server/net/src/bosh/session.rs", "loop", "belongs to one BOSH session"),
     ("server/net/src/component.rs", "run", "belongs to one connection"),
     ("server/net/src/connection/established.rs", "run", "belongs to one connection"),

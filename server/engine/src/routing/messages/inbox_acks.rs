@@ -25,6 +25,7 @@ use althing_storage::{
 };
 
 use crate::core::context::NodeContext;
+use crate::session::outbox::Acknowledger;
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
 const MAX_WAITING: usize = 65_536;
@@ -125,6 +126,19 @@ impl InboxAcks {
             .unstored
             .get(user)
             .is_some_and(|acks| acks.contains(&(id, device)) || acks.contains(&(id, None)))
+    }
+}
+
+impl Acknowledger {
+    /// Records that the client has received a message and all earlier ones, so that its push service need not hear of them.
+    pub fn mark_received_through(&self, id: StanzaId) {
+        let ack = InboxAck { user: self.user.clone(), id, device: self.device };
+        InboxAcks::queue_from(&self.node, ack, Some(self.resource.clone()));
+    }
+
+    /// Records that the client has received a message.
+    pub fn mark_received(&self, id: StanzaId) {
+        InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
     }
 }
 

@@ -53,7 +53,7 @@ use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
 use crate::session::handle::EndReason;
-use crate::session::stream_management::acknowledgements::{AckGuard, as_first_sent};
+use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -38,7 +38,7 @@ use crate::routing::slow::Pace;
 use crate::routing::{bounce, drive, receivers, router};
 use crate::session::handle::Refused;
 use crate::session::pressure::MAX_SENDER_DELAY;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// If this many stanzas for an address are unanswered, its senders wait until half of them are answered.
 const MAX_UNANSWERED: usize = 256;

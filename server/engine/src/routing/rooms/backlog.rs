@@ -26,7 +26,7 @@ use super::{MAX_PAUSE, is_paced, pace};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::servers::refusals;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// Maximum size of one queue, of all queues of a component, and of all queues of the node, in bytes.
 const MAX_QUEUE_BYTES: usize = 4 << 20;

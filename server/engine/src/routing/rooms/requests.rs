@@ -35,7 +35,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::servers::refusals;
 use crate::session::state::SessionState;
-use crate::session::stream_management::acknowledgements::{AckGuard, as_first_sent};
+use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
 pub const MAX_UNHANDLED_PER_SESSION: usize = 64;

@@ -23,7 +23,7 @@ use althing_proto::time::Timestamp;
 use super::Pair;
 use super::strangers::site_of;
 use crate::core::context::NodeContext;
-use crate::session::stream_management::acknowledgements::ReceivedStanzas;
+use crate::session::stream::acknowledgements::ReceivedStanzas;
 
 /// Maximum number of dialback keys that a node verifies at the same time.
 const MAX_VERIFICATIONS: usize = 1_024;

@@ -33,7 +33,7 @@ use crate::routing::components::privileges::{self, RepeatedCopies};
 use crate::routing::filters::{self, Entrance};
 use crate::routing::router::{Origin, ServerOrigin};
 use crate::routing::{MAX_CHAIN, Next, from_peer, perform};
-use crate::session::stream_management::acknowledgements::{AckGuard, ReceivedStanzas};
+use crate::session::stream::acknowledgements::{AckGuard, ReceivedStanzas};
 
 /// With this many bytes of stanzas in its lanes, a stream is not read.
 const MAX_LANE_BYTES: usize = 4 << 20;

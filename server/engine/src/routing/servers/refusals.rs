@@ -24,7 +24,7 @@ use crate::core::effect::Effect;
 use crate::core::pipeline::{self, Effects, View};
 use crate::routing::messages::stored_messages;
 use crate::routing::{bounce, drive, rooms};
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// How long a request is retried while the store is unavailable, and the pause between two attempts.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -33,7 +33,7 @@ use crate::routing::messages::stored_messages::PreparedMessage;
 use crate::routing::origin::Origin;
 use crate::routing::receivers::Slow;
 use crate::routing::rooms::failed_answer;
-use crate::session::stream_management::acknowledgements::AckGuard;
+use crate::session::stream::acknowledgements::AckGuard;
 
 /// Largest stanza that is sent to another server, in bytes. Most servers close the stream at a larger one.
 pub const MAX_STANZA_BYTES: usize = 512 << 10;

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use actix::Context;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -15,11 +14,13 @@ use althing_proto::stanza::{Kind, Stanza};
 
 use super::Session;
 use crate::core::background::{Job, JobOwner};
-use crate::core::effect::Effect;
+use crate::core::effect::{Effect, effects_after_close};
 use crate::core::pipeline::{Effects, Pass};
 use crate::routing;
 use crate::routing::nodes::transit;
 use crate::routing::{Next, background, bounce, deliver};
+pub use crate::session::delivery::IncomingStanza;
+use crate::session::handle::JobEffects;
 use crate::session::workload;
 
 /// Most background jobs of one client at the same time. If it has more, the server does not read its socket, so that one client
@@ -69,6 +70,35 @@ impl Session {
         }
     }
 
+    /// Performs the effects of a finished job. Returns `false`, and leaves them, if the client first has to read other data.
+    pub(super) fn on_job_effects(&mut self, JobEffects { effects, sender, ack_guard }: JobEffects) -> bool {
+        if sender.is_none() && self.is_client_behind() && effects.lock().iter().all(Effect::is_answer) {
+            return false;
+        }
+        let effects = std::mem::take(&mut *effects.lock());
+        if sender.is_none() {
+            self.charge_work(workload::of_results(&self.node, &effects));
+        }
+        self.when_serving(move |session| {
+            if session.check_over() {
+                let effects = session.forward_deliveries(effects);
+                if session.node.lease.losses() == session.losses {
+                    routing::spawn_effects(&session.node, effects_after_close(effects, session.state.jid()));
+                }
+                return;
+            }
+            (session.job_ack_guard, session.alone) = (ack_guard, true);
+            session.perform_then(effects, move |session| {
+                session.job_ack_guard = None;
+                if let Some(sender) = sender {
+                    session.sender_queues.finish_job(sender);
+                    session.process_next_queued(sender);
+                }
+            });
+        });
+        true
+    }
+
     fn sender_of(&self, stanza: &Stanza) -> u64 {
         self.node.seen_keys.hash_one(stanza.from().map(|from| from.as_str()))
     }
@@ -113,11 +143,11 @@ impl Session {
     }
 
     /// Processes the queued stanzas of `sender` after a background job.
-    pub(crate) fn process_next_queued(&mut self, sender: u64, ctx: &mut Context<Self>) {
+    pub(crate) fn process_next_queued(&mut self, sender: u64) {
         let Some(incoming) = self.sender_queues.next(sender) else { return };
         self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
         let effects = self.pass_once(incoming.stanza);
-        self.perform_then(effects, ctx, move |session, ctx| session.process_next_queued(sender, ctx));
+        self.perform_then(effects, move |session| session.process_next_queued(sender));
     }
 
     /// Reroutes all queued stanzas when the session ends, like those in its mailbox.
@@ -126,7 +156,7 @@ impl Session {
             self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
             self.forward_or_reroute(incoming);
         }
-        for incoming in self.take_queued_stanzas() {
+        for incoming in self.take_queued_stanzas(|_| true) {
             self.forward_or_reroute(incoming);
         }
     }
@@ -152,15 +182,6 @@ impl Session {
 
 /// Maximum number of stanzas that one session queues behind background jobs. Their bytes count as in the mailbox.
 pub const MAX_QUEUED_BEHIND_JOBS: usize = 256;
-
-/// A stanza for a session.
-#[derive(Debug)]
-pub struct IncomingStanza {
-    /// The stanza.
-    pub stanza: Stanza,
-    /// Which other sessions receive it.
-    pub share: OtherReceivers,
-}
 
 /// A sender with background jobs, and its later stanzas.
 #[derive(Debug)]

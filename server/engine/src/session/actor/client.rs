@@ -3,8 +3,9 @@
 use std::hash::BuildHasher;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 use minidom::Element;
+use tokio::time::Instant;
 use tracing::debug;
 
 use althing_base::metrics::{Direction, Dropped};
@@ -20,8 +21,7 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::writer;
 
-use super::background::IncomingStanza;
-use super::{Session, Shutdown};
+use super::Session;
 use crate::core::effect::{Effect, SessionChange, stanza_span};
 use crate::core::message_entry::{CopyDirection, copied};
 use crate::core::pipeline::{Effects, Packet, Pass};
@@ -30,10 +30,11 @@ use crate::core::{message_entry, pipeline};
 use crate::routing;
 use crate::routing::filters;
 use crate::routing::messages::inbox::{delay_element, delayed};
+use crate::session::delivery::{IncomingStanza, Response};
 use crate::session::handle::{EndReason, Work};
 use crate::session::outbox::{Entry, Full};
-use crate::session::stream_management::handover;
-use crate::session::stream_management::handover::{Ticket, UnacknowledgedStanza};
+use crate::session::transfer::handover;
+use crate::session::transfer::handover::{Ticket, UnacknowledgedStanza};
 
 impl Session {
     /// Writes a stanza that the modules have accepted for this session.
@@ -92,7 +93,7 @@ impl Session {
         if let Some(entry) = self.track_room_stanza(stanza) {
             return entry;
         }
-        let is_detached = self.resumption.is_detached();
+        let is_detached = self.lifecycle.is_detached();
         let deferrable = (is_detached || self.outbox.is_inactive()).then(|| inactive_entry(stanza)).flatten();
         match (deferrable, stanza.kind()) {
             (Some(entry), _) if !is_detached => entry,
@@ -130,22 +131,6 @@ impl Session {
     pub(crate) fn show(&self) {
         self.shown.set(self.state.visible());
         self.shown.set_fetches(self.state.fetches());
-    }
-
-    /// Ends only the stream: without a lease, the node must not change the route or notify the contacts.
-    pub(crate) fn cut_off(&mut self) -> Shutdown {
-        let error = StreamError::new(
-            StreamCondition::SystemShutdown,
-            "this node has lost contact with its cluster: reconnect",
-        );
-        self.node.metrics.stream_error(error.condition);
-        debug!(jid = %self.state.jid(), "session ends: the lease is lost");
-        // Without a lease, the queued stanzas must not be written.
-        self.outbox.abort(self.outbox.closing_bytes(Some(&error)));
-        self.shown.set(None);
-        self.node.sessions.remove(self.state.index());
-        let shutdown: BoxFuture<'static, ()> = Box::pin(std::future::ready(()));
-        self.shutdown.insert(shutdown.shared()).clone()
     }
 
     /// Remembers whose presence the client has received, for whatever reason it was sent.
@@ -303,7 +288,10 @@ impl Session {
             (Some(Ok(Request::Enable { .. } | Request::Resume { .. })), _) => {
                 self.queue_element(management::failed_bytes(StanzaCondition::UnexpectedRequest))
             }
-            (Some(Ok(Request::Ask)), Some(_)) => self.outbox.push_answer(),
+            (Some(Ok(Request::Ask)), Some(_)) => {
+                let due = self.delivery.hold(Response::Acknowledgement, Instant::now());
+                due.map_or(Ok(()), |_| self.outbox.push_answer())
+            }
             (Some(Ok(Request::Answer { handled })), Some(_)) => {
                 self.acknowledged(handled);
                 Ok(())
@@ -334,8 +322,8 @@ impl Session {
         let random = self.node.random().filter(|_| resume && most_seconds > 0);
         let id = handover::sm_id(random?, self.state.jid());
         let seconds = max.unwrap_or(most_seconds).min(most_seconds);
-        self.sleep.client_max_s = max;
-        self.resumption.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
+        self.lifecycle.client_max_s = max;
+        self.lifecycle.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
         Some((id, seconds))
     }
 

@@ -3,8 +3,6 @@
 
 use std::vec::IntoIter;
 
-use actix::{Context, Handler};
-
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::occupant_presence::OccupantPresence;
@@ -13,50 +11,41 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 
 use super::Session;
-use super::background::IncomingStanza;
-use crate::core::effect::{Effect, Later};
 use crate::routing::components::balance::stable_hash;
-use crate::session::handle::Occupants;
+use crate::session::delivery::IncomingStanza;
+use crate::session::handle::PresenceGroup;
+use crate::session::lifecycle::Event;
 use crate::session::outbox::{Entry, OccupantChange};
 use crate::session::state::occupants::OccupantHash;
 
-impl Handler<Occupants> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Occupants(shared): Occupants, ctx: &mut Context<Self>) {
-        let presences = shared.lock().take().unwrap_or_default();
-        self.outbox.pressure().leave_occupant(presences.iter().map(|it| it.to_bytes().len()).sum());
-        self.receive_occupants(presences.into_iter(), ctx);
-    }
-}
-
 impl Session {
+    pub(super) fn on_occupants(&mut self, group: &PresenceGroup) {
+        let presences = group.lock().take().unwrap_or_default();
+        self.outbox.pressure().leave_occupant(presences.iter().map(|it| it.to_bytes().len()).sum());
+        self.receive_occupants(presences.into_iter());
+    }
+
     /// Processes presences one after another. If one has to wait, the others and the mailbox wait too.
-    fn receive_occupants(&mut self, mut presences: IntoIter<Stanza>, ctx: &mut Context<Self>) {
-        let incoming = |stanza: Stanza| {
+    fn receive_occupants(&mut self, mut presences: IntoIter<Stanza>) {
+        while let Some(stanza) = presences.next() {
             let is_broadcast = stanza.to().is_some_and(|to| to.resource().is_none());
-            IncomingStanza {
-                stanza,
-                share: if is_broadcast { OtherReceivers::Broadcast } else { OtherReceivers::Alone },
+            let share = if is_broadcast { OtherReceivers::Broadcast } else { OtherReceivers::Alone };
+            let incoming = IncomingStanza { stanza, share };
+            if self.check_over() {
+                self.forward_or_reroute(incoming);
+            } else if !self.drop_unsolicited(&incoming.stanza)
+                && let Some(incoming) = self.queue_behind_messages(incoming)
+            {
+                let effects = self.receive(incoming);
+                if let Some(rest) = self.perform_all(effects) {
+                    return self.wait(rest, |session, effects| {
+                        session.perform_then(effects, |it| {
+                            it.when_serving(|it| it.receive_occupants(presences))
+                        });
+                    });
+                }
             }
-        };
-        if self.over().is_some() {
-            return presences.for_each(|presence| self.forward_or_reroute(incoming(presence)));
         }
-        self.when_serving(ctx, move |session, ctx| {
-            while let Some(presence) = presences.next() {
-                if session.drop_unsolicited(&presence) {
-                    continue;
-                }
-                let Some(presence) = session.queue_behind_messages(incoming(presence), ctx) else { continue };
-                let effects = session.receive(presence);
-                if let Some(rest) = session.perform_all(effects) {
-                    let rest = vec![Effect::Later(Later(rest))];
-                    return session
-                        .perform_then(rest, ctx, |session, ctx| session.receive_occupants(presences, ctx));
-                }
-            }
-        });
     }
 
     /// Follows which occupants the client sees. Returns how the stanza is queued, if it is presence or history of a room.
@@ -76,7 +65,7 @@ impl Session {
                 if has_left {
                     self.occupants.remove_room(occupant.room);
                     // The room alerts of nothing more, until the client has entered again.
-                    self.wake_early();
+                    self.transition(Event::Crowded);
                 }
                 return Some(Entry::OwnOccupant(from));
             }

@@ -44,7 +44,7 @@ impl Session {
         // After the end of a stream that cannot be resumed, nothing is sent again, so what was read is still processed.
         self.credit.reserve(key, kind, limit, now)
             || work.pacing == Pacing::Urgent && self.credit.overdraw(key, kind, limit, now)
-            || !self.outbox.is_open() && self.resumption.ticket.is_none()
+            || !self.outbox.is_open() && self.lifecycle.ticket.is_none()
     }
 
     /// Returns the work to the connection until there may be credit again.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use actix::{Context, Handler};
 use bytes::Bytes;
 use minidom::Element;
+use tokio::time::Instant;
 
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
@@ -17,7 +17,6 @@ use althing_proto::time::Timestamp;
 use super::Session;
 use crate::core::effect::{Effect, Receipt, SessionChange};
 use crate::routing::messages::inbox::Reader;
-use crate::session::handle::CheckReceipts;
 use crate::session::outbox::{Entry, Full};
 
 /// How often a session checks for late receipts.
@@ -37,17 +36,8 @@ impl Session {
             self.give_up("too many receipts are outstanding");
             return Ok(false);
         }
+        self.receipt_check.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
         self.outbox.push(entry, bytes)
-    }
-
-    /// Starts the check for late receipts, when the client has enabled receipts.
-    pub(crate) fn start_receipt_check(&self) {
-        let Some(own) = self.node.sessions.get(self.state.index()) else { return };
-        actix_rt::spawn(async move {
-            while own.check_receipts().await {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-            }
-        });
     }
 
     /// Processes a receipt: the client has the message. A receipt for an unknown message has no effect.
@@ -83,15 +73,13 @@ impl Session {
     fn give_up(&mut self, text: &str) {
         self.close_stream(StreamError::new(StreamCondition::ConnectionTimeout, text));
     }
-}
 
-impl Handler<CheckReceipts> for Session {
-    type Result = bool;
-
-    fn handle(&mut self, _: CheckReceipts, _: &mut Context<Self>) -> bool {
-        if self.over().is_some() {
+    /// Resends the messages whose receipts are late. Returns `false` if the session is over.
+    pub(super) fn check_receipts(&mut self) -> bool {
+        if self.check_over() {
             return false;
         }
+        self.receipt_check = (!self.receipts.is_empty()).then(|| Instant::now() + CHECK_INTERVAL);
         if !self.node.lease.holds() || self.receipts.is_empty() {
             return true;
         }

@@ -3,7 +3,6 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use actix::Handler;
 use futures_util::future::BoxFuture;
 
 use althing_base::metrics::IncomingEvent;
@@ -189,6 +188,31 @@ impl Session {
         }))));
     }
 
+    pub(super) fn on_server_event(&mut self, event: ServerEvent) {
+        if self.check_over() {
+            return;
+        }
+        let effects = match event {
+            ServerEvent::Lost(pair) => self.state.on_server_lost(pair.remote()),
+            ServerEvent::Returned(pair) => self.state.on_server_returned(pair.remote()),
+            ServerEvent::Check { with_rooms, pinged } => {
+                for pair in self.state.needed_servers() {
+                    if pinged.lock().insert(pair.clone()) {
+                        servers::checks::ping(&self.node, &pair);
+                    }
+                }
+                // XEP-0410 §4: a room may pass the ping on to the client, which cannot answer now.
+                if !with_rooms || self.shown.is_detached() {
+                    return;
+                }
+                self.state.ping_silent_rooms()
+            }
+            ServerEvent::Row { first_bind } => return self.check_row(first_bind),
+        };
+        self.alone = false;
+        self.perform_in_order(effects);
+    }
+
     /// The store has a row with the address of this session and another bind.
     fn check_row(&mut self, first_bind: BindIndex) {
         if self.state.remote().has_row() && self.state.claim_announcement().first_bind >= first_bind {
@@ -215,36 +239,5 @@ fn remote_receivers<'a>(node: &NodeContext, effect: &'a Effect) -> Vec<&'a Jid> 
             shown.map(|(_, to)| to).filter(is_sent).collect()
         }
         _ => Vec::new(),
-    }
-}
-
-impl Handler<ServerEvent> for Session {
-    type Result = ();
-
-    fn handle(&mut self, event: ServerEvent, ctx: &mut Self::Context) {
-        if self.over().is_some() {
-            return;
-        }
-        self.when_serving(ctx, move |session, ctx| {
-            let effects = match event {
-                ServerEvent::Lost(pair) => session.state.on_server_lost(pair.remote()),
-                ServerEvent::Returned(pair) => session.state.on_server_returned(pair.remote()),
-                ServerEvent::Check { with_rooms, pinged } => {
-                    for pair in session.state.needed_servers() {
-                        if pinged.lock().insert(pair.clone()) {
-                            servers::checks::ping(&session.node, &pair);
-                        }
-                    }
-                    // XEP-0410 §4: a room may pass the ping on to the client, which cannot answer now.
-                    if !with_rooms || session.shown.is_detached() {
-                        return;
-                    }
-                    session.state.ping_silent_rooms()
-                }
-                ServerEvent::Row { first_bind } => return session.check_row(first_bind),
-            };
-            session.alone = false;
-            session.perform_then(effects, ctx, |_, _| ());
-        });
     }
 }

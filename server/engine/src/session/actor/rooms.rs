@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -21,12 +20,11 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 
 use super::Session;
-use super::background::IncomingStanza;
 use crate::core::context::NodeContext;
 use crate::core::module::RoomText;
 use crate::core::pipeline::Effects;
 use crate::routing::rooms::{MAX_PAUSE, delay_for, is_from_occupant, is_room, requests};
-use crate::session::handle::RoomEvents;
+use crate::session::delivery::{IncomingStanza, Surroundings};
 
 /// How long a session tries to read missing events. After that, it leaves the room.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,19 +35,17 @@ pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// could not count it as handled before (XEP-0198), so its client might send it twice.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
-impl Handler<RoomEvents> for Session {
-    type Result = ();
-
-    fn handle(&mut self, RoomEvents(publication): RoomEvents, ctx: &mut Self::Context) {
-        if self.over().is_none() {
-            return self.when_serving(ctx, |session, ctx| session.receive_room_events(publication, ctx));
+impl Session {
+    pub(super) fn on_room_events(&mut self, publication: Arc<Publication>) {
+        if !self.check_over() {
+            return self.receive_room_events(publication);
         }
         let own = publication.events.iter().filter_map(|event| match event {
             Event::Direct { to, notice, .. } if to == self.state.jid() => Some(notice.stanzas()),
             _ => None,
         });
         let is_pending = |stanza: &Stanza| self.inbox_id(stanza).is_some();
-        if !self.resumption.moved && own.flatten().any(|shared| shared.stanza().is_some_and(is_pending)) {
+        if !self.has_moved() && own.flatten().any(|shared| shared.stanza().is_some_and(is_pending)) {
             // Another session of the account takes the private message from the store.
             self.outbox.pressure().set_missed_message();
         }
@@ -62,9 +58,7 @@ impl Handler<RoomEvents> for Session {
             self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
         }
     }
-}
 
-impl Session {
     /// Continues in the rooms of a resumed stream. Each room answers with its last number, which reveals missing events.
     pub(super) fn restore_rooms(&mut self, occupancies: Vec<Occupancy>) {
         self.state.restore_occupancies(occupancies);
@@ -93,7 +87,7 @@ impl Session {
             return None;
         }
         let mut deadline = *self.room_deadline.get_or_insert_with(|| Instant::now() + ORDER_TIMEOUT);
-        if next.name() == "message" && self.resumption.ticket.is_some() {
+        if next.name() == "message" && self.lifecycle.ticket.is_some() {
             deadline += Duration::from_millis(self.node.config().cluster.down_ms) + TAKEOVER_TIMEOUT;
         }
         (Instant::now() < deadline)
@@ -118,19 +112,21 @@ impl Session {
         Some(FutureExt::map(sleep(pause.min(MAX_PAUSE)), |()| Effects::new()).boxed())
     }
 
-    fn receive_room_events(&mut self, publication: Arc<Publication>, ctx: &mut Context<Self>) {
+    fn receive_room_events(&mut self, publication: Arc<Publication>) {
         let behind = self.state.occupancy(&publication.room).filter(|state| state.is_behind(&publication));
         let Some(position) = behind.map(|state| state.position) else {
-            return self.send_room_events(Vec::new(), &publication, ctx);
+            return self.send_room_events(Vec::new(), &publication);
         };
         self.node.metrics.rooms.catch_ups.inc();
         let missed = read_missed(Arc::clone(&self.node), publication.room.clone(), position);
-        ctx.wait(missed.into_actor(self).map(move |missed, session, ctx| {
-            session.when_serving(ctx, move |session, ctx| {
-                let earlier = session.apply_missed(missed, &publication);
-                session.send_room_events(earlier, &publication, ctx);
+        self.wait(missed, move |session, missed| {
+            session.when_serving(move |session| {
+                if !session.check_over() {
+                    let earlier = session.apply_missed(missed, &publication);
+                    session.send_room_events(earlier, &publication);
+                }
             });
-        }));
+        });
     }
 
     /// Applies the stored events before `next`, or leaves the room if they are not available. Returns the stanzas for the client.
@@ -147,12 +143,7 @@ impl Session {
     }
 
     /// Sends `stanzas` to the client, and then those of the publication.
-    fn send_room_events(
-        &mut self,
-        mut stanzas: Vec<Stanza>,
-        publication: &Publication,
-        ctx: &mut Context<Self>,
-    ) {
+    fn send_room_events(&mut self, mut stanzas: Vec<Stanza>, publication: &Publication) {
         let mut is_burst = !stanzas.is_empty();
         stanzas.extend(self.state.apply_room_events(publication));
         for event in &publication.events {
@@ -171,10 +162,10 @@ impl Session {
         self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
         let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };
         if !self.outbox.is_open() && self.outbox.is_crowded() {
-            stanzas.retain(|stanza| !self.hold_back_private_message(stanza, ctx));
+            stanzas.retain(|stanza| !self.hold_back_private_message(stanza));
         }
         let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
-        self.perform_then(effects, ctx, |_, _| ());
+        self.perform_in_order(effects);
     }
 
     /// Tells the modules of a message to all occupants, if the client has no connection.
@@ -187,7 +178,7 @@ impl Session {
 
     /// Keeps a private message out of the crowded outbox of a client that has no connection, as any other chat message: it stays
     /// in the store, or its sender gets an error. Returns `false` for other stanzas.
-    fn hold_back_private_message(&mut self, stanza: &Stanza, ctx: &mut Context<Self>) -> bool {
+    fn hold_back_private_message(&mut self, stanza: &Stanza) -> bool {
         let is_private = matches!(
             stanza.kind(),
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline)
@@ -195,13 +186,12 @@ impl Session {
         if !is_private || !is_from_occupant(&self.node, stanza) {
             return false;
         }
-        let incoming = IncomingStanza { stanza: stanza.clone(), share: OtherReceivers::Alone };
-        if self.inbox_id(stanza).is_some() && self.receives_pending_messages() {
+        if self.inbox_id(stanza).is_some() && self.around().takes_pending() {
             self.push_if_allowed(stanza);
-            self.schedule_drain();
-            self.leave_in_store(incoming, ctx);
+            self.delivery.require_pass();
+            self.leave_in_store(stanza.clone());
         } else {
-            self.congested(&incoming);
+            self.congested(&IncomingStanza { stanza: stanza.clone(), share: OtherReceivers::Alone });
         }
         true
     }

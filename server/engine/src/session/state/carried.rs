@@ -6,7 +6,7 @@ use althing_proto::stanza::Stanza;
 
 use super::SessionState;
 use crate::core::effect::{Effect, SessionChange};
-use crate::session::stream_management::handover::{Carried, presence};
+use crate::session::transfer::handover::{Carried, presence};
 
 impl SessionState {
     /// The state to preserve.

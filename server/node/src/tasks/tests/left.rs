@@ -10,7 +10,7 @@ use althing_cluster::routes::BindIndex;
 use althing_cluster::routes::command::{NodeDown, NodeLeft, NodeUp};
 use althing_cluster::task::{NodeStats, TaskKind};
 use althing_engine::session::handle::EndReason;
-use althing_engine::session::handoff::Handoff;
+use althing_engine::session::transfer::handoff::Handoff;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};

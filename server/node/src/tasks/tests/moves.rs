@@ -7,9 +7,10 @@ use althing_cluster::routes::command::Bind;
 use althing_cluster::task::{ClusterTask, DescribeSession};
 use althing_engine::core::rights::Rights;
 use althing_engine::session::handle::ClientConnection;
-use althing_engine::session::handoff::Handoff;
-use althing_engine::session::resume;
-use althing_engine::session::stream_management::{handover, stream_records};
+use althing_engine::session::stream::records;
+use althing_engine::session::transfer::handoff::Handoff;
+use althing_engine::session::transfer::handover;
+use althing_engine::session::transfer::resume;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::Framing;
 use althing_proto::stream::management::Count;
@@ -154,6 +155,6 @@ async fn no_connection_attaches_to_a_stream_with_a_closed_record() {
     let (user, claim) = (jid.to_bare(), (id.as_str(), Count(0)));
     node.records.flush(node).await.unwrap();
     assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_some());
-    stream_records::close(node, &jid, &handover::hash(&id, &jid)).await.unwrap();
+    records::close(node, &jid, &handover::hash(&id, &jid)).await.unwrap();
     assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_none());
 }

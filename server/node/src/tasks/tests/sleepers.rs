@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 use althing_cluster::link::hello::VERSION_MAX;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::task::GiveStream;
-use althing_engine::session::handoff::{move_sleeper, take};
 use althing_engine::session::sleepers::keep_budget;
+use althing_engine::session::transfer::handoff::{move_sleeper, take};
 use althing_storage::MAX_MAILBOXES;
 
 use super::left::{lose, store_pending_message};

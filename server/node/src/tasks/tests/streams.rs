@@ -9,10 +9,11 @@ use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::NodeDown;
 use althing_cluster::task::NodeStats;
 use althing_engine::session::handle::EndReason;
-use althing_engine::session::handoff::{Handoff, Orphans};
 use althing_engine::session::node_loss;
-use althing_engine::session::stream_management::acknowledgements::{AckGuard, ReceivedStanzas};
-use althing_engine::session::stream_management::{handover, stream_records};
+use althing_engine::session::stream::acknowledgements::{AckGuard, ReceivedStanzas};
+use althing_engine::session::stream::records;
+use althing_engine::session::transfer::handoff::{Handoff, Orphans};
+use althing_engine::session::transfer::handover;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
@@ -148,7 +149,7 @@ async fn a_session_that_waits_for_its_client_ends_with_the_lease() {
 async fn r1_r2_what_was_handled_is_known_when_the_session_is_lost() {
     let (_log, nodes) = cluster(1).await;
     let node = &nodes[0].context;
-    stream_records::learn_secret(Arc::clone(node)).await;
+    records::learn_secret(Arc::clone(node)).await;
     let mut alice = nodes[0].bind("a", "r").await;
     node.has_account(&BareJid::new("away@localhost").unwrap()).await;
     let id = alice.enable(200).await;
@@ -189,7 +190,7 @@ async fn r1_r2_what_was_handled_is_known_when_the_session_is_lost() {
 
     let now = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
     for (at, left) in [(1_000, Some(5)), (1_199, Some(5)), (1_200, None)] {
-        stream_records::sweep(node, now(at), || true).await.unwrap();
+        records::sweep(node, now(at), || true).await.unwrap();
         assert_eq!(known().await, left, "{at}");
     }
 }
@@ -199,7 +200,7 @@ async fn r1_r2_what_was_handled_is_known_when_the_session_is_lost() {
 async fn r2_a_message_that_comes_again_under_its_number_is_one() {
     let (_log, nodes) = cluster(1).await;
     let node = &nodes[0].context;
-    stream_records::learn_secret(Arc::clone(node)).await;
+    records::learn_secret(Arc::clone(node)).await;
     let away = BareJid::new("away@localhost").unwrap();
     node.has_account(&away).await;
     let mut alice = nodes[0].bind("a", "r").await;
@@ -207,7 +208,7 @@ async fn r2_a_message_that_comes_again_under_its_number_is_one() {
     alice.send(&message("away@localhost", "chat", 1)).await;
     assert!(alice.session.detach().await);
     // The stream continues with the number before the message, as if the message had not been committed in time.
-    let key = stream_records::key(&alice.session.jid, handover::hash(&id, &alice.session.jid));
+    let key = records::key(&alice.session.jid, handover::hash(&id, &alice.session.jid));
     let inbound = ReceivedStanzas::new(Count(0), Arc::default());
     inbound.record(node, key, alice.session.index, 200);
     let again = inbound.begin();

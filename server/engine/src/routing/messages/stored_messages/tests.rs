@@ -22,7 +22,7 @@ use crate::core::effect::Effect;
 use crate::routing::messages::turns::Sender;
 use crate::routing::{Next, rooms, route};
 use crate::session::state::SessionState;
-use crate::session::stream_management::acknowledgements::ReceivedStanzas;
+use crate::session::stream::acknowledgements::ReceivedStanzas;
 
 /// A store that is unavailable for the first messages.
 struct Failing {

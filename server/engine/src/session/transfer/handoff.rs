@@ -25,13 +25,13 @@ use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::ListStreams;
 
-use super::actor::Session;
-use super::ending;
-use super::outbox::{Attachment, Outbox};
 use crate::core::context::NodeContext;
+use crate::session::actor::Session;
+use crate::session::ending;
 use crate::session::handle::{EndReason, SessionHandle, Work};
+use crate::session::outbox::{Attachment, Outbox};
 use crate::session::pressure::Pressure;
-use crate::session::stream_management::handover::{Carried, HANDOVER_TIMEOUT, TransferredSession};
+use crate::session::transfer::handover::{Carried, HANDOVER_TIMEOUT, TransferredSession};
 
 /// Maximum number of sessions that are transferred at the same time.
 const MAX_CONCURRENT_TRANSFERS: usize = 128;

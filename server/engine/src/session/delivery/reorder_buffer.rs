@@ -65,6 +65,11 @@ impl<M, U> ReorderBuffer<M, U> {
         self.position
     }
 
+    /// The highest number known to exist.
+    pub(super) fn highest(&self) -> u64 {
+        self.highest
+    }
+
     /// Notes that messages up to this number exist. Those that do not arrive become a [gap](Self::gap).
     pub fn expect_up_to(&mut self, number: u64) {
         self.highest = self.highest.max(number);
@@ -171,6 +176,11 @@ impl<M, U> ReorderBuffer<M, U> {
 
     /// Removes the next item, if it is there.
     pub fn pop(&mut self) -> Option<Item<M, U>> {
+        self.pop_unless(|_| false)
+    }
+
+    /// As [`pop`](Self::pop), but leaves the next message where it is if it `is_held`.
+    pub(super) fn pop_unless(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
         loop {
             let position = self.position.unwrap_or(u64::MAX);
             if self.unnumbered.front().is_some_and(|(after, _)| *after <= position.min(self.limit)) {
@@ -180,8 +190,9 @@ impl<M, U> ReorderBuffer<M, U> {
             let complete_to = self.complete_to.min(self.limit);
             match first.filter(|number| *number <= self.limit) {
                 Some(number) if number - 1 <= position.max(complete_to) => {
+                    let next = self.buffered.first_entry().filter(|next| !is_held(next.get()))?;
                     self.position = Some(number);
-                    return self.buffered.pop_first().map(|(_, message)| Item::Message(message));
+                    return Some(Item::Message(next.remove()));
                 }
                 _ if complete_to > position => self.position = Some(complete_to),
                 _ => return None,

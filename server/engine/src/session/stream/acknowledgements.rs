@@ -457,14 +457,6 @@ impl Drop for AckGuard {
     }
 }
 
-impl ReceivedStanzas {
-    /// The former name of [`ReceivedStanzas::has_capacity`].
-    #[deprecated(since = "0.4.0", note = "renamed to `ReceivedStanzas::has_capacity`")]
-    pub fn has_room(&self) -> bool {
-        self.has_capacity()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;

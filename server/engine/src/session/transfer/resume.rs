@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
 use althing_base::metrics::Resumed;
@@ -15,7 +16,7 @@ use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{StreamTaken, TakeStream, TaskReply};
-use althing_cluster::wire::WireError;
+use althing_cluster::wire::{self, WireError};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::ResumeError;
 use althing_proto::stream::management::{Count, TooHigh};
@@ -25,13 +26,14 @@ use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
 use crate::session::actor::Session;
 use crate::session::bind::is_futile;
-use crate::session::handle::{ClientConnection, SessionHandle};
+use crate::session::handle::{Attach, AttachRequest, ClientConnection, Serve, SessionHandle};
 use crate::session::outbox::Outbox;
-use crate::session::stream_management::handover::{
+use crate::session::recheck;
+use crate::session::stream::records;
+use crate::session::transfer::handoff;
+use crate::session::transfer::handover::{
     Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of,
 };
-use crate::session::stream_management::stream_records;
-use crate::session::{handoff, recheck};
 
 /// How long to wait until this node's route table shows that the session has moved.
 const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,11 +85,64 @@ pub async fn locate(
     }
     let claim = Claim { hash: hash(previd, &jid), handled };
     // A node that could not reach the session may have closed the record. Only a move opens it again.
-    let stream = stream_records::key(&jid, claim.hash);
+    let stream = records::key(&jid, claim.hash);
     if recheck::is_revoked_or_closed(node, user, Some(connection), Some(stream)).await != Ok(false) {
         return None;
     }
     Some(Claimed { route: node.routes.locate(&jid)?, claim, jid })
+}
+
+/// Attaches a connection to a session of this node. Returns the number of the client's stanzas that are handled, or `None` if the
+/// session has to be [moved](resume) instead.
+#[must_use]
+pub fn attach(
+    node: Arc<NodeContext>,
+    jid: FullJid,
+    owner: BindIndex,
+    request: AttachRequest,
+    serve: Serve,
+) -> BoxFuture<'static, Option<Count>> {
+    Box::pin(attach_opened(node, jid, owner, request, None, serve))
+}
+
+/// As [`attach`], for a connection that was `opened` at this time. It does not displace a newer one.
+#[doc(hidden)]
+pub async fn attach_opened(
+    node: Arc<NodeContext>,
+    jid: FullJid,
+    owner: BindIndex,
+    request: AttachRequest,
+    opened: Option<Instant>,
+    serve: Serve,
+) -> Option<Count> {
+    let handle = deliver::wait_for_session(&node, &jid, owner).await.filter(|handle| handle.jid == jid)?;
+    handle.attach(Attach { handle: Arc::clone(&handle), request, opened, serve }).await
+}
+
+/// Appends the age of the claiming connection to a claim for the node `to`. Unlike a time of day, an age needs no common clock.
+///
+/// # Errors
+/// As [`wire::encode`].
+#[doc(hidden)]
+pub fn with_age(
+    node: &NodeContext,
+    to: NodeId,
+    mut claim: Vec<u8>,
+    opened: Instant,
+) -> Result<Bytes, WireError> {
+    if node.links.peer_supports(to, Feature::ConnectionAge) {
+        claim.extend(wire::encode(&opened.elapsed())?);
+    }
+    Ok(claim.into())
+}
+
+/// When the claiming connection was opened, from the bytes that [`with_age`] has appended.
+///
+/// # Errors
+/// As [`wire::decode`].
+#[doc(hidden)]
+pub fn opened_at(age: &[u8]) -> Result<Option<Instant>, WireError> {
+    if age.is_empty() { Ok(None) } else { Ok(Instant::now().checked_sub(wire::decode(age)?)) }
 }
 
 /// Resumes the stream `previd` by moving its session, for a client that has handled `handled` stanzas. Returns the session, and
@@ -122,7 +177,7 @@ pub async fn resume(
         return Err(UNKNOWN);
     }
     let claim = Claim { hash: hash(previd, &jid), handled };
-    let fetched = find(node, &jid, claim).await;
+    let fetched = find(node, &jid, claim, outbox.opened()).await;
     node.metrics.streams.resumed(match &fetched {
         Ok(handed) if handed.from == node.node_id => Resumed::Here,
         Ok(_) => Resumed::Elsewhere,
@@ -133,7 +188,7 @@ pub async fn resume(
         Err(UNKNOWN) if outbox.pressure().is_abandoned() => return Err(ResumeError::Unavailable),
         Err(UNKNOWN) => {
             // §5: the answer contains the number of handled stanzas from the store. Then the client can bind a resource.
-            let closed = stream_records::close(node, &jid, &claim.hash).await;
+            let closed = records::close(node, &jid, &claim.hash).await;
             // The next messages of the client must arrive after those that the lost node had stored. After the timeout, the
             // client gets its answer anyway.
             let _ = timeout(ROUTE_UPDATE_TIMEOUT, node.announced_losses().all(node)).await;
@@ -149,11 +204,12 @@ pub async fn resume(
 }
 
 /// Fetches the session from its node. If another connection has resumed it in the meantime, the session is fetched from there:
-/// the latest connection gets the stream (§5).
+/// the newest connection gets the stream (§5).
 async fn find(
     node: &Arc<NodeContext>,
     jid: &FullJid,
     claim: Claim,
+    opened: Instant,
 ) -> Result<TransferredSession, ResumeError> {
     let mut asked = None;
     for _ in 0..ATTEMPTS {
@@ -165,7 +221,7 @@ async fn find(
         }
         let Some(route) = route else { return Err(UNKNOWN) };
         asked = Some(route.index);
-        match fetch(node, jid, &route, claim).await {
+        match fetch(node, jid, &route, claim, opened).await {
             Err(ResumeError::Unknown { .. }) => {}
             fetched => return fetched,
         }
@@ -178,21 +234,19 @@ async fn fetch(
     jid: &FullJid,
     route: &Route,
     claim: Claim,
+    opened: Instant,
 ) -> Result<TransferredSession, ResumeError> {
     if route.node == node.node_id {
         let to = (node.node_id, node.links.incarnation());
-        let handed = hand_over_local(node, jid, route.index, claim, to).await;
+        let handed = hand_over_local(node, jid, route.index, claim, Some(opened), to).await;
         if handed == Err(TransferError::Unavailable) {
             tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
         }
         return handed.map_err(not_handed);
     }
-    let task = TakeStream {
-        jid: jid.clone(),
-        owner: route.index,
-        token: Bytes::copy_from_slice(&claim.hash),
-        handled: claim.handled.0,
-    };
+    let token =
+        with_age(node, route.node, claim.hash.into(), opened).map_err(|_| ResumeError::Unavailable)?;
+    let task = TakeStream { jid: jid.clone(), owner: route.index, token, handled: claim.handled.0 };
     let bytes = match node.links.ask(route.node, task.into(), HANDOVER_TIMEOUT).await {
         Ok(TaskReply::TakeStream(StreamTaken::Taken(bytes))) => bytes,
         Ok(TaskReply::TakeStream(StreamTaken::TooHigh { handled, sent })) => {
@@ -252,10 +306,11 @@ async fn hand_over_local(
     jid: &FullJid,
     owner: BindIndex,
     claim: Claim,
+    opened: Option<Instant>,
     to: (NodeId, Incarnation),
 ) -> Result<TransferredSession, TransferError> {
     let session = deliver::wait_for_session(node, jid, owner).await.filter(|session| session.jid == *jid);
-    let handed = session.ok_or(TransferError::Unknown)?.hand_over(claim, to).await;
+    let handed = session.ok_or(TransferError::Unknown)?.hand_over_to(claim, opened, to).await;
     if handed == Err(TransferError::Moving) {
         let _ = timeout(CONCURRENT_RESUME_TIMEOUT, node.sessions.gone(owner)).await;
     }
@@ -264,13 +319,14 @@ async fn hand_over_local(
 
 /// Hands a session of this node over to another node.
 pub async fn hand_over(node: &Arc<NodeContext>, to: (NodeId, Incarnation), task: &TakeStream) -> StreamTaken {
-    let Ok(hash) = <[u8; 32]>::try_from(&task.token[..]) else { return StreamTaken::Unknown };
+    let Some((&hash, age)) = task.token.split_first_chunk() else { return StreamTaken::Unknown };
+    let Ok(opened) = opened_at(age) else { return StreamTaken::Unknown };
     let claim = Claim { hash, handled: Count(task.handled) };
     let check_size = |bytes: Bytes| match bytes.len() {
         0..=MAX_SESSION_BYTES => Ok(bytes),
         length => Err(WireError::TooLarge(length)),
     };
-    match hand_over_local(node, &task.jid, task.owner, claim, to).await {
+    match hand_over_local(node, &task.jid, task.owner, claim, opened, to).await {
         Ok(handed) => match handed.encode(node.links.spoken_by(to.0)).and_then(check_size) {
             Ok(bytes) => StreamTaken::Taken(bytes),
             Err(error) => {

@@ -12,14 +12,17 @@ use tokio::time::Instant;
 use althing_cluster::backoff::Backoff;
 use althing_proto::stream::management::{Count, TooHigh};
 
+/// A client that reads this many bytes within a timeout is slow, not gone. With the default of 60 s, that is 35 kbit/s.
+pub const MIN_BYTES_PER_TIMEOUT: u64 = 256 << 10;
+
 /// The server asks for an acknowledgement after this number of stanzas.
-pub(super) const STANZAS_PER_REQUEST: usize = 16;
+pub(crate) const STANZAS_PER_REQUEST: usize = 16;
 
 /// The server asks for an acknowledgement at this time after a stanza, if it has not done so earlier.
-pub(super) const REQUEST_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const REQUEST_DELAY: Duration = Duration::from_secs(1);
 
 /// Requests to an idle client that miscounts are repeated with exponential backoff, up to this delay.
-pub(super) const MAX_REPEAT_DELAY: Duration = Duration::from_secs(120);
+pub(crate) const MAX_REPEAT_DELAY: Duration = Duration::from_secs(120);
 
 /// An `<r/>` that the client has not responded to.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +40,7 @@ struct OpenRequest {
 impl OpenRequest {
     /// The client has to read the window first, all of which may still be in the buffers of the kernel or a proxy.
     fn deadline(self, ack_timeout: Duration) -> Instant {
-        let extensions = u8::try_from(self.bytes_ahead / super::MIN_BYTES_PER_TIMEOUT).unwrap_or(u8::MAX);
+        let extensions = u8::try_from(self.bytes_ahead / MIN_BYTES_PER_TIMEOUT).unwrap_or(u8::MAX);
         self.since + ack_timeout * (1 + u32::from(extensions))
     }
 }
@@ -56,10 +59,10 @@ enum ClientCount {
 /// The server's stanzas, kept until the client has acknowledged them. `T` is a stanza. A *position* is the number of a stanza on
 /// this connection; unlike `h`, it does not wrap.
 #[derive(Debug)]
-pub(super) struct SentStanzas<T> {
+pub(crate) struct SentStanzas<T> {
     /// The client's last valid `h`, and its position.
-    handled: Count,
-    pub(super) acknowledged_to: u64,
+    pub(crate) handled: Count,
+    pub(crate) acknowledged_to: u64,
     /// The window may move past this position.
     read_to: u64,
     /// The position of the last stanza.
@@ -68,8 +71,8 @@ pub(super) struct SentStanzas<T> {
     unacknowledged: VecDeque<(T, usize)>,
     bytes: usize,
     /// The stanzas at the end of the buffer that form the window, and their size.
-    pub(super) window_count: usize,
-    pub(super) window_bytes: usize,
+    pub(crate) window_count: usize,
+    pub(crate) window_bytes: usize,
     client_count: ClientCount,
     requested: Option<OpenRequest>,
     /// When the first stanza after the last request was sent, and how many there are.
@@ -83,7 +86,7 @@ pub(super) struct SentStanzas<T> {
 impl<T> SentStanzas<T> {
     /// Starts with a client that has acknowledged all stanzas up to `handled`.
     #[must_use]
-    pub(super) fn after(handled: Count) -> Self {
+    pub(crate) fn after(handled: Count) -> Self {
         SentStanzas {
             handled,
             acknowledged_to: 0,
@@ -102,7 +105,7 @@ impl<T> SentStanzas<T> {
     }
 
     /// Records that a stanza is sent.
-    pub(super) fn push(&mut self, stanza: T, bytes: usize, now: Instant) {
+    pub(crate) fn push(&mut self, stanza: T, bytes: usize, now: Instant) {
         self.position += 1;
         self.bytes += bytes;
         self.window_count += 1;
@@ -121,7 +124,7 @@ impl<T> SentStanzas<T> {
     }
 
     /// Moves the window past `read_to`. Passes the stanzas that leave it to `on_passed`, with their positions.
-    pub(super) fn advance_window(&mut self, mut on_passed: impl FnMut(u64, &T)) {
+    pub(crate) fn advance_window(&mut self, mut on_passed: impl FnMut(u64, &T)) {
         let first = self.position - self.window_count as u64 + 1;
         let window = self.unacknowledged.range(self.count() - self.window_count..);
         for (position, (stanza, bytes)) in (first..=self.read_to).zip(window) {
@@ -132,46 +135,46 @@ impl<T> SentStanzas<T> {
     }
 
     /// Lets the window move past everything that was sent.
-    pub(super) fn assume_read(&mut self) {
+    pub(crate) fn assume_read(&mut self) {
         self.read_to = self.position;
     }
 
     /// Drops the oldest stanzas behind the window until the buffer, with its own entries, fits into `most_bytes`.
-    pub(super) fn trim(&mut self, most_bytes: usize) {
+    pub(crate) fn trim(&mut self, most_bytes: usize) {
         while self.count() > self.window_count && self.bytes + self.count() * size_of::<T>() > most_bytes {
             self.pop();
         }
     }
 
     /// The stanzas in the buffer, without those that a miscounting client has read.
-    pub(super) fn unread(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn unread(&self) -> impl Iterator<Item = &T> {
         let read = if self.is_miscounting() { self.count() - self.window_count } else { 0 };
         self.unacknowledged.range(read..).map(|(stanza, _)| stanza)
     }
 
     /// The number of unacknowledged stanzas that are no longer in the buffer.
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.position - self.acknowledged_to - self.count() as u64
     }
 
     /// Whether the client has acknowledged everything.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.acknowledged_to == self.position
     }
 
-    pub(super) fn is_miscounting(&self) -> bool {
+    pub(crate) fn is_miscounting(&self) -> bool {
         self.client_count == ClientCount::Wrong
     }
 
     /// The number of stanzas in the buffer.
     #[must_use]
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.unacknowledged.len()
     }
 
     /// The size of the stanzas in the buffer.
     #[must_use]
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -180,7 +183,7 @@ impl<T> SentStanzas<T> {
     ///
     /// # Errors
     /// [`TooHigh`] if fewer stanzas were sent (§6).
-    pub(super) fn acknowledged(
+    pub(crate) fn acknowledged(
         &mut self,
         handled: Count,
         now: Instant,
@@ -231,7 +234,7 @@ impl<T> SentStanzas<T> {
     }
 
     /// Returns whether the server has to ask for an acknowledgement now, and records the request. There is only one at a time.
-    pub(super) fn request_if_due(&mut self, now: Instant, is_window_full: bool) -> bool {
+    pub(crate) fn request_if_due(&mut self, now: Instant, is_window_full: bool) -> bool {
         let has_new = self.since_request.is_some_and(|(since, many)| {
             is_window_full || many >= STANZAS_PER_REQUEST || now >= since + REQUEST_DELAY
         });
@@ -255,7 +258,7 @@ impl<T> SentStanzas<T> {
     }
 
     /// Records that the socket has taken everything. The time that a request has waited for a slow line does not count.
-    pub(super) fn mark_written(&mut self, now: Instant) {
+    pub(crate) fn mark_written(&mut self, now: Instant) {
         if let Some(request) = self.requested.as_mut().filter(|request| !request.is_written) {
             (request.since, request.is_written) = (now, true);
         }
@@ -263,7 +266,7 @@ impl<T> SentStanzas<T> {
 
     /// When to check again whether to ask, or whether the client has not answered within `ack_timeout`.
     #[must_use]
-    pub(super) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
+    pub(crate) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
         let for_new = self.since_request.map(|(since, _)| since + REQUEST_DELAY);
         let timeout = self.requested.map(|request| request.deadline(ack_timeout));
         timeout.or_else(|| for_new.into_iter().chain(self.repeat_at).min())
@@ -271,32 +274,32 @@ impl<T> SentStanzas<T> {
 
     /// Whether the client has not answered within `ack_timeout`.
     #[must_use]
-    pub(super) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
+    pub(crate) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
         self.requested.is_some_and(|request| now >= request.deadline(ack_timeout))
     }
 
     /// Restarts the client's time to answer.
-    pub(super) fn restart_timeout(&mut self, now: Instant) {
+    pub(crate) fn restart_timeout(&mut self, now: Instant) {
         if let Some(request) = &mut self.requested {
             request.since = now;
         }
     }
 
     /// Removes all unacknowledged stanzas, in order.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
         let empty = Self::after(self.last());
         std::mem::replace(self, empty).unacknowledged.into_iter().map(|(stanza, _)| stanza)
     }
 
     /// Removes all unacknowledged stanzas, because they are sent again. The count returns to the last acknowledged one.
-    pub(super) fn take_for_resending(&mut self) -> Vec<T> {
+    pub(crate) fn take_for_resending(&mut self) -> Vec<T> {
         self.position = self.acknowledged_to;
         self.take_all().collect()
     }
 
     /// The number of the last stanza that was sent.
     #[must_use]
-    pub(super) fn last(&self) -> Count {
+    pub(crate) fn last(&self) -> Count {
         let open = (self.position - self.acknowledged_to) & u64::from(u32::MAX);
         Count(self.handled.0.wrapping_add(u32::try_from(open).unwrap_or(u32::MAX)))
     }

@@ -14,11 +14,11 @@ use althing_proto::stream::management::{Count, Request, TooHigh};
 use althing_proto::xml::Element;
 
 use super::queue::Queue;
-use super::sent_stanzas::SentStanzas;
 use super::{Entry, Full, Outbox, Piece, State, StoredAs};
 use crate::core::context::Bound;
-use crate::session::stream_management::acknowledgements::ReceivedStanzas;
-use crate::session::stream_management::handover::UnacknowledgedStanza;
+use crate::session::stream::acknowledgements::ReceivedStanzas;
+use crate::session::stream::resend_buffer::SentStanzas;
+use crate::session::transfer::handover::UnacknowledgedStanza;
 
 /// The messages that a miscounting client has read may take one part in this many of `offline.messages`. By default, that is half
 /// of the smallest share of a sender.
@@ -265,6 +265,11 @@ impl Outbox {
         Ok(Acknowledged { stanzas })
     }
 
+    /// Whether the client has already acknowledged more than `handled` stanzas.
+    pub(crate) fn is_outdated(&self, handled: Count) -> bool {
+        self.managed.borrow().as_ref().is_some_and(|managed| handled.since(managed.sent.handled).is_none())
+    }
+
     /// Processes `element` if it is a valid acknowledgement, and returns whether it was.
     pub fn take_acknowledgement(&self, element: &Element) -> bool {
         element.name() == "a"
@@ -483,8 +488,8 @@ mod tests {
     use althing_proto::time::Timestamp;
 
     use super::*;
-    use crate::session::outbox::sent_stanzas::{MAX_REPEAT_DELAY, REQUEST_DELAY, STANZAS_PER_REQUEST};
     use crate::session::pressure::Pressure;
+    use crate::session::stream::resend_buffer::{MAX_REPEAT_DELAY, REQUEST_DELAY, STANZAS_PER_REQUEST};
 
     const AT: Option<Timestamp> = Some(Timestamp::from_millis(7));
     const ACK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,371 @@
+//! Stored messages: gives [`Delivery`](crate::session::delivery::Delivery) its inputs, and performs its actions.
+
+use std::sync::Arc;
+
+use futures_util::future::FutureExt;
+use minidom::Element;
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use althing_base::metrics::Dropped;
+use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::delivery_rules::{self, Presence};
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::FullJid;
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_storage::{DeliverySession, DeviceId, InboxQuota, ReadNumbers};
+
+use super::Session;
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+use crate::core::message_entry::{self, Entry};
+use crate::core::pipeline::Effects;
+use crate::core::screening::Screening;
+use crate::routing::messages::{inbox, notifications, stored_messages};
+use crate::session::delivery::{
+    Action, DELAY_AFTER, Delivery, IncomingStanza, Queued, Read, ReadResult, Response, Surroundings,
+};
+use crate::session::lifecycle::{Event, Phase};
+use crate::session::outbox::{Acknowledger, Outbox};
+use crate::session::state::SessionState;
+use crate::session::{inbox_checks, inbox_reads};
+
+/// The parts of a session that its [`Delivery`] asks.
+pub(super) struct Around<'a> {
+    node: &'a NodeContext,
+    state: &'a SessionState,
+    outbox: &'a Outbox,
+}
+
+impl Surroundings for Around<'_> {
+    fn session(&self) -> (&FullJid, BindIndex) {
+        (self.state.jid(), self.state.index())
+    }
+
+    fn is_connected(&self) -> bool {
+        self.outbox.is_open()
+    }
+
+    fn can_send(&self) -> bool {
+        let pressure = self.outbox.pressure();
+        !pressure.is_ending()
+            && !pressure.is_congested()
+            && (self.outbox.is_open() || !self.outbox.is_crowded())
+    }
+
+    fn has_inbox(&self) -> bool {
+        stored_messages::has_inbox(self.node)
+    }
+
+    fn takes_pending(&self) -> bool {
+        self.state.presence().and_then(Stanza::priority) >= Some(0) && !self.state.fetches()
+    }
+
+    fn wants_carbons(&self) -> bool {
+        self.state.wants_carbons()
+    }
+
+    fn is_any_live(&self, sessions: &[BindIndex]) -> bool {
+        let mut found = false;
+        self.node
+            .routes
+            .visit_account(self.state.account(), &mut |_, route| found |= sessions.contains(&route.index));
+        found
+    }
+
+    fn is_preferred_for(&self, message: &Stanza) -> bool {
+        let mut top = None;
+        self.node.routes.visit_account(self.state.account(), &mut |_, route| top = top.max(route.priority));
+        let rule = delivery_rules::rule(message.kind(), Presence::Account { reachable: top >= Some(0) });
+        let own = self.state.presence().and_then(Stanza::priority);
+        delivery_rules::least_priority(rule, top.into_iter()).is_some_and(|least| own >= Some(least))
+    }
+
+    fn has_copy(&self, id: StanzaId) -> bool {
+        self.outbox.has_copy(id)
+    }
+
+    fn is_unreceived(&self, id: StanzaId) -> bool {
+        self.outbox.is_unreceived(id)
+    }
+}
+
+impl Session {
+    pub(super) fn around(&self) -> Around<'_> {
+        Around { node: &self.node, state: &self.state, outbox: &self.outbox }
+    }
+
+    pub(super) fn delivery_mut(&mut self) -> (&mut Delivery, Around<'_>) {
+        (&mut self.delivery, Around { node: &self.node, state: &self.state, outbox: &self.outbox })
+    }
+
+    /// Performs the actions of the delivery until none is left, or one has to wait.
+    pub(super) fn send_messages(&mut self) {
+        self.delivery.expect_up_to(self.outbox.pressure().unread_number());
+        let now = Instant::now();
+        while self.tasks.waits == 0 && !self.lifecycle.is_over() {
+            let (delivery, around) = self.delivery_mut();
+            let Some(action) = delivery.poll(&around, now) else { return };
+            let effects = self.perform_delivery(action, now);
+            self.perform_in_order(effects);
+        }
+    }
+
+    fn perform_delivery(&mut self, action: Action, now: Instant) -> Effects {
+        match action {
+            Action::Original(queued) => {
+                let entry = self.with_waiting_time(queued, now);
+                self.alone = false;
+                let effects = entry.with_stanza_id().map(|stanza| self.pass(stanza)).unwrap_or_default();
+                if entry.is_pending {
+                    self.acknowledge_unless_delivered(entry.id, &effects);
+                }
+                return effects;
+            }
+            Action::Copy(queued) => {
+                let entry = self.with_waiting_time(queued, now);
+                return entry.carbon_for(self.state.jid()).map(|copy| self.pass(copy)).unwrap_or_default();
+            }
+            Action::Stanza(incoming) => {
+                self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
+                return self.receive(incoming);
+            }
+            Action::Respond(responses) => return self.release_responses(responses),
+            Action::Substitute(id) => {
+                self.outbox.substitute_copy(id, || self.acknowledger());
+                self.node.metrics.dropped(Dropped::Twice);
+            }
+            Action::Discard(id) => self.acknowledger().mark_received(id),
+            Action::Duplicate => self.node.metrics.dropped(Dropped::Twice),
+            Action::Read(read) => self.start_read(read),
+        }
+        Effects::new()
+    }
+
+    /// Adds the time of arrival to a message that has waited long, or a phone would ring for an old call.
+    fn with_waiting_time(&self, Queued { entry, since }: Queued, now: Instant) -> Arc<Entry> {
+        let waited = now.saturating_duration_since(since);
+        let Some(message) = entry.message.as_ref().filter(|_| waited >= DELAY_AFTER) else { return entry };
+        let millis = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+        let arrival = Timestamp::from_millis(self.node.now().as_millis().saturating_sub(millis));
+        let message = inbox::delayed(message, &entry.account, arrival);
+        Arc::new(Entry { message: Some(message), ..Entry::clone(&entry) })
+    }
+
+    /// The mailbox is processed meanwhile, so that another node can take the session even if the store does not respond.
+    fn start_read(&mut self, read: Read) {
+        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
+        let reading = match read {
+            Read::Mailbox { .. } => {
+                let mailbox = inbox_checks::check(&node, &account, self.lifecycle.is_detached());
+                mailbox
+                    .map(|mailbox| Ok(mailbox.map_or(ReadResult::Failed, ReadResult::Mailbox)))
+                    .boxed_local()
+            }
+            Read::HasPending => {
+                let reader = inbox::Reader::new(&node, &self.state);
+                async move { reader.has_some().await.map(ReadResult::HasPending) }.boxed_local()
+            }
+            Read::Page(page) => {
+                let recipient = DeliverySession { bind: self.state.index(), device: self.device() };
+                inbox_reads::page(node, account, recipient, page, self.delivery.position()).boxed_local()
+            }
+            Read::Gap { first, last } => {
+                inbox_reads::gap(node, ReadNumbers { user: account, first, last }).boxed_local()
+            }
+        };
+        self.spawn(reading, |session, result| {
+            let result = result.unwrap_or_else(|error| {
+                warn!(jid = %session.state.jid(), %error, "cannot read messages from the store: they will arrive late");
+                ReadResult::Failed
+            });
+            let (delivery, around) = session.delivery_mut();
+            delivery.on_read(result, &around, Instant::now());
+        });
+    }
+
+    /// Whether messages wait until the client has read earlier ones.
+    pub(super) fn is_client_behind(&self) -> bool {
+        self.outbox.pressure().is_congested() && !self.outbox.pressure().is_ending()
+    }
+
+    /// Handles the notification of a message.
+    pub(super) fn on_message(&mut self, entry: Arc<Entry>) {
+        if self.check_over() {
+            return self.leave_message(entry);
+        }
+        // A message that another server repeats keeps its first number, and an earlier session may have received it. So a message
+        // from there whose number has passed is sent only if it is still pending. The mailbox waits for the store, to keep the order.
+        let from = entry.message.as_ref().and_then(Stanza::from);
+        let may_repeat = entry.is_pending && from.is_some_and(|from| self.node.is_remote(from));
+        let passed = entry.number.filter(|number| may_repeat && Some(*number) <= self.delivery.position());
+        let Some(number) = passed else { return self.enqueue_message(entry) };
+        let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
+        let read = async move { storage.ask(ReadNumbers { user, first: number, last: number }).await };
+        self.wait(read, |session, page| {
+            // Without a response of the store, a second copy is better than none.
+            if page.is_ok_and(|page| page.messages.iter().all(|message| message.owed.is_none())) {
+                session.node.metrics.dropped(Dropped::Twice);
+            } else {
+                session.enqueue_message(entry);
+            }
+        });
+    }
+
+    /// Passes on a notification that has arrived after the end.
+    fn leave_message(&self, entry: Arc<Entry>) {
+        if let (Phase::Moved, Some(shutdown)) = (self.lifecycle.phase(), self.shutdown.clone()) {
+            // The session that takes over may have started after the others were notified.
+            let node = Arc::clone(&self.node);
+            actix_rt::spawn(shutdown.map(move |()| drop(notifications::notify_sessions(&node, &entry))));
+        } else if entry.is_pending && entry.is_recipient(self.state.index()) {
+            self.outbox.pressure().set_missed_message();
+        }
+    }
+
+    fn enqueue_message(&mut self, entry: Arc<Entry>) {
+        let is_recipient = entry.is_recipient(self.state.index());
+        if self.lifecycle.is_detached()
+            && entry.is_pending
+            && is_recipient
+            && entry.message.as_ref().is_some_and(|message| inbox_reads::is_shared(&entry.account, message))
+        {
+            self.offer_chats(&entry.owed);
+        }
+        if self.leaves_messages_in_store() {
+            if let Some(stanza) = entry.with_stanza_id().filter(|_| entry.is_pending && is_recipient) {
+                self.push_if_allowed(&stanza);
+                self.leave_in_store(stanza);
+            } else if let Some(copy) =
+                entry.carbon_for(self.state.jid()).filter(|_| self.state.wants_carbons())
+            {
+                // The copy is not written before the client is back.
+                self.push_if_away(&copy);
+            }
+        }
+        let (delivery, around) = self.delivery_mut();
+        let Err(entry) = delivery.notify(entry, &around, Instant::now()) else { return };
+        // The message is not stored in this account. Its sender gets an error; a copy for this session is only left out.
+        match entry.message.clone().filter(|_| is_recipient) {
+            Some(stanza) => self.congested(&IncomingStanza { stanza, share: OtherReceivers::Alone }),
+            None => self.node.metrics.dropped(Dropped::MailboxFull),
+        }
+    }
+
+    /// Offers the chats of a disconnected session to the account's other sessions, if one is available besides the `recipients`.
+    pub(super) fn offer_chats(&mut self, recipients: &[BindIndex]) {
+        let routes = self.node.routes.locate_account(self.state.account());
+        if routes.iter().any(|route| route.priority >= Some(0) && !recipients.contains(&route.index)) {
+            self.transition(Event::ChatPending);
+        }
+    }
+
+    /// Whether new messages stay in the store until the client reconnects.
+    pub(super) fn leaves_messages_in_store(&self) -> bool {
+        !self.outbox.is_open() && (self.delivery.is_blocked(&self.around()) || self.outbox.is_crowded())
+    }
+
+    /// Leaves a message in the store, because the client has no connection. If more messages are pending than an absent user may
+    /// have, the sender gets an error.
+    pub(super) fn leave_in_store(&mut self, stanza: Stanza) {
+        let (bytes, space) = (stanza.to_bytes().len() as u64, &mut self.inbox_space);
+        if space.messages > 0 && space.bytes >= bytes {
+            (space.messages, space.bytes) = (space.messages - 1, space.bytes - bytes);
+            return;
+        }
+        let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        self.spawn(async move { storage.inbox_usage(account).await }, |session, usage| {
+            let (quota, is_receipt) =
+                (session.node.config().offline.quota(), delivery_rules::is_receipt(stanza.element()));
+            match usage {
+                Ok(usage)
+                    if usage.pending.is_beyond(quota) || is_receipt && usage.receipts > quota.messages =>
+                {
+                    session.congested(&IncomingStanza { stanza, share: OtherReceivers::Alone });
+                }
+                Ok(usage) => {
+                    session.inbox_space = InboxQuota {
+                        messages: quota.messages.saturating_sub(usage.pending.messages.max(usage.receipts)),
+                        bytes: quota.bytes - usage.pending.bytes,
+                    };
+                }
+                Err(error) => debug!(jid = %session.state.jid(), %error, "pending messages are not counted"),
+            }
+        });
+    }
+
+    /// Processes an element of the client. The response to a ping may have to wait for the backlog.
+    pub(super) fn on_element(&mut self, element: Element, screening: Screening) -> Effects {
+        let (account, domain) = (self.state.account().as_str(), self.state.jid().domain().as_str());
+        let is_held = self.delivery.is_catching_up()
+            && element.attr("type") == Some("get")
+            && element.has_child("ping", ns::PING)
+            && element.attr("to").is_none_or(|to| to == domain || to == account);
+        let effects = self.on_client(element, screening);
+        if !is_held {
+            return effects;
+        }
+        let response = self.delivery.hold(Response::Ping(effects), Instant::now());
+        self.release_responses(response)
+    }
+
+    /// Queues acknowledgements, and returns the effects that respond to pings.
+    pub(super) fn release_responses(&mut self, responses: impl IntoIterator<Item = Response>) -> Effects {
+        let mut effects = Effects::new();
+        for response in responses {
+            match response {
+                Response::Ping(more) => effects.extend(more),
+                Response::Acknowledgement if self.outbox.push_answer().is_err() => self.end_slow_client(),
+                Response::Acknowledgement => {}
+            }
+        }
+        effects
+    }
+
+    /// Returns whether the session receives a message for the first time, and remembers its id.
+    pub(super) fn remember_if_new(&mut self, id: StanzaId) -> bool {
+        let (delivery, around) = self.delivery_mut();
+        delivery.remember_if_new(id, &around, Instant::now())
+    }
+
+    /// Acknowledges a message that the modules do not deliver, because it was retracted or its sender is blocked.
+    pub(super) fn acknowledge_unless_delivered(&self, id: StanzaId, effects: &Effects) {
+        let goes_on = |effect: &Effect| {
+            matches!(
+                effect,
+                Effect::Deliver(_) | Effect::Later(_) | Effect::Background(_) | Effect::Resume(_)
+            )
+        };
+        if !effects.iter().any(goes_on) {
+            debug!(jid = %self.state.jid(), "a kept message is not delivered");
+            self.acknowledge_out_of_order(id);
+        }
+    }
+
+    /// The id of a message that is pending in the store until the client has received it.
+    pub(super) fn inbox_id(&self, stanza: &Stanza) -> Option<StanzaId> {
+        message_entry::id_of(stanza, self.state.account()).filter(|_| stored_messages::has_inbox(&self.node))
+    }
+
+    /// Acknowledges a message that may have overtaken others. A push notification stays owed while one of them is outstanding.
+    pub(super) fn acknowledge_out_of_order(&self, id: StanzaId) {
+        match self.outbox.is_open() && !self.outbox.has_unreceived() && self.receipts.is_empty() {
+            true => self.acknowledger().mark_received_through(id),
+            false => self.acknowledger().mark_received(id),
+        }
+    }
+
+    /// Acknowledges messages in the store for this session.
+    pub(super) fn acknowledger(&self) -> Acknowledger {
+        let (node, user, device) = (Arc::clone(&self.node), self.state.account().clone(), self.device());
+        Acknowledger { node, user, device, resource: self.state.jid().resource().as_str().to_owned() }
+    }
+
+    /// The device of this session, if messages are pending for each device. It is derived from the resource.
+    pub(super) fn device(&self) -> Option<DeviceId> {
+        stored_messages::device(&self.node, self.state.jid().resource().as_str())
+    }
+}

@@ -1,0 +1,132 @@
+//! The sessions of this node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+
+use althing_base::runtime::wait;
+use althing_cluster::routes::BindIndex;
+
+use super::SessionHandle;
+
+/// An action for a session that has not started yet. It gets `None` if the session does not start.
+pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
+
+/// A walk over all sessions reads this many under one lock. While a bind waits for that lock, all deliveries wait too.
+const SESSIONS_PER_PAGE: usize = 1_024;
+
+/// All sessions of this node.
+#[derive(Default)]
+pub struct SessionRegistry {
+    /// The actions for sessions that are in the route table, but not registered yet.
+    starting: Mutex<HashMap<BindIndex, Vec<StartAction>>>,
+    /// A tree can be read in pages, and never moves all its entries to grow.
+    sessions: RwLock<BTreeMap<BindIndex, Arc<SessionHandle>>>,
+    /// Notifies waiting tasks of each added session.
+    added: tokio::sync::Notify,
+    /// Notifies waiting tasks of each removed session.
+    removed: tokio::sync::Notify,
+}
+
+impl SessionRegistry {
+    /// Adds a session. Its deferred actions run before anybody else can find it, so later stanzas overtake nothing.
+    pub fn insert(&self, handle: Arc<SessionHandle>) {
+        let mut starting = self.starting.lock();
+        starting.remove(&handle.index).into_iter().flatten().for_each(|action| action(Some(&handle)));
+        self.sessions.write().insert(handle.index, handle);
+        self.added.notify_waiters();
+    }
+
+    /// Runs an action when a session is registered, in the order of the calls. Returns `true` for the first action that has to
+    /// wait: its caller has to [cancel](Self::cancel_deferred) the actions if the session does not start.
+    #[must_use]
+    pub fn defer(&self, index: BindIndex, action: StartAction) -> bool {
+        let mut starting = self.starting.lock();
+        if let Some(session) = self.get(index) {
+            action(Some(&session));
+            return false;
+        }
+        let actions = starting.entry(index).or_default();
+        actions.push(action);
+        actions.len() == 1
+    }
+
+    /// Runs the actions that still wait for a session, without the session.
+    pub fn cancel_deferred(&self, index: BindIndex) {
+        let actions = self.starting.lock().remove(&index);
+        actions.into_iter().flatten().for_each(|action| action(None));
+    }
+
+    /// Waits until the session of the bind `index` is registered. The caller sets the deadline.
+    pub async fn added(&self, index: BindIndex) -> Arc<SessionHandle> {
+        wait::until_some(&self.added, || self.get(index)).await
+    }
+
+    /// Waits until the session of the bind `index` is removed. The caller sets the deadline.
+    pub async fn gone(&self, index: BindIndex) {
+        wait::until_some(&self.removed, || self.get(index).is_none().then_some(())).await;
+    }
+
+    /// Removes the session of the bind `index`.
+    pub fn remove(&self, index: BindIndex) {
+        self.sessions.write().remove(&index);
+        self.removed.notify_waiters();
+    }
+
+    /// The session of the bind `index`.
+    #[must_use]
+    pub fn get(&self, index: BindIndex) -> Option<Arc<SessionHandle>> {
+        self.sessions.read().get(&index).cloned()
+    }
+
+    pub(crate) fn contains(&self, index: BindIndex) -> bool {
+        self.sessions.read().contains_key(&index)
+    }
+
+    /// All sessions, in the order of their binds. One that begins or ends meanwhile may be missing.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<SessionHandle>> {
+        self.pages().flatten().collect()
+    }
+
+    /// [All](Self::all) sessions: those with a connection, and those without.
+    #[must_use]
+    pub fn connected_and_sleeping(&self) -> (Vec<Arc<SessionHandle>>, Vec<Arc<SessionHandle>>) {
+        self.pages().flatten().partition(|session| !session.shown().is_detached())
+    }
+
+    /// The results of `select` for [all](Self::all) sessions. The other tasks of the thread run meanwhile.
+    pub async fn filter_map<T>(&self, mut select: impl FnMut(Arc<SessionHandle>) -> Option<T>) -> Vec<T> {
+        let mut selected = Vec::new();
+        for page in self.pages() {
+            selected.extend(page.into_iter().filter_map(&mut select));
+            tokio::task::yield_now().await;
+        }
+        selected
+    }
+
+    fn pages(&self) -> impl Iterator<Item = Vec<Arc<SessionHandle>>> {
+        let mut start = Some(Unbounded);
+        std::iter::from_fn(move || {
+            let sessions = self.sessions.read();
+            let page = sessions.range::<BindIndex, _>((start?, Unbounded)).take(SESSIONS_PER_PAGE);
+            let page: Vec<_> = page.map(|(_, session)| Arc::clone(session)).collect();
+            start = page.get(SESSIONS_PER_PAGE - 1).map(|last| Excluded(last.index));
+            Some(page)
+        })
+    }
+
+    /// The number of sessions.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.sessions.read().len()
+    }
+
+    /// Whether there are no sessions.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}

@@ -1,0 +1,190 @@
+//! Reads the messages that a session's [delivery](super::delivery) asks for: pages of the inbox, and gaps in the numbers.
+
+use std::sync::Arc;
+
+use althing_base::rules::own_xml;
+use althing_proto::jid::BareJid;
+use althing_proto::stanza::Stanza;
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    AcknowledgeMessages, DeliverySession, Drained, GetInboxSummary, InboxAck, InboxMessage, InboxRead,
+    ListInbox, MAX_PAGE, MAX_PAGE_BYTES, NumberedMessage, NumberedPage, ReadInbox, ReadNumbers, RecordDevice,
+    StorageError,
+};
+
+use super::delivery::{DELAY_AFTER, Page, ReadResult};
+use super::overview;
+use crate::core::context::NodeContext;
+use crate::core::faults::{self, Fault};
+use crate::core::message_entry::{self, CopyDirection, Entry};
+use crate::routing::messages::inbox;
+use crate::routing::rooms;
+
+/// Maximum number of messages of one page.
+const PAGE_MESSAGES: u32 = 50;
+
+fn with_delay(node: &NodeContext, account: &BareJid, stanza: Stanza, stamp: Timestamp) -> Stanza {
+    if node.now() >= stamp.after(DELAY_AFTER) { inbox::delayed(&stanza, account, stamp) } else { stanza }
+}
+
+/// Reads the messages of a gap.
+pub(super) async fn gap(node: Arc<NodeContext>, read: ReadNumbers) -> Result<ReadResult, StorageError> {
+    let account = read.user.clone();
+    let NumberedPage { messages, through } = node.storage.ask(read).await?;
+    let entry = |NumberedMessage { number, id, stamp, xml, sent, owed }| {
+        // The room itself sends a private message to each session of the occupant.
+        let stanza =
+            own_xml::read_stanza(&xml).filter(|it| owed.is_some() || !rooms::is_from_occupant(&node, it))?;
+        Some(Entry {
+            account: account.clone(),
+            number: Some(number),
+            id,
+            way: if sent { CopyDirection::Sent } else { CopyDirection::Received },
+            is_pending: owed.is_some(),
+            owed: owed.unwrap_or_default(),
+            message: Some(with_delay(&node, &account, stanza, stamp)),
+        })
+    };
+    Ok(ReadResult::Gap { messages: messages.into_iter().filter_map(entry).collect(), through })
+}
+
+/// Reads a page of pending messages for a session whose cursor is at `position`.
+pub(super) async fn page(
+    node: Arc<NodeContext>,
+    account: BareJid,
+    recipient: DeliverySession,
+    page: Page,
+    position: Option<u64>,
+) -> Result<ReadResult, StorageError> {
+    let Drained { mut messages, next } = claim_page(&node, &account, recipient, page).await?;
+    // The store does not have the latest acknowledgements yet.
+    messages.retain(|message| !node.routing().acks.is_acknowledged(&account, message.id, recipient.device));
+    let entry = |InboxMessage { id, seq, stamp, xml, retracted }| Entry {
+        account: account.clone(),
+        number: Some(seq),
+        id,
+        way: CopyDirection::Received,
+        is_pending: true,
+        owed: vec![recipient.bind],
+        message: own_xml::read_stanza(&xml).filter(|_| !retracted).map(|stanza| {
+            match Some(seq) <= position {
+                true => inbox::delayed(&stanza, &account, stamp),
+                false => with_delay(&node, &account, stanza, stamp),
+            }
+        }),
+    };
+    Ok(ReadResult::Page { messages: messages.into_iter().map(entry).collect(), next })
+}
+
+async fn claim_page(
+    node: &NodeContext,
+    account: &BareJid,
+    recipient: DeliverySession,
+    Page { pass, after, takes_own, .. }: Page,
+) -> Result<Drained, StorageError> {
+    let storage = &node.storage;
+    if let (Some(device), None) = (recipient.device, after) {
+        let now = node.now();
+        storage
+            .run(RecordDevice {
+                user: account.clone(),
+                device,
+                seen: now,
+                forget: node.config().offline.forget(node.expiry_time()),
+            })
+            .await?;
+    }
+    // Usually no message is pending. This query avoids a change in the store.
+    if after.is_none() && storage.ask(GetInboxSummary { user: account.clone() }).await?.messages == 0 {
+        return Ok(Drained::default());
+    }
+    if after.is_none() && inbox::has_fetching_client(node, account, recipient.bind).await {
+        return Ok(Drained::default());
+    }
+    let lock = node.routing().claims.lock(account).await;
+    let mut live = inbox::live(node, account).await?;
+    live.retain(|bind| !takes_own || *bind != recipient.bind);
+    let read = InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES };
+    let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
+    // A task of its own keeps the lock if the session ends.
+    let claim = tokio::spawn(async move {
+        let _lock = lock;
+        store.drain_inbox(&user, claimed).await
+    });
+    let drained = claim.await.map_err(|_| StorageError::Closed)??;
+    if faults::makes(Fault::DrainDeletes) {
+        let arrived = |message: &InboxMessage| InboxAck {
+            user: account.clone(),
+            id: message.id,
+            device: recipient.device,
+        };
+        storage.run(AcknowledgeMessages { messages: drained.messages.iter().map(arrived).collect() }).await?;
+    }
+    Ok(merge(drained, read_shared(node, account, &read).await?))
+}
+
+/// Whether another device may get a message. One for a single resource follows the rules for carbon copies (XEP-0280 §6.1), which
+/// exclude private messages and transfers. The account's own messages could return to the device that sent them.
+pub(super) fn is_shared(account: &BareJid, message: &Stanza) -> bool {
+    let is_for_account = message.to().is_none_or(|to| to.resource().is_none());
+    (is_for_account || message_entry::is_eligible(message, CopyDirection::Received))
+        && message.from().is_none_or(|from| from.to_bare() != *account)
+}
+
+/// Reads a page of the messages that `read` cannot claim only because of disconnected sessions. They go to the connected sessions
+/// with the highest priority (RFC 6121 §8.5.2.1.1).
+///
+/// The route table does not know who is connected, so the router still chooses a sleeping phone, which then prompts the other
+/// sessions to read the inbox. They do not claim such a message: it is handled as if the router had chosen them too, and the first
+/// acknowledgement removes it from the inbox.
+async fn read_shared(
+    node: &NodeContext,
+    account: &BareJid,
+    read: &InboxRead,
+) -> Result<Drained, StorageError> {
+    let (own, device) = (read.recipient.bind, read.recipient.device);
+    let mut others = node.routes.locate_account(account);
+    let priority = others.iter().find(|route| route.index == own).and_then(|route| route.priority);
+    others.retain(|route| route.index != own);
+    if others.is_empty() {
+        return Ok(Drained::default());
+    }
+    let list = ListInbox { user: account.clone(), device, after: read.after, limit: u32::MAX };
+    let mut entries = node.storage.ask(list).await?;
+    let mut next = entries.get(MAX_PAGE - 1).map(|last| last.seq);
+    entries.retain(|entry| entry.is_pending(device, &read.live) && !entry.is_pending(device, &[own]));
+    if entries.is_empty() {
+        return Ok(Drained { messages: Vec::new(), next });
+    }
+    let detached = overview::find_detached(node, others.clone()).await;
+    others.retain(|route| !detached.contains(&route.index));
+    if detached.is_empty() || others.iter().any(|route| route.priority > priority) {
+        return Ok(Drained::default());
+    }
+    let connected: Vec<_> = others.iter().map(|route| route.index).collect();
+    entries.retain(|entry| !entry.is_pending(device, &connected));
+    let (mut seqs, mut bytes) = (Vec::new(), 0);
+    for entry in entries {
+        if seqs.len() >= read.limit as usize || bytes >= MAX_PAGE_BYTES {
+            next = seqs.last().copied();
+            break;
+        }
+        bytes += entry.size as usize;
+        seqs.push(entry.seq);
+    }
+    let mut messages = node.storage.ask(ReadInbox { user: account.clone(), seqs }).await?;
+    messages.retain(|message| {
+        !message.retracted && own_xml::read_stanza(&message.xml).is_some_and(|it| is_shared(account, &it))
+    });
+    Ok(Drained { messages, next })
+}
+
+/// Merges two pages that begin at the same position, up to where both are complete. The next page has the rest again.
+fn merge(claimed: Drained, shared: Drained) -> Drained {
+    let next = claimed.next.into_iter().chain(shared.next).min();
+    let mut messages = claimed.messages;
+    messages.extend(shared.messages);
+    messages.retain(|message| next.is_none_or(|last| message.seq <= last));
+    messages.sort_by_key(|message| message.seq);
+    Drained { messages, next }
+}

@@ -1,0 +1,5 @@
+//! Stream management (XEP-0198): the stanzas of both directions that are not acknowledged yet.
+
+pub mod acknowledgements;
+pub mod records;
+pub(super) mod resend_buffer;

@@ -50,10 +50,6 @@ impl NodeLossWatch {
     pub fn is_all(&self, node: &NodeContext) -> bool {
         *self.0.borrow() >= node.routes.losses() || *node.stopping.borrow()
     }
-
-    fn one_more(&self) {
-        self.0.send_modify(|told| *told += 1);
-    }
 }
 
 /// Notifies the sessions of this node of each loss, in the order of the log, until the channel is closed.
@@ -73,7 +69,7 @@ pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) 
         } else if !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
             notify_of_stop(&node);
         }
-        node.announced_losses().one_more();
+        node.announced_losses().0.send_modify(|told| *told += 1);
         if !sessions.is_empty() {
             logouts::note_lost(&node, sessions);
         }

@@ -198,11 +198,8 @@ impl Outbox {
     ) -> Result<bool, Full> {
         let length = self.framing.length(&bytes);
         let since = Some(Instant::now());
-        self.append(
-            entry,
-            Piece::Stanza(UnacknowledgedStanza { bytes, elsewhere, known, pending_id: None, since }),
-            length,
-        )
+        let stanza = UnacknowledgedStanza { bytes, elsewhere, known, pending_id: None, since };
+        self.append(entry, Piece::Stanza(stanza), length)
     }
 
     /// Appends an element that is not a stanza.
@@ -318,6 +315,19 @@ impl Outbox {
         self.count(self.bytes.get());
     }
 
+    /// Removes the `selected` stanzas from the queue, except those of the backlog. Returns them in order.
+    fn extract_stanzas(&self, selected: fn(&UnacknowledgedStanza) -> bool) -> Vec<UnacknowledgedStanza> {
+        let is_selected = |piece: &Piece| matches!(piece, Piece::Stanza(stanza) if selected(stanza));
+        let mut stanzas = Vec::new();
+        for piece in self.change(|queue| queue.extract(is_selected)) {
+            if let Piece::Stanza(stanza) = piece {
+                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
+                stanzas.push(stanza);
+            }
+        }
+        stanzas
+    }
+
     /// Passes the next items to `write` until it returns `false`, with a limited part of the backlog.
     fn take_pieces(&self, mut write: impl FnMut(Piece) -> bool) {
         let mut taken = 0;
@@ -356,11 +366,6 @@ impl Outbox {
     pub fn allow_burst(&self, bytes: usize) {
         let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(BURST_FACTOR));
         self.allowance.set(raised.max(self.allowance.get()));
-    }
-
-    /// As [`allow_burst`](Self::allow_burst), for one stanza.
-    pub(super) fn allow_burst_of(&self, stanza: &Bytes) {
-        self.allow_burst(self.framing.length(stanza));
     }
 
     /// Whether more than the limit is waiting, including the backlog.
@@ -464,11 +469,10 @@ impl Outbox {
 
     /// Closes the outbox and discards the queue. Only `last` is still written.
     pub fn abort(&self, last: Bytes) {
-        if self.state.get() != State::Open {
-            return;
+        if self.is_open() {
+            self.clear();
+            self.close(last);
         }
-        self.clear();
-        self.close(last);
     }
 
     /// Closes the outbox because the socket has failed. Nothing more is written. On a stream with XEP-0198, stanzas that the

@@ -125,11 +125,8 @@ impl Pressure {
     pub(super) fn enter_mailbox(&self, stanza: &Stanza) -> bool {
         let bytes = stanza.to_bytes().len();
         if is_bulk(stanza) {
-            return enter(
-                &self.unprocessed_bytes,
-                bytes,
-                self.mailbox_limit.get().saturating_mul(BURST_FACTOR),
-            );
+            let limit = self.mailbox_limit.get().saturating_mul(BURST_FACTOR);
+            return enter(&self.unprocessed_bytes, bytes, limit);
         }
         self.enter(bytes) && enter(&self.unprocessed_bytes, bytes, usize::MAX)
     }

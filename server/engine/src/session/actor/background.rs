@@ -59,15 +59,13 @@ impl Session {
         let sender = (packet.pass == Pass::Inbound).then(|| self.sender_of(&packet.stanza));
         let ack_guard = self.state.ack_guard().cloned();
         let home = JobOwner { jid: self.state.jid().clone(), index: self.state.index(), sender, ack_guard };
-        match background::submit(&self.node, job, Some(home)) {
-            Ok(()) => {
-                if let Some(sender) = sender {
-                    self.sender_queues.begin(sender);
-                }
-                Effects::new()
-            }
-            Err(refusal) => refusal,
+        if let Err(refusal) = background::submit(&self.node, job, Some(home)) {
+            return refusal;
         }
+        if let Some(sender) = sender {
+            self.sender_queues.begin(sender);
+        }
+        Effects::new()
     }
 
     /// Performs the effects of a finished job. Returns `false`, and leaves them, if the client first has to read other data.
@@ -113,13 +111,11 @@ impl Session {
             return Some(incoming.stanza);
         }
         let bytes = incoming.stanza.to_bytes().len();
-        let fits = self.outbox.pressure().enter(bytes);
-        let refused = if fits { self.sender_queues.push(sender, incoming) } else { Some(incoming) };
-        if let Some(incoming) = refused {
-            if fits {
-                self.outbox.pressure().leave(bytes);
-            }
+        if !self.outbox.pressure().enter(bytes) {
             self.congested(&incoming);
+        } else if let Some(refused) = self.sender_queues.push(sender, incoming) {
+            self.outbox.pressure().leave(bytes);
+            self.congested(&refused);
         }
         None
     }
@@ -163,7 +159,7 @@ impl Session {
 
     /// Handles a stanza that was left when the session ended: forwards it if the session has moved, otherwise routes it again.
     pub(crate) fn forward_or_reroute(&self, incoming: IncomingStanza) {
-        if self.forward_if_moved(&incoming) {
+        if self.forward_if_moved(&incoming.stanza) {
             return;
         }
         let IncomingStanza { stanza, share } = incoming;

@@ -15,7 +15,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, ParseError, PresenceType, Stanza, StanzaCondition};
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_proto::stream::management::{self, Count, Request};
+use althing_proto::stream::management::{self, Request};
 use althing_proto::stream::second_bind;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::ElementExt;
@@ -188,17 +188,6 @@ fn entry(stanza: &Stanza) -> Entry<'_> {
 }
 
 impl Session {
-    /// Processes an element of XEP-0352, which is not a stanza and is not counted. Returns all others.
-    pub(crate) fn client_state(&mut self, element: Element) -> Option<Element> {
-        let unwatched = match element.name() {
-            "active" if element.has_ns(ns::CLIENT_STATE) => false,
-            "inactive" if element.has_ns(ns::CLIENT_STATE) => true,
-            _ => return Some(element),
-        };
-        self.set_client_state(unwatched);
-        None
-    }
-
     /// Makes the client inactive, or active again.
     pub(super) fn set_client_state(&self, unwatched: bool) {
         let most = self.node.config().limits.inactive_bytes;
@@ -272,7 +261,10 @@ impl Session {
             self.manage(&element);
             return None;
         }
-        let element = self.client_state(element)?;
+        if matches!(element.name(), "active" | "inactive") && element.has_ns(ns::CLIENT_STATE) {
+            self.set_client_state(element.name() == "inactive");
+            return None;
+        }
         let is_stanza = element.is_ns(ns::CLIENT) && matches!(element.name(), "message" | "presence" | "iq");
         if let Some(received) = self.received.as_ref().filter(|_| is_stanza) {
             let ack_guard = received.begin();
@@ -286,18 +278,20 @@ impl Session {
             (Some(Ok(Request::Enable { resume, max })), None) => self.enable(resume, max),
             // §3 allows one attempt to enable stream management. §6: the stream survives this error.
             (Some(Ok(Request::Enable { .. } | Request::Resume { .. })), _) => {
-                self.queue_element(management::failed_bytes(StanzaCondition::UnexpectedRequest))
+                self.outbox.push_element(management::failed_bytes(StanzaCondition::UnexpectedRequest).into())
             }
             (Some(Ok(Request::Ask)), Some(_)) => {
                 let due = self.delivery.hold(Response::Acknowledgement, Instant::now());
                 due.map_or(Ok(()), |_| self.outbox.push_answer())
             }
             (Some(Ok(Request::Answer { handled })), Some(_)) => {
-                self.acknowledged(handled);
+                if let Err(too_high) = self.outbox.acknowledged(handled) {
+                    self.close_stream(too_high.into());
+                }
                 Ok(())
             }
             (Some(Err(_)), _) if matches!(element.name(), "enable" | "resume") => {
-                self.queue_element(management::failed_bytes(StanzaCondition::BadRequest))
+                self.outbox.push_element(management::failed_bytes(StanzaCondition::BadRequest).into())
             }
             (Some(Err(_)), Some(_)) => {
                 let text = format!("<{}/> breaks the schema of XEP-0198", element.name());
@@ -336,16 +330,6 @@ impl Session {
         self.received = Some(self.outbox.manage(Bytes::from(enabled), most, metric)?);
         self.record();
         Ok(())
-    }
-
-    fn queue_element(&self, element: Vec<u8>) -> Result<(), Full> {
-        self.outbox.push_element(Bytes::from(element))
-    }
-
-    fn acknowledged(&mut self, handled: Count) {
-        if let Err(too_high) = self.outbox.acknowledged(handled) {
-            self.close_stream(too_high.into());
-        }
     }
 
     pub(crate) fn close_stream(&mut self, error: StreamError) {
@@ -441,10 +425,7 @@ impl Session {
             return stanza.error(error).map(Effect::Deliver).into_iter().collect();
         }
         if routing::isolation::stops_client(&self.node, &stanza) {
-            return routing::isolation::refusal(&self.node, &stanza)
-                .map(Effect::Deliver)
-                .into_iter()
-                .collect();
+            return Vec::from_iter(routing::isolation::refusal(&self.node, &stanza).map(Effect::Deliver));
         }
         let stanza = match filters::enforce(&self.node, stanza, screening) {
             Ok(stanza) => stanza,

@@ -64,10 +64,8 @@ impl Session {
                         // Credit already limits these responses, so they need not delay the client's later stanzas.
                         let has_credit = work.pacing != Pacing::Off
                             && matches!(&effect, Effect::Deliver(stanza) if matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error)));
-                        self.perform(
-                            effect,
-                            if has_credit { EffectOrigin::Mailbox } else { EffectOrigin::Client },
-                        )
+                        let origin = if has_credit { EffectOrigin::Mailbox } else { EffectOrigin::Client };
+                        self.perform(effect, origin)
                     }
                 }
             } else if self.lifecycle.is_interrupted() {
@@ -130,8 +128,7 @@ impl Session {
     /// Performs one effect. Returns what has to be performed next.
     fn perform(&mut self, effect: Effect, lane: EffectOrigin) -> Next {
         if matches!((lane, &effect), (EffectOrigin::Client, Effect::Deliver(_) | Effect::Probe { .. }))
-            && self.outbox.pressure().is_congested()
-            && !self.outbox.pressure().is_ending()
+            && self.is_client_behind()
         {
             // Answers to requests of the client are created no faster than the client reads them.
             let pressure = Arc::clone(self.outbox.pressure());
@@ -167,9 +164,8 @@ impl Session {
                 if stanza.to().is_some_and(|to| to.as_str() == self.state.jid().as_str()) =>
             {
                 self.node.metrics.delivery(Delivery::Delivered);
-                return Next::Effects(
-                    self.receive(IncomingStanza { stanza, share: OtherReceivers::Broadcast }),
-                );
+                let incoming = IncomingStanza { stanza, share: OtherReceivers::Broadcast };
+                return Next::Effects(self.receive(incoming));
             }
             Effect::Route(stanza) => {
                 let origin = match lane {

@@ -242,11 +242,8 @@ impl Session {
                 Err(error) => {
                     warn!(%jid, %error, "a session cannot be handed over: it ends");
                     let key = records::key(&jid, ticket.hash);
-                    Records::ended(
-                        &node,
-                        StreamChange::Handled(Handled { key, number: safe, position: None }),
-                    )
-                    .await;
+                    let handled = Handled { key, number: safe, position: None };
+                    Records::ended(&node, StreamChange::Handled(handled)).await;
                     logouts::unbind(&node, &jid, index, logout).await;
                     let (messages, answers) = split_unacknowledged(unsent, &jid);
                     let queued =
@@ -316,10 +313,10 @@ impl Session {
     }
 
     /// Forwards a stanza if the session has moved. Otherwise returns `false`.
-    pub(super) fn forward_if_moved(&self, incoming: &IncomingStanza) -> bool {
+    pub(super) fn forward_if_moved(&self, stanza: &Stanza) -> bool {
         if self.has_moved() {
             let (jid, index) = (self.state.jid(), self.state.index());
-            transit::take_back(&self.node, jid, index, incoming.stanza.clone(), OtherReceivers::Broadcast);
+            transit::take_back(&self.node, jid, index, stanza.clone(), OtherReceivers::Broadcast);
         }
         self.has_moved()
     }
@@ -336,19 +333,8 @@ impl Session {
     }
 
     /// Forwards the stanzas for the client if the session has moved. Returns all other effects.
-    pub(super) fn forward_deliveries(&mut self, effects: Effects) -> Effects {
-        if !self.has_moved() {
-            return effects;
-        }
-        let mut rest = Effects::new();
-        for effect in effects {
-            match effect {
-                Effect::Deliver(stanza) => {
-                    self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
-                }
-                other => rest.push(other),
-            }
-        }
-        rest
+    pub(super) fn forward_deliveries(&mut self, mut effects: Effects) -> Effects {
+        effects.retain(|effect| !matches!(effect, Effect::Deliver(stanza) if self.forward_if_moved(stanza)));
+        effects
     }
 }

@@ -43,7 +43,7 @@ impl Session {
             self.outbox.pressure().leave_presence(stanza.to_bytes().len());
             let incoming = IncomingStanza { stanza, share: OtherReceivers::Broadcast };
             if self.check_over() {
-                self.forward_if_moved(&incoming);
+                self.forward_if_moved(&incoming.stanza);
             } else if !self.outbox.pressure().is_ending() || self.lifecycle.is_interrupted() {
                 let effects = self.receive(incoming);
                 if let Some(rest) = self.perform_all(effects) {
@@ -128,10 +128,7 @@ impl Session {
     pub(super) fn overtake_messages(&mut self, last: Option<IncomingStanza>) {
         let is_connected = self.outbox.is_open();
         let earlier = self.take_queued_stanzas(|stanza| may_overtake(stanza, is_connected));
-        let mut effects = Effects::new();
-        for incoming in earlier.into_iter().chain(last) {
-            effects.extend(self.receive(incoming));
-        }
+        let effects = earlier.into_iter().chain(last).flat_map(|incoming| self.receive(incoming)).collect();
         self.perform_in_order(effects);
     }
 

@@ -75,7 +75,7 @@ impl Session {
             false => is_bulk(stanza) && self.credit.is_reserved(Instant::now()),
         };
         if is_burst {
-            self.outbox.allow_burst_of(&stanza.to_bytes());
+            self.outbox.allow_burst(self.outbox.framing().length(&stanza.to_bytes()));
         }
     }
 

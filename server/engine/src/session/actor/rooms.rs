@@ -55,7 +55,7 @@ impl Session {
             matches!(event, Event::Direct { notice: Notice::Stanzas(_), is_stored: false, .. })
         });
         for stanza in room_events::apply(&mut None, self.state.jid(), &answers) {
-            self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
+            self.forward_if_moved(&stanza);
         }
     }
 

@@ -141,12 +141,8 @@ impl Session {
     pub(super) fn record(&self) {
         if let (Some(ticket), Some(received)) = (self.lifecycle.ticket, &self.received) {
             let key = records::key(self.state.jid(), ticket.hash);
-            received.record(
-                &self.node,
-                key,
-                self.state.index(),
-                self.lifecycle.schedule(&self.node.config()).record_seconds(),
-            );
+            let seconds = self.lifecycle.schedule(&self.node.config()).record_seconds();
+            received.record(&self.node, key, self.state.index(), seconds);
         }
     }
 
@@ -240,11 +236,8 @@ impl Session {
             return self.transition(Event::Loaded);
         };
         let TransferredSession { from, mut carried, rooms, remote, queued, more, .. } = *previous;
-        self.delivery.start_moved(
-            more.last,
-            last,
-            RecentIds::new(std::mem::take(&mut carried.recent), Instant::now()),
-        );
+        let recent = RecentIds::new(std::mem::take(&mut carried.recent), Instant::now());
+        self.delivery.start_moved(more.last, last, recent);
         if from != self.node.node_id {
             carried.seen = self.probably_seen();
         }

@@ -224,18 +224,8 @@ impl Outbox {
 
     /// Removes stored messages that are not being written yet, when the session ends. Other sessions get them.
     pub fn release_waiting(&self) {
-        if !self.has_unreceived() {
-            return;
-        }
-        let released = self.change(|queue| {
-            queue.extract(|piece| {
-                matches!(piece, Piece::Stanza(UnacknowledgedStanza { pending_id: Some(_), .. }))
-            })
-        });
-        for piece in released {
-            if let Piece::Stanza(stanza) = piece {
-                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
-            }
+        if self.has_unreceived() {
+            self.extract_stanzas(|stanza| stanza.pending_id.is_some());
         }
     }
 }

@@ -400,17 +400,7 @@ impl Outbox {
             managed.stored_behind.clear();
         }
         undelivered.retain(|stanza| stanza.elsewhere.is_some());
-        let waiting = self.change(|queue| {
-            queue.extract(|piece| {
-                matches!(piece, Piece::Stanza(UnacknowledgedStanza { elsewhere: Some(_), .. }))
-            })
-        });
-        for piece in waiting {
-            if let Piece::Stanza(stanza) = piece {
-                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
-                undelivered.push(stanza);
-            }
-        }
+        undelivered.extend(self.extract_stanzas(|stanza| stanza.elsewhere.is_some()));
         undelivered
     }
 

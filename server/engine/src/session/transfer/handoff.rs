@@ -171,12 +171,8 @@ async fn place(
         asked = (route.node, route.incarnation);
     }
     let taken = loop {
-        match send(node, jid, asked, &handed, time_limit).await {
-            Answer::Taken => break true,
-            // The other node may have the session. If not, it finds the route without a session and ends it ([`Orphans`]).
-            Answer::Unknown => break true,
-            // The other node is stopping too, or cannot accept the session.
-            Answer::Refused => {}
+        if send(node, jid, asked, &handed, time_limit).await {
+            break true;
         }
         // A move to a node that has gone down in the meantime would fail.
         let is_up = |(peer, start): &Target| node.routes.node_state(*peer) == Some(NodeState::Up(*start));
@@ -192,42 +188,36 @@ async fn place(
     taken.then_some(asked)
 }
 
-/// How another node has answered a transfer.
-enum Answer {
-    Taken,
-    Refused,
-    /// There was no answer. The node may have the session.
-    Unknown,
-}
-
+/// Returns `false` if the node has certainly not taken the session: it is stopping too, or cannot accept it.
 async fn send(
     node: &NodeContext,
     jid: &FullJid,
     to: Target,
     handed: &TransferredSession,
     time_limit: Duration,
-) -> Answer {
+) -> bool {
     let version = if to.0 == node.node_id { VERSION_MAX } else { node.links.spoken_by(to.0) };
     let bytes = match handed.encode(version) {
         Ok(bytes) => bytes,
         Err(error) => {
             warn!(%jid, %error, "a session cannot be sent");
-            return Answer::Refused;
+            return false;
         }
     };
     let sent = u32::try_from(handed.sent).unwrap_or(u32::MAX);
     let task = GiveStream { jid: jid.clone(), owner: handed.index, sent, session: bytes };
     match node.links.ask(to.0, task.into(), time_limit).await {
-        Ok(TaskReply::GiveStream(true)) => Answer::Taken,
+        Ok(TaskReply::GiveStream(true)) => true,
         Err(error @ (LinkError::Deadline | LinkError::Disconnected)) => {
             info!(%jid, member = node.links.name(to.0), %error, "a session is not known to have been taken");
-            Answer::Unknown
+            // The other node may have the session. If not, it finds the route without a session and ends it ([`Orphans`]).
+            true
         }
         Err(error) => {
             info!(%jid, member = node.links.name(to.0), %error, "a session is not taken");
-            Answer::Refused
+            false
         }
-        Ok(_) => Answer::Refused,
+        Ok(_) => false,
     }
 }
 

@@ -270,7 +270,7 @@ bench-pods: $(VENV)/.installed ## measure the work per pod for the same phones o
 		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,quota,QUOTA) \
 		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
-bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, with a webhook and with filters (root); SECONDS, BASELINE
+bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, and with a webhook, filters or a plug-in (root); SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/events.py \
 		$(call option,baseline,BASELINE) $(call option,seconds,SECONDS) $(OPTIONS)

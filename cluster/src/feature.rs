@@ -159,6 +159,8 @@ features! {
 
     /// The claim of a resumption says how old its connection is.
     ConnectionAge since 7,
+    /// Plug-ins, their stored values, and registrations that start out disabled.
+    Plugins since 7,
 }
 
 impl Feature {

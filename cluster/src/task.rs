@@ -572,6 +572,15 @@ cluster_tasks! {
     /// Makes the node read the added domains from the store, and serve them. The reply is the error of the store, if any.
     191 ReloadDomains {} -> Result<(), String>, since 5, Aside;
 
+    /// Makes the node read the plug-ins from the store, and run them. The reply is the error of the store, if any.
+    270 ReloadPlugins {} -> Result<(), String>, since Plugins, Aside;
+
+    /// Requests the state of the node's plug-ins, as JSON.
+    271 DescribePlugins {
+        /// The plug-in whose log is requested too.
+        log_of: Option<String>,
+    } -> Bytes, since Plugins, Aside;
+
     /// Requests those of the account's sessions on the node that belong to a device with tokens (XEP-0484).
     140 FindDeviceSessions {
         /// The account.

@@ -68,7 +68,7 @@ clusterCA:
   certificateKey: ca.pem
   privateKeyKey: ca.key
 
-# Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate from the cluster CA.
+# Lets the jobs (helm test, backup, restore, plug-ins) administer the nodes on port 5276, with a certificate from the cluster CA.
 remoteAdmin: true
 
 # Keeps the data in your PostgreSQL database instead of the volumes: docs/operators/postgresql.md. The pods still need their volumes.
@@ -212,6 +212,10 @@ restore:
   from: ""
   # For an encrypted backup: a Secret with the private key as backup.key.
   identitySecret: ""
+
+# Plug-ins by name, which jobs install after each `helm install` and `helm upgrade`: k8s/README.md. Each has either `source` (the
+# JavaScript) or `bundled` (a name), and optionally `settings`, `secrets` (the `name` and `key` of a Secret for each) and `domains`.
+plugins: {}
 
 networkPolicy:
   enabled: true

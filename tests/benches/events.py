@@ -1,4 +1,4 @@
-"""Compares the processor time of a stored message: without events, with a webhook, and with filter rules. Needs root.
+"""Compares the CPU time of a stored message: plain, and with a webhook, filters or a plug-in. Needs root.
 
 The servers run side by side and take turns. The time of the webhook's endpoint does not count.
 """
@@ -23,6 +23,12 @@ WARM_UP_S = 1
 RULES = 100
 ENDPOINT = ("127.0.3.1", 8080)
 BASELINE, OFF, WEBHOOK, FILTERS = "baseline", "events off", "a webhook for all messages", f"{RULES} filter rules"
+# The options of the hook of each plug-in.
+PLUGINS = {"a plug-in for other stanzas": '{ element: "subject" }', "a plug-in for each message": "{}"}
+PLUGIN = """export const manifest = { api: 1 };
+export default (plugin) =>
+  plugin.before("message", %s, ({ body }) => (body === "casino" ? plugin.refuse() : undefined));
+"""
 
 
 def parse_options() -> argparse.Namespace:
@@ -88,6 +94,10 @@ def start(lab: BenchLab, name: str, url: str, options: argparse.Namespace) -> Su
     server = lab.start_althing(program=options.baseline if name == BASELINE else None, keys_of=lambda address: keys)
     if name == WEBHOOK:
         administer(server, "webhook add", url, "--events", "message.stored")
+    if name in PLUGINS:
+        file = lab.directory / "hook.js"
+        file.write_text(PLUGIN % PLUGINS[name])
+        administer(server, "plugin add", str(file))
     subject = (WebhookSubject if name == WEBHOOK else Subject)(server, new_crowd(server, options.accounts), None)
     subject.crowd.run(Load(options.accounts), WARM_UP_S)
     subject.finish()
@@ -95,7 +105,7 @@ def start(lab: BenchLab, name: str, url: str, options: argparse.Namespace) -> Su
 
 
 def measure(lab: BenchLab, url: str, options: argparse.Namespace) -> None:
-    names = [*([BASELINE] if options.baseline else []), OFF, WEBHOOK, FILTERS]
+    names = [*([BASELINE] if options.baseline else []), OFF, WEBHOOK, FILTERS, *PLUGINS]
     subjects = {name: start(lab, name, url, options) for name in names}
     loads = {
         f"{options.accounts} messages on their way": Load(options.accounts),
@@ -120,7 +130,7 @@ def measure(lab: BenchLab, url: str, options: argparse.Namespace) -> None:
     assert events == hooked.crowd.messages, f"{events:.0f} events for {hooked.crowd.messages} messages"
     for subject in subjects.values():
         subject.check_and_stop()
-    print("\naims: with events off as the baseline, and with a webhook at most 1.25")
+    print("\naims: with events off as the baseline, with a webhook at most 1.25, and with a plug-in at most 1.15")
 
 
 def main() -> None:

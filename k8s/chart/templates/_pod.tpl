@@ -124,13 +124,13 @@ securityContext:
 {{/*
 The pod of a job that runs one command against the servers.
 Takes `root`, `component`, `args`, and `backups` if the command needs the volume or bucket with the backups.
-`identity` names a Secret with the key for an encrypted backup.
+`identity` names a Secret with the key for an encrypted backup. `pluginFiles` lists the sources of a projected volume at /plugin.
 */}}
 {{- define "althing.jobPod" -}}
 {{- $root := .root -}}
 {{- $bucket := $root.Values.backup.bucket -}}
 {{- $hasVolume := and .backups (not $bucket.url) -}}
-{{- if not $root.Values.remoteAdmin }}{{ fail "backups and restores need remoteAdmin=true" }}{{ end -}}
+{{- if not $root.Values.remoteAdmin }}{{ fail "plug-ins, backups and restores need remoteAdmin=true" }}{{ end -}}
 restartPolicy: Never
 {{ include "althing.pod" $root }}
 containers:
@@ -161,11 +161,19 @@ containers:
       {{- if $hasVolume }}
       - { name: backups, mountPath: /backups }
       {{- end }}
+      {{- if .pluginFiles }}
+      - { name: plugin, mountPath: /plugin, readOnly: true }
+      {{- end }}
       {{- if .identity }}
       - { name: identity, mountPath: /identity, readOnly: true }
       {{- end }}
 volumes:
   {{- include "althing.volumes" $root | nindent 2 }}
+  {{- with .pluginFiles }}
+  - name: plugin
+    projected:
+      sources: {{ toJson . }}
+  {{- end }}
   {{- with .identity }}
   - name: identity
     secret:

@@ -111,7 +111,7 @@ spec:
     matchLabels:
       {{- include "althing.releaseLabels" . | nindent 6 }}
     matchExpressions:
-      - { key: app.kubernetes.io/component, operator: In, values: [backup, check, restore, test] }
+      - { key: app.kubernetes.io/component, operator: In, values: [backup, check, plugin, restore, test] }
   policyTypes: [Ingress, Egress]
   egress:
     - to:

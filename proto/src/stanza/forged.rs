@@ -36,6 +36,16 @@ impl Stanza {
     }
 }
 
+/// Whether clients trust `child` in a message from a bare address, which otherwise only the server can use: a carbon copy
+/// (XEP-0280), an archive result (XEP-0313), a conversation (XEP-0430) or a PEP event (XEP-0163), in any version.
+#[doc(hidden)]
+#[must_use]
+pub fn is_reserved_for_server(child: &Element) -> bool {
+    let namespace = child.ns();
+    (namespace.starts_with("urn:xmpp:carbons:") && child.name() != "private")
+        || ["urn:xmpp:mam:", "urn:xmpp:inbox:", ns::PUBSUB_EVENT].iter().any(|it| namespace.starts_with(it))
+}
+
 fn is_forged(child: &Element, is_ours: impl Fn(&str) -> bool) -> bool {
     // An invalid `by` counts as forged, because receivers may parse addresses less strictly.
     let address = |name| child.attr(name).map(|text| jid::parse(text).ok());

@@ -16,6 +16,7 @@ use minidom::Element;
 use crate::jid::Jid;
 
 pub use error::{ErrorType, StanzaCondition, StanzaError};
+pub use forged::is_reserved_for_server;
 pub use kind::{IqType, Kind, MessageType, PresenceType};
 pub use parse::ParseError;
 pub use reply::error_for;

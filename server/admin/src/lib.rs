@@ -6,6 +6,7 @@ pub mod control;
 pub mod drain;
 pub mod health;
 pub mod operations;
+mod plugins;
 mod privileges;
 pub mod reload;
 pub mod telemetry;
@@ -25,6 +26,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(operations::audit::Audit::default());
     context.add_state(health::SharedState::default());
     api::add_state(context);
+    context.add_state(plugins::API);
     Ok(())
 }
 

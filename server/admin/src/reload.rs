@@ -13,7 +13,6 @@ use althing_engine::auth::sources::AccountSources;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::{ActiveRules, Rules};
 use althing_engine::routing::new_accounts::NewAccounts;
-use althing_modules::REGISTRY;
 use althing_net::servers::resolve::Dns;
 use althing_net::servers::trust::Authorities;
 use althing_services::certificates::{publish_certificate, warn_uncovered_domains};
@@ -118,7 +117,8 @@ impl Reloader {
             let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
             bail!("[tls]: the certificate is only valid from {from} to {until}");
         }
-        let stream = stream_config(&config, REGISTRY, tls.is_some(), node.decoy_secret)?;
+        let modules: Vec<_> = node.modules.modules().collect();
+        let stream = stream_config(&config, &modules, tls.is_some(), node.decoy_secret)?;
         let external = component_config(&config)?;
         let mut changed = change.changed;
         let key = "components.external";
@@ -127,7 +127,7 @@ impl Reloader {
             // The files with the secrets have new contents, although their paths are the same.
             changed.push(key.to_owned());
         }
-        let modules = REGISTRY.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
+        let modules = modules.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
         let authorities = Authorities::load(&config.federation)?;
         let sources = AccountSources::load(&config)?;
         let rules = Rules::load(&config)?;

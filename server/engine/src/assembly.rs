@@ -38,6 +38,7 @@ use crate::core::statistics::Statistics;
 use crate::routing::RoutingState;
 use crate::routing::block_lists::BlockLists;
 use crate::routing::components::ComponentRegistry;
+use crate::routing::filters::plugins::ActiveHooks;
 use crate::routing::filters::{ActiveRules, Rules};
 use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
@@ -120,6 +121,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     // State that each message needs comes first, because the list is searched from the start.
     state.add(RoutingState::default());
     state.add(ActiveRules::new(Rules::load(config)?, metrics));
+    state.add(ActiveHooks::default());
     state.add(HeavyShare::new(workers(config), tokio::time::Instant::now()));
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());

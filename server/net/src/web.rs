@@ -62,6 +62,10 @@ const MAX_RECEIVED: u32 = 256 * 1024;
 /// The state by which a node answers a request to the API, from a client with this address.
 pub struct ApiHandler(pub fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer);
 
+/// As [`ApiHandler`], for the requests below `/plugins` on the web ports.
+#[doc(hidden)]
+pub struct PluginHandler(pub fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer);
+
 /// The answer of an [`ApiHandler`].
 pub type ApiAnswer = LocalBoxFuture<'static, Response<Bytes>>;
 
@@ -246,6 +250,11 @@ impl Exchange {
             }
             _ if request::is_for_bosh(request.uri().path()) => {
                 Box::pin(self.answer_bosh(request, client)).await
+            }
+            Some("plugins") => {
+                let _held = self.progress.hold();
+                let answer = self.node.state::<PluginHandler>().0;
+                answer(Arc::clone(&self.node), client.address, request).await.map(web_body::whole)
             }
             Some("invite") => {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;

@@ -80,7 +80,10 @@ impl TaskGroup {
         self.restarting("history", history::run);
         self.with_domains("isolation", isolation::run);
         self.with_domains("events", events::run);
+        self.with_domains("presence_events", events::presence::run);
         self.with_domains("webhooks", webhooks::supervise);
+        self.with_domains("plugin_duties", althing_plugins::run_duties);
+        self.restarting("plugin_values", althing_plugins::purge_values);
         self.with_domains("outboxes", senders::supervise);
         self.restarting("s2s_checks", checks::run);
         self.with_domains("rooms", rooms::supervise);

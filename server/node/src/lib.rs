@@ -1,6 +1,7 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
 mod background;
+mod builder;
 pub mod cluster;
 pub mod drain;
 mod memory_limit;
@@ -35,6 +36,7 @@ use althing_cluster::durable::create_private;
 use althing_cluster::node_id::NodeId;
 use althing_engine::assembly::{NodeParts, workers};
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::module::Module;
 use althing_engine::core::priority::WorkPriority;
 use althing_engine::routing::servers::senders;
 use althing_engine::session::stream::records;
@@ -51,11 +53,11 @@ use admin::members::Members;
 use admin::port::AdminPort;
 use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
 use background::TaskGroup;
+pub use builder::NodeBuilder;
 use database::Database;
 use drain::{Drain, DrainStage};
 use identity::Identity;
 use operations::Operations;
-use operations::ad_hoc::REGISTRY;
 use parts::{CoreServices, load_tls};
 pub use paths::*;
 
@@ -109,6 +111,25 @@ impl Node {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn start_from(config: Config, source: Option<Source>) -> anyhow::Result<Self> {
+        let builder = Self::builder(config);
+        match source {
+            Some(source) => builder.source(source),
+            None => builder,
+        }
+        .start()
+        .await
+    }
+
+    /// Prepares a node that can have modules from other crates.
+    pub fn builder(config: Config) -> NodeBuilder {
+        NodeBuilder::new(config)
+    }
+
+    async fn launch(
+        config: Config,
+        source: Option<Source>,
+        modules: &'static [&'static dyn Module],
+    ) -> anyhow::Result<Self> {
         let time = Clock::load(&config);
         let registry = MetricsRegistry::new();
         let metrics = NodeMetrics::register(&registry, &config.node.name)?;
@@ -143,13 +164,14 @@ impl Node {
             metrics,
             decoy_secret: identity.decoy_secret,
             tls,
-            modules: REGISTRY,
+            modules,
         })?;
         althing_admin::add_state(&mut context)?;
         time.install(&mut context);
         let context = Arc::new(context);
         context.offer(Clone::clone(&*context.stream_config()));
         domains::expect_read(&context);
+        althing_plugins::expect_read(&context);
         executor.set_node(&context);
         let [mut tasks, mut listeners, mut ticks] = [(); 3].map(|()| TaskGroup::new(&context));
         tasks.restarting("scram_keys", missing_keys::run);
@@ -213,11 +235,13 @@ impl Node {
             let reads = async {
                 // The API protects the administrators of directories from keys with fewer rights.
                 let admins = Box::pin(directory::read_states(&context));
-                tokio::join!(bans::try_reload(&context), domains::try_reload(&context), admins)
+                let plugins = Box::pin(althing_plugins::try_reload(&context));
+                tokio::join!(bans::try_reload(&context), domains::try_reload(&context), admins, plugins)
             };
             let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(reads)).await;
         }
         start_domains(&context, &health, &mut tasks);
+        start_plugins(&context, &health, &mut tasks);
         tasks.restarting("bans", bans::follow);
         tasks.restarting("last_logins", last_logins::run);
         let drain = Drain::default();
@@ -450,6 +474,18 @@ fn start_domains(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGr
         _ => Ok(()),
     });
     tasks.restarting("domains", domains::follow);
+}
+
+/// Makes readiness depend on the first read of the plug-ins, and starts the task that reads them.
+fn start_plugins(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGroup) {
+    let node = Arc::downgrade(context);
+    health.add_condition("plugins", move || match node.upgrade() {
+        Some(node) if node.lease.holds() && !althing_plugins::are_known(&node) => {
+            Err("the plug-ins have not been loaded yet".to_owned())
+        }
+        _ => Ok(()),
+    });
+    tasks.restarting("plugins", althing_plugins::follow);
 }
 
 /// Waits for the secret of message ids, unless the database cannot be used: commands then need the admin socket.

@@ -447,6 +447,14 @@ impl NodeExecutor {
                 let read = Box::pin(althing_services::domains::reload(node)).await;
                 TaskReply::ReloadDomains(read.map_err(|error| error.to_string()))
             }
+            ClusterTask::ReloadPlugins(_) => {
+                let read = Box::pin(althing_plugins::reload(node)).await;
+                TaskReply::ReloadPlugins(read.map_err(|error| error.to_string()))
+            }
+            ClusterTask::DescribePlugins(task) => {
+                let reports = althing_plugins::encode_reports(node, task.log_of.as_deref());
+                TaskReply::DescribePlugins(reports.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
+            }
             ClusterTask::ReloadWebhooks(_) => {
                 althing_services::webhooks::reload_here(node);
                 TaskReply::ReloadWebhooks(())

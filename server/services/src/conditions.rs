@@ -52,6 +52,7 @@ topics! {
     Directory = "directory",
     Job = "job",
     Notification = "notification",
+    Plugin = "plugin",
 }
 
 /// The urgency of a condition.

@@ -20,7 +20,6 @@ use althing_engine::assembly::stream_config;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::EndReason;
-use althing_modules::REGISTRY;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{ListIsolatedDomains, ListStoredDomains, Storage, StorageError, StoredDomain};
 
@@ -128,7 +127,8 @@ fn apply(node: &Arc<NodeContext>, stored: Vec<StoredDomain>, isolated: Vec<Strin
 
 fn serve(node: &Arc<NodeContext>, config: &Arc<Config>) -> anyhow::Result<()> {
     let before = Arc::clone(&node.config());
-    let stream = stream_config(config, REGISTRY, node.tls().is_some(), node.decoy_secret)?;
+    let modules: Vec<_> = node.modules.modules().collect();
+    let stream = stream_config(config, &modules, node.tls().is_some(), node.decoy_secret)?;
     set_config(node, config);
     node.offer(stream);
     let mut names: Vec<_> =

@@ -30,6 +30,7 @@ mod log_level;
 mod man;
 mod moving;
 mod node_user;
+mod plugin;
 mod push;
 pub mod queues;
 mod reference;
@@ -60,6 +61,7 @@ use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::SOCKET;
 use althing_admin::control::remote::RemoteServer;
 use althing_base::config::Config;
+use althing_engine::core::module::Module;
 
 use console::{OutputClosed, print_line};
 
@@ -121,6 +123,9 @@ enum Command {
     /// Manage webhooks, which post events to your application
     #[command(subcommand)]
     Webhook(webhook::WebhookCommand),
+    /// Install, manage, write and test JavaScript plug-ins
+    #[command(subcommand)]
+    Plugin(plugin::PluginCommand),
     /// Show cluster status or change membership, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -251,16 +256,25 @@ impl Cli {
     ///
     /// The reason why the command has failed, as a chain of errors.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        self.perform().or_else(|error| match error.is::<OutputClosed>() {
+        self.execute_with(&[])
+    }
+
+    /// Executes the command. A node that it starts also runs `modules`.
+    ///
+    /// # Errors
+    ///
+    /// As [`execute`](Self::execute).
+    pub fn execute_with(self, modules: &[&'static dyn Module]) -> anyhow::Result<ExitCode> {
+        self.perform(modules).or_else(|error| match error.is::<OutputClosed>() {
             true => Ok(ExitCode::SUCCESS),
             false => Err(error),
         })
     }
 
-    fn perform(self) -> anyhow::Result<ExitCode> {
+    fn perform(self, modules: &[&'static dyn Module]) -> anyhow::Result<ExitCode> {
         match self.command {
             Command::Init(args) => init::init(&args)?,
-            Command::Run(args) => run::run(&args)?,
+            Command::Run(args) => run::run(&args, modules)?,
             Command::Dev(args) => return dev::dev(&args),
             Command::Check(args) => check::check(&args)?,
             Command::CheckConfig(args) => return check_config::check_config(&args),
@@ -277,6 +291,7 @@ impl Cli {
             Command::Directory(command) => block_on(directory::directory(command))?,
             Command::Events(args) => block_on(events::events(args))?,
             Command::Webhook(command) => block_on(webhook::webhook(command))?,
+            Command::Plugin(command) => return plugin::plugin(command),
             Command::Cluster(command) => return block_on(cluster::cluster(&command)),
             Command::Database(command) => block_on(database::database(&command))?,
             Command::Drain(args) => block_on(cluster::drain(&args))?,

@@ -10,7 +10,7 @@ use althing_admin::telemetry;
 use althing_base::config::reference;
 use althing_base::metrics;
 
-use super::{api_reference, queues};
+use super::{api_reference, plugin, queues};
 
 /// A reference page.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -33,6 +33,8 @@ pub(super) enum Reference {
     Api,
     /// The HTTP API, as OpenAPI 3.1
     Openapi,
+    /// The interface of plug-ins and their tests, as TypeScript declarations
+    PluginTypes,
 }
 
 impl Reference {
@@ -50,6 +52,7 @@ impl Reference {
             Reference::Queues => queues::markdown(),
             Reference::Api => api_reference::markdown(),
             Reference::Openapi => openapi::text().to_owned(),
+            Reference::PluginTypes => plugin::types::declarations(),
         }
     }
 }
@@ -149,6 +152,7 @@ fn specifications() -> String {
         let place = match spec.name {
             "admin" => "server/admin/src/operations/ad_hoc".to_owned(),
             "privileges" => "server/admin/src/privileges".to_owned(),
+            "plugins" => "server/plugins/src/requests.rs".to_owned(),
             name => format!("server/modules/src/{name}"),
         };
         (spec.document, spec.version, spec.title, place)

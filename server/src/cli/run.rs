@@ -12,7 +12,8 @@ use tracing::{info, warn};
 
 use althing_base::config::Config;
 use althing_cluster::descriptors;
-use althing_node::{Node, Source, telemetry};
+use althing_engine::core::module::Module;
+use althing_node::{Node, NodeBuilder, Source, telemetry};
 
 use super::ConfigFile;
 use super::node_user::NodeUser;
@@ -32,7 +33,7 @@ pub(super) struct RunArgs {
 }
 
 /// Runs the node until SIGINT, SIGTERM or the end of its parent, then stops it in order.
-pub(super) fn run(args: &RunArgs) -> anyhow::Result<()> {
+pub(super) fn run(args: &RunArgs, modules: &[&'static dyn Module]) -> anyhow::Result<()> {
     let config = Config::load(&args.config.path)?;
     // The service could not open files that root leaves in its data directory.
     let service = NodeUser::of_data_dir(&config.node.data_dir).filter(NodeUser::is_service);
@@ -54,7 +55,8 @@ pub(super) fn run(args: &RunArgs) -> anyhow::Result<()> {
     // a link.
     let file = std::path::absolute(&args.config.path)?;
     let system = actix_rt::System::new();
-    let ended = system.block_on(serve(config, Source { file, log }, args.exit_with_parent));
+    let builder = Node::builder(config).source(Source { file, log }).modules(modules);
+    let ended = system.block_on(serve(builder, args.exit_with_parent));
     if ended.is_err() {
         // Dropping the system would wait for its threads, which a failed disk may block.
         std::mem::forget(system);
@@ -83,7 +85,7 @@ fn warn_of_settings(config: &Config, file: &Path) {
     }
 }
 
-async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow::Result<()> {
+async fn serve(builder: NodeBuilder, exit_with_parent: bool) -> anyhow::Result<()> {
     // Caught before the start, so that a signal during the start also stops the node in order.
     let mut signals = EndSignals::catch().context("cannot install signal handlers")?;
     let mut hang_ups = hang_ups().context("cannot install signal handlers")?;
@@ -94,7 +96,7 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
             std::future::pending::<()>().await;
         }
     };
-    let node = Node::start_from(config, Some(source)).await.context("the node did not start")?;
+    let node = builder.start().await.context("the node did not start")?;
     althing_console::serve(node.context());
     crate::web_files::serve(node.context());
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {

@@ -115,7 +115,11 @@ fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()
         return print_json_lines(&webhooks);
     }
     let row = |webhook: WebhookStatus| {
-        let is_all = webhook.events.len() == EventKind::ALL.len();
+        let is_all = webhook
+            .events
+            .iter()
+            .map(String::as_str)
+            .eq(althing_storage::EventKinds::ALL.iter().map(EventKind::name));
         let events = if is_all { "all".to_owned() } else { webhook.events.join(",") };
         let age = webhook.oldest.map(|Time(oldest)| format!(" ({} s)", clock::now().since(oldest).as_secs()));
         let (lag, state) = (format!("{}{}", webhook.lag, age.unwrap_or_default()), state_of(&webhook));

@@ -12,6 +12,7 @@ pub(crate) mod acme;
 pub(crate) mod activity;
 pub(crate) mod announcements;
 pub(crate) mod api_keys;
+pub(crate) mod approvals;
 pub(crate) mod archive;
 pub(crate) mod bans;
 pub(crate) mod block_lists;
@@ -34,6 +35,9 @@ pub(crate) mod logouts;
 pub(crate) mod messages;
 pub(crate) mod numbers;
 pub(crate) mod outbox;
+pub(crate) mod plugin_values;
+pub(crate) mod plugins;
+pub(crate) mod presence;
 pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
@@ -312,6 +316,11 @@ concerns! {
         { 570 ListStoredDomains, 571 ListIsolatedDomains since IsolatedDomains, 572 GetEventCutoffs since IsolatedDomains }
     traces since Erasure { 620 EraseFromRoomTombstone }
         { 620 FindArchivedFrom, 621 FindWaitingFrom, 622 FindItemsOf, 623 FindRoomTombstonesOf, 624 ListUploadsOf }
+    plugins since Plugins { 900 SwapPlugin, 901 RemovePlugin } { 900 ListPlugins, 901 GetPluginVersion }
+    plugin_values since Plugins { 910 SwapPluginValue, 911 DeleteOrphanedValues }
+        { 910 GetPluginValue, 911 ListPluginValues, 912 ListRemovedPlugins, 913 FindOrphanedValues }
+    approvals since Plugins { 920 CreateDisabledAccount, 921 RegisterDisabledInvitee } {}
+    presence since Plugins { 930 ReportPresence } { 930 GetReportedPresence, 931 ListReportedOnline }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
     unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse }
 }

@@ -48,7 +48,6 @@ pub mod embedded;
 mod metered;
 pub mod postgres;
 pub mod replicated;
-pub mod x509;
 
 #[cfg(test)]
 mod conformance;
@@ -58,6 +57,8 @@ mod golden;
 mod test_backends;
 
 pub use account_change::LifeCycle;
+pub use althing_x509 as x509;
+pub use althing_x509::signature_checks;
 pub use backend::StorageBackend;
 pub use concern::Page;
 pub use concerns::*;

@@ -376,6 +376,40 @@ def test_only_the_restore_job_gets_the_private_key():
     assert [key for key, item in objects.items() if "private-age-key" in str(item)] == [("Job", f"{NAME}-restore")]
 
 
+def test_plugins_are_installed_after_the_restore():
+    source = 'export const manifest = { api: 1 };\nexport default () => console.log("{{ <é> }}");\n'
+    own = {"source": source, "secrets": {"token": {"name": "billing", "key": "key"}}, "domains": ["example.org"]}
+    plugins = {"My_rules": own, "welcome": {"bundled": "welcome", "settings": {"text": "Pay $(PRICE)"}}}
+    objects = render(TO_VOLUME | {"plugins": plugins})
+    jobs = {one["metadata"].get("annotations", {}).get("althing/plugin"): one for one in objects.values()}
+    pods = {name: jobs[name]["spec"]["template"] for name in plugins}
+    commands = {name: " ".join(pod["spec"]["containers"][0]["args"]) for name, pod in pods.items()}
+    assert commands == {
+        "My_rules": "plugin add /plugin/source.js --name My_rules --reset-settings"
+        " --secret-file=token=/plugin/secret-0 --domain example.org",
+        "welcome": "plugin add welcome --name welcome --reset-settings --set=text=Pay $$(PRICE) --all-domains",
+    }
+    [files] = [one["projected"]["sources"] for one in pods["My_rules"]["spec"]["volumes"] if one["name"] == "plugin"]
+    assert files[0] == {"secret": {"name": "billing", "items": [{"key": "key", "path": "secret-0"}]}}
+    assert objects["ConfigMap", files[1]["configMap"]["name"]]["data"] == {"source.js": source}
+    restore_weight = int(objects["Job", f"{NAME}-restore"]["metadata"]["annotations"].get("helm.sh/hook-weight", 0))
+    [components] = objects["NetworkPolicy", f"{NAME}-jobs"]["spec"]["podSelector"]["matchExpressions"]
+    for name in plugins:
+        annotations = jobs[name]["metadata"]["annotations"]
+        assert annotations["helm.sh/hook"] == "post-install,post-upgrade"
+        assert int(annotations["helm.sh/hook-weight"]) > restore_weight
+        assert pods[name]["metadata"]["labels"][components["key"]] in components["values"]
+
+
+@pytest.mark.parametrize(
+    "plugin", [{}, {"source": "x", "bundled": "welcome"}, {"bundled": "welcome", "secrets": {"token": {"name": "a"}}}]
+)
+def test_an_ambiguous_or_incomplete_plugin_is_rejected(plugin):
+    values = json.dumps({"domain": "example.org", "plugins": {"rules": plugin}})
+    result = subprocess.run(TEMPLATE, input=values, capture_output=True, text=True)
+    assert result.returncode != 0 and "rules" in result.stderr
+
+
 def test_backups_with_a_role_need_no_secret():
     objects = render({"backup": {"enabled": True, "bucket": {"url": "s3://backups/chat"}}})
     job = json.dumps(objects["CronJob", f"{NAME}-backup"])

@@ -42,6 +42,7 @@ def test_each_row_is_folded_and_has_panels():
         "API",
         "Events and webhooks",
         "Filters",
+        "Plug-ins",
         "System",
     ]
     assert all(row["collapsed"] and row["panels"] for row in ROWS)

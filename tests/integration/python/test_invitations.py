@@ -360,3 +360,20 @@ def test_the_configuration_applies_to_open_invitations(own_node, run_async):
         await alice.log_out()
 
     run_async(scenario())
+
+
+def test_a_plugin_refuses_or_holds_an_invitee_without_using_up_the_invitation(cluster, tmp_path):
+    first, second, _ = cluster.nodes
+    (tmp_path / "names.js").write_text("""export const manifest = { api: 1 };
+        export default (plugin) => plugin.before("register", ({ user, invited }) =>
+          user.startsWith("rude") && invited ? plugin.refuse("<b>Be kind") : plugin.startDisabled());""")
+    first.run("plugin", "add", tmp_path / "names.js")
+    try:
+        token, form = invite(first)["token"], {"password": "12345678", "repeated": "12345678"}
+        assert invited(second, token).register("rude") == "not-acceptable"
+        assert "&lt;b&gt;Be kind" in fetch(second, token, username="rude", **form).text
+        assert fetch(second, token, username="kind", **form).status == 200
+        with pytest.raises((ConnectionError, AssertionError), match="account-disabled"):
+            Client(second).open().log_in(Account(f"kind@{DOMAIN}", form["password"]))
+    finally:
+        first.run("plugin", "remove", "names")

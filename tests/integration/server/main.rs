@@ -36,6 +36,7 @@ mod order;
 mod reader;
 mod reload;
 mod running;
+mod rust_modules;
 mod silence;
 mod socket;
 mod upload;

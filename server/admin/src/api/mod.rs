@@ -3,6 +3,7 @@
 mod admission;
 mod ejabberd;
 pub mod openapi;
+mod plugin_routes;
 mod responses;
 mod routes;
 mod syntax;
@@ -53,6 +54,7 @@ pub(crate) fn add_state(context: &mut NodeContext) {
     context.add_state(admission::Keys::default());
     context.add_state(Console::default());
     context.add_state(ApiHandler(answer));
+    context.add_state(althing_net::web::PluginHandler(plugin_routes::respond));
 }
 
 fn answer(node: Arc<NodeContext>, client: IpAddr, request: Request<Incoming>) -> ApiAnswer {

@@ -107,6 +107,9 @@ pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<bool> 
     if althing_services::domains::is_supported(node) {
         althing_services::domains::reload_everywhere(node).await;
     }
+    if node.storage.engine.supports(Feature::Plugins) {
+        althing_plugins::reload_everywhere(node).await;
+    }
     althing_services::webhooks::reload_everywhere(node).await;
     Ok(done)
 }

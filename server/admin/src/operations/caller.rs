@@ -5,6 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_plugins::api::KEY_PREFIX;
+
 use super::{Error, ErrorKind};
 
 macro_rules! scopes {
@@ -34,7 +36,7 @@ macro_rules! scopes {
 }
 
 scopes! {
-    All = "all", "do everything, including managing keys and domains, and changing or acting as the accounts in `xmpp.admins`";
+    All = "all", "do everything, including managing keys, domains and plug-ins, and changing or acting as the accounts in `xmpp.admins`";
     UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersLogin = "users:login", "issue login tokens, and check passwords";
@@ -141,6 +143,15 @@ impl Caller {
     /// The name that events have for the changes of the caller: that of its API key, if it is one.
     pub(crate) fn cause(&self) -> Option<String> {
         matches!(self.role, Role::Key { .. }).then(|| self.name.clone())
+    }
+
+    /// Whether the hooks of plug-ins skip what the caller does. So a plug-in can neither lock the operator out nor hook itself.
+    pub(crate) fn is_exempt_from_hooks(&self) -> bool {
+        match self.role {
+            Role::Operator | Role::Administrator => true,
+            Role::Key { .. } => self.console_key.is_some() || self.name.starts_with(KEY_PREFIX),
+            Role::Component { .. } => false,
+        }
     }
 
     /// Checks that the caller has `scope`.

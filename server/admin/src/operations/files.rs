@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use althing_engine::routing::filters::plugins::{Action, Decision, decide};
 use althing_modules::upload::{FileError, delete_file, grant_slot};
 use althing_proto::stanza::StanzaCondition;
 
@@ -71,6 +72,13 @@ impl Operation for CreateFile {
         let user = call.account(&self.user)?;
         check_text(&self.name)?;
         call.need_existing(&user).await?;
+        let (name, content_type) = (self.name.clone(), self.content_type.clone());
+        let upload = Action::Upload { user: user.clone(), name, size: self.size, content_type };
+        if let Decision::Refuse(error) = Box::pin(decide(call.node, upload)).await {
+            let is_temporary = error.condition == StanzaCondition::ResourceConstraint;
+            let kind = if is_temporary { ErrorKind::Unavailable } else { ErrorKind::Forbidden };
+            return Err(Error::new(kind, error.text.as_deref().unwrap_or("a plug-in has refused the file")));
+        }
         let slot = grant_slot(call.node, user, &self.name, self.size, self.content_type.as_deref()).await?;
         Ok(FileSlot {
             id: slot.id().to_owned(),

@@ -7,6 +7,7 @@ pub mod ad_hoc;
 mod addresses;
 pub mod archives;
 pub(crate) mod audit;
+pub mod bookmarks;
 mod call;
 mod caller;
 pub mod console;
@@ -21,6 +22,7 @@ pub mod groups;
 pub mod invitations;
 pub mod keys;
 pub mod messages;
+pub mod plugins;
 pub mod profiles;
 pub mod reports;
 pub mod rooms;
@@ -37,6 +39,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::filters::plugins::exempting;
 use althing_storage::with_cause;
 
 use crate::control::members::Members;
@@ -65,6 +68,7 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "users", entries: users::TABLE },
     Subject { name: "profiles", entries: profiles::TABLE },
     Subject { name: "contacts", entries: contacts::TABLE },
+    Subject { name: "bookmarks", entries: bookmarks::TABLE },
     Subject { name: "sessions", entries: sessions::TABLE },
     Subject { name: "messages", entries: messages::TABLE },
     Subject { name: "archives", entries: archives::TABLE },
@@ -76,6 +80,7 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "invitations", entries: invitations::TABLE },
     Subject { name: "events", entries: events::TABLE },
     Subject { name: "webhooks", entries: webhooks::TABLE },
+    Subject { name: "plugins", entries: plugins::TABLE },
     Subject { name: "domains", entries: domains::TABLE },
     Subject { name: "server", entries: server::TABLE },
     Subject { name: "keys", entries: keys::TABLE },
@@ -133,7 +138,13 @@ impl Operations {
         let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method, audit };
         let result = match caller.need(O::SPEC.scope) {
             // Boxed, so that adapters which call many operations have small futures.
-            Ok(()) => with_cause(caller.cause(), Box::pin(operation.run(&call))).await,
+            Ok(()) => {
+                exempting(
+                    caller.is_exempt_from_hooks(),
+                    with_cause(caller.cause(), Box::pin(operation.run(&call))),
+                )
+                .await
+            }
             Err(error) => Err(error),
         };
         let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");

@@ -15,6 +15,7 @@ mod incoming;
 mod labels;
 mod module;
 mod operations;
+mod plugins;
 mod process;
 mod proxy65;
 mod rooms;
@@ -53,6 +54,7 @@ use labels::{CounterMatrix, Counters, Gauges, Histograms, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use operations::OperationMetrics;
+pub use plugins::PluginMetrics;
 pub use process::{count_panics, count_unreadable_xml};
 pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
@@ -122,6 +124,8 @@ metrics! {
         pub events: EventMetrics,
         /// Metrics of webhooks.
         pub webhooks: WebhookMetrics,
+        /// Metrics of plug-ins.
+        pub plugins: PluginMetrics,
         /// Metrics of backups, drains and memory.
         pub upkeep: UpkeepMetrics,
         /// Metrics of chat rooms.

@@ -139,6 +139,23 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Time that messages waited for a rule's filter service, including queueing.",
     ),
+    counter(
+        "althing_plugin_calls_total",
+        &["plugin", "hook", "result"],
+        "Calls of plug-in handlers. The result is `ok`, `rewrite`, `refuse`, `drop` or `failed`.",
+    ),
+    histogram(
+        "althing_plugin_call_duration_seconds",
+        WAITING,
+        &["plugin"],
+        "Duration of a call of a plug-in handler, including queueing and I/O.",
+    ),
+    histogram(
+        "althing_plugin_cpu_seconds",
+        COMPUTING,
+        &["plugin"],
+        "CPU time of a call of a plug-in handler.",
+    ),
     gauge(
         "althing_webhook_lag_seconds",
         &[],

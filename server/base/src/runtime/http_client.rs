@@ -41,6 +41,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// Ends a connection attempt that has outlived its request, which has got another connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an HTTP/2 connection with open requests may be silent before it is checked.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The name of HTTP/2 in the TLS handshake (RFC 9113 §3.2).
+const ALPN_HTTP2: &[u8] = b"h2";
 
 /// The body of a request.
 pub type RequestBody = BoxBody<Bytes, io::Error>;
@@ -141,10 +145,20 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn is_proxy(&self) -> bool {
         false
     }
+
+    /// Whether the server has chosen HTTP/2 (RFC 9113 §3.2).
+    fn is_http2(&self) -> bool {
+        false
+    }
 }
 
 impl Stream for TcpStream {}
-impl Stream for TlsStream<Box<dyn Stream>> {}
+
+impl Stream for TlsStream<Box<dyn Stream>> {
+    fn is_http2(&self) -> bool {
+        self.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2)
+    }
+}
 
 /// A connection to a proxy that forwards plain HTTP. The wrapper only provides a distinct type.
 type ProxyStream = BufReader<Box<dyn Stream>>;
@@ -157,7 +171,8 @@ impl Stream for ProxyStream {
 
 impl Connection for Box<dyn Stream> {
     fn connected(&self) -> Connected {
-        Connected::new().proxy(self.is_proxy())
+        let connected = Connected::new().proxy(self.is_proxy());
+        if self.is_http2() { connected.negotiated_h2() } else { connected }
     }
 }
 
@@ -185,6 +200,8 @@ fn proxy_for(url: &Uri) -> Result<Option<&'static Intercept>, HttpError> {
 #[derive(Clone)]
 struct Connector {
     tls: TlsConnector,
+    /// Never offers HTTP/2, because requests to a proxy use HTTP/1.1.
+    proxy_tls: TlsConnector,
     /// Whether it connects to the proxy itself.
     is_direct: bool,
 }
@@ -228,7 +245,7 @@ impl Connector {
 
     /// Only HTTPS is tunneled (RFC 9110 §9.3.6), because proxies commonly allow `CONNECT` to port 443 alone.
     async fn connect_through(&self, proxy: &Intercept, url: &Uri) -> Result<Box<dyn Stream>, HttpError> {
-        let mut direct = Connector { tls: self.tls.clone(), is_direct: true };
+        let mut direct = Connector { tls: self.proxy_tls.clone(), is_direct: true, ..self.clone() };
         if !is_https(url) {
             let stream = direct.call(proxy.uri().clone()).await.map_err(|error| cause(&error))?;
             return Ok(Box::new(ProxyStream::new(stream.into_inner())));
@@ -268,6 +285,7 @@ pub struct HttpClient {
     pool: Arc<Client<Connector, RequestBody>>,
     /// Opens a new connection for each request: if one pooled connection is broken, the others probably are too.
     unpooled: Arc<Client<Connector, RequestBody>>,
+    offers_http2: bool,
 }
 
 impl std::fmt::Debug for HttpClient {
@@ -282,6 +300,19 @@ impl HttpClient {
     /// # Errors
     /// The file cannot be read, or contains something else.
     pub fn new(authority: Option<&Path>) -> io::Result<Self> {
+        Self::build(authority, false)
+    }
+
+    /// As [`new`](Self::new), for a client that also offers HTTP/2 over TLS.
+    ///
+    /// # Errors
+    /// As [`new`](Self::new).
+    #[doc(hidden)]
+    pub fn with_http2(authority: Option<&Path>) -> io::Result<Self> {
+        Self::build(authority, true)
+    }
+
+    fn build(authority: Option<&Path>, offers_http2: bool) -> io::Result<Self> {
         let mut roots = Authorities::of_system();
         if let Some(file) = authority {
             for certificate in CertificateDer::pem_file_iter(file).map_err(io::Error::other)? {
@@ -291,14 +322,22 @@ impl HttpClient {
         let authorities = Arc::new(roots);
         let builder = Verifier::new(Some(Arc::clone(&authorities)), true).client(rustls::DEFAULT_VERSIONS);
         let tls = Arc::new(builder.map_err(io::Error::other)?.with_no_client_auth());
-        let connector = Connector { tls: TlsConnector::from(Arc::clone(&tls)), is_direct: false };
+        let proxy_tls = TlsConnector::from(Arc::clone(&tls));
+        let mut connector = Connector { tls: proxy_tls.clone(), proxy_tls, is_direct: false };
         let mut builder = Client::builder(TokioExecutor::new());
+        if offers_http2 {
+            let mut offering = ClientConfig::clone(&tls);
+            offering.alpn_protocols = vec![ALPN_HTTP2.to_vec(), b"http/1.1".to_vec()];
+            connector.tls = TlsConnector::from(Arc::new(offering));
+            // All requests to a host share one connection, so a dead one must be noticed.
+            builder.timer(TokioTimer::new()).http2_keep_alive_interval(PING_INTERVAL);
+        }
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         // RFC 9112 §5.2.
         builder.http1_allow_obsolete_multiline_headers_in_responses(true);
         let pool = Arc::new(builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector.clone()));
         let unpooled = Arc::new(builder.pool_max_idle_per_host(0).build(connector));
-        Ok(HttpClient { tls, authorities, pool, unpooled })
+        Ok(HttpClient { tls, authorities, pool, unpooled, offers_http2 })
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
@@ -365,7 +404,12 @@ impl HttpClient {
         {
             request.headers_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
         }
-        request.headers_mut().insert(HOST, host);
+        if self.offers_http2 {
+            // HTTP/2 has `:authority` instead (RFC 9113 §8.3.1). The pool adds the header for HTTP/1.1.
+            request.headers_mut().remove(HOST);
+        } else {
+            request.headers_mut().insert(HOST, host);
+        }
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("althing"));
         if request.body().size_hint().exact().is_none() {
             return Ok(self.unpooled.request(request).await?);
@@ -400,7 +444,67 @@ pub async fn read_body(mut body: Incoming, max_bytes: usize) -> Result<Bytes, Ht
 
 #[cfg(test)]
 mod tests {
+    use hyper::Version;
+    use hyper::server::conn::{http1, http2};
+    use hyper::service::service_fn;
+    use rustls::ServerConfig;
+    use rustls_pki_types::PrivateKeyDer;
+    use tempfile::NamedTempFile;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
     use super::*;
+
+    /// Starts a server that speaks only `protocol`, and tells whether a request has `Host`. Returns its URL and certificate.
+    async fn serve(protocol: &'static [u8]) -> (String, NamedTempFile) {
+        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let file = NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), issued.cert.pem()).unwrap();
+        let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
+        let mut config =
+            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![issued.cert.der().clone()], key)
+                .unwrap();
+        config.alpn_protocols = vec![protocol.to_vec()];
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let stream = TokioIo::new(acceptor.accept(socket).await.unwrap());
+                let service = service_fn(|request: Request<Incoming>| {
+                    let text = format!("host: {}", request.headers().contains_key(HOST));
+                    std::future::ready(Ok::<_, io::Error>(Response::new(Full::new(Bytes::from(text)))))
+                });
+                if protocol == ALPN_HTTP2 {
+                    tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
+                } else {
+                    tokio::spawn(http1::Builder::new().serve_connection(stream, service));
+                }
+            }
+        });
+        (url, file)
+    }
+
+    #[tokio::test]
+    async fn http2_is_used_only_if_both_sides_offer_it() {
+        let get = async |client: io::Result<HttpClient>, url: &str| {
+            let request = Request::get(url).body(empty()).unwrap();
+            let response = client.unwrap().fetch(request, Duration::from_secs(30), 100).await;
+            response.ok().map(|response| (response.version(), response.into_body()))
+        };
+        let (url, certificate) = serve(ALPN_HTTP2).await;
+        let response = get(HttpClient::with_http2(Some(certificate.path())), &url).await;
+        assert_eq!(response, Some((Version::HTTP_2, Bytes::from("host: false"))));
+        assert_eq!(get(HttpClient::new(Some(certificate.path())), &url).await, None);
+
+        let (url, certificate) = serve(b"http/1.1").await;
+        let response = get(HttpClient::with_http2(Some(certificate.path())), &url).await;
+        assert_eq!(response, Some((Version::HTTP_11, Bytes::from("host: true"))));
+    }
 
     #[test]
     fn retry_after_is_a_number_or_a_date_in_any_of_three_formats() {

@@ -6,6 +6,7 @@ pub mod http_client;
 mod http_proxy;
 pub mod rate_limit;
 pub mod s3;
+pub mod shares;
 pub mod standard_webhooks;
 pub mod throttle;
 pub mod wait;

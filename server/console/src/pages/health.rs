@@ -12,6 +12,7 @@ const DETAILS: &[(Topic, &str, &str)] = &[
     (Topic::Node, "/console/cluster", "View the cluster"),
     (Topic::Backup, "/console/backups", "View the backups"),
     (Topic::Webhook, "/console/webhooks", "View the webhooks"),
+    (Topic::Plugin, "/console/plugins", "View the plug-ins"),
     (Topic::Configuration, "/console/configuration", "View the configuration"),
 ];
 

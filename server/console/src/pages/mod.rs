@@ -13,6 +13,7 @@ mod keys;
 mod moderation;
 mod overview;
 mod parts;
+mod plugins;
 mod reference;
 mod room;
 mod room_options;
@@ -36,6 +37,7 @@ pub(crate) const SECTIONS: &[Section] = &[
     moderation::SECTION,
     keys::SECTION,
     webhooks::SECTION,
+    plugins::SECTION,
     audit::SECTION,
     reference::SECTION,
     backups::SECTION,

@@ -13,6 +13,7 @@ use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::{BindIndex, NodeState, Route};
 use althing_cluster::task::ReplaceSession;
 use althing_proto::jid::{BareJid, FullJid, ResourcePart};
+use althing_proto::stanza::StanzaCondition;
 use althing_proto::stream::error::StreamCondition;
 use althing_proto::stream::{BindError, SessionFeatures};
 
@@ -21,6 +22,7 @@ use super::outbox::Outbox;
 use super::{ending, eviction, recheck};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
+use crate::routing::filters::plugins::{self, Action, Decision};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
 
 /// How long a replaced session may take to end before the new bind is answered anyway. Its route is already removed, so no stanza
@@ -74,6 +76,13 @@ pub async fn bind_with(
         node.metrics.turns.bind_refused(BindRefused::Unavailable);
         info!(%jid, "resource not bound: this node has lost contact with the cluster");
         return Err(BindError::Unavailable);
+    }
+    // Before other sessions make room for this one.
+    let login = Action::Login { jid: jid.clone(), address: connection.map(|connection| connection.address) };
+    if let Decision::Refuse(error) = Box::pin(plugins::decide(node, login)).await {
+        info!(%jid, reason = error.text.as_deref(), "resource not bound: refused by a plug-in");
+        let is_temporary = error.condition == StanzaCondition::ResourceConstraint;
+        return Err(if is_temporary { BindError::ResourceConstraint } else { BindError::NotAllowed });
     }
     let ends_another = node.routes.locate(&jid).is_some() || eviction::excess_sessions(node, user, &jid) > 0;
     // If the store fails, the session's own check decides.

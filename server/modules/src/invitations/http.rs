@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use althing_base::metrics::Registration;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::filters::plugins::Decision;
 use althing_proto::sasl::Secret;
 use althing_storage::InvitationRefusal;
 
@@ -175,9 +176,17 @@ async fn create_account(
         }
     };
     let registered = register(node, preauth, &user, password, peer).await;
-    node.metrics.registration(registered.as_ref().map_or_else(counted_as, |()| Registration::Created));
+    node.metrics.registration(match &registered {
+        Ok(Decision::Refuse(_)) => Registration::Refused,
+        Ok(_) => Registration::Created,
+        Err(error) => counted_as(error),
+    });
     match registered {
-        Ok(()) => Ok(html(StatusCode::OK, page.account_created(&user))),
+        Ok(Decision::Allow) => Ok(html(StatusCode::OK, page.account_created(&user))),
+        Ok(Decision::AllowDisabled) => Ok(html(StatusCode::OK, page.awaits_approval(&user))),
+        Ok(Decision::Refuse(error)) => {
+            Ok(html(StatusCode::UNPROCESSABLE_ENTITY, page.form_after_veto(name, error.text.as_deref())))
+        }
         Err(InvitationError::Refused(InvitationRefusal::NameTaken)) => {
             Ok(html(StatusCode::CONFLICT, page.form_again(name, Text::NameTaken)))
         }

@@ -260,10 +260,32 @@ impl LandingPage<'_> {
 
     /// The form alone, with the submitted user name and what is wrong.
     pub(super) fn form_again(&self, name: &str, problem: Text) -> Markup {
+        self.form_below(name, &self.frame.problem(problem))
+    }
+
+    /// The form after a plug-in has refused the registration, with its reason.
+    pub(super) fn form_after_veto(&self, name: &str, reason: Option<&str>) -> Markup {
+        self.form_below(name, &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } })
+    }
+
+    fn form_below(&self, name: &str, problem: &Markup) -> Markup {
         let frame = self.frame;
         let lead = frame.text_about(Text::NotCreated, "domain", self.invitation.domain.as_str());
-        let content = html! { section { (frame.problem(problem)) (self.form(name)) } };
+        let content = html! { section { (problem) (self.form(name)) } };
         frame.document(&frame.text(Text::TryAgain), &lead, &content)
+    }
+
+    /// The page after the form has created an account that is disabled.
+    pub(super) fn awaits_approval(&self, user: &BareJid) -> Markup {
+        let frame = self.frame;
+        let content = html! {
+            section {
+                h2 { (frame.text(Text::YourAddress)) }
+                p class="address" { (user.as_str()) }
+                p { (frame.text(Text::WriteDown)) }
+            }
+        };
+        frame.document(&frame.text(Text::AwaitsApproval), &frame.text(Text::LogInAfterApproval), &content)
     }
 
     /// The page after the form has created the account.

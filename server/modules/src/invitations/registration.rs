@@ -8,13 +8,14 @@ use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::{CreateError, derive};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing;
+use althing_engine::routing::filters::plugins::{Action, Decision, decide};
 use althing_proto::jid::{BareJid, DomainRef};
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal, RegisterInvitee,
-    ResetLink,
+    Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal,
+    RegisterDisabledInvitee, RegisterInvitee, ResetLink,
 };
 
 use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset};
@@ -86,17 +87,18 @@ pub(crate) async fn present(
     Ok(preauth)
 }
 
-/// Creates the account `user` or resets its password, and uses the token if this succeeds.
+/// Creates the account `user` or resets its password, and uses the token if this succeeds. Returns the decision of the plug-ins:
+/// after a refusal, nothing has changed.
 pub(crate) async fn register(
     node: &Arc<NodeContext>,
     preauth: Preauth,
     user: &BareJid,
     password: Secret,
     peer: IpAddr,
-) -> Result<(), InvitationError> {
+) -> Result<Decision, InvitationError> {
     let Preauth { hash, presented, is_reset } = preauth;
     if is_reset {
-        return reset::set_password(node, preauth, user, password, peer).await;
+        return reset::set_password(node, preauth, user, password, peer).await.map(|()| Decision::Allow);
     }
     let invitation = find_open(node, hash, presented).await?;
     invitation.check_account(user, presented)?;
@@ -104,13 +106,19 @@ pub(crate) async fn register(
     if is_taken(node, &invitation, user).await? {
         return Err(InvitationRefusal::NameTaken.into());
     }
+    let action = Action::Register { user: user.clone(), address: peer, is_invited: true };
+    let decision = Box::pin(decide(node, action)).await;
+    if matches!(decision, Decision::Refuse(_)) {
+        return Ok(decision);
+    }
+    let is_disabled = matches!(decision, Decision::AllowDisabled);
     let account = Account { credentials: derive_keys(node, password).await?, created: node.now() };
     let change =
         RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
     let node = Arc::clone(node);
     // The task continues if a browser closes its connection.
-    let task = tokio::spawn(async move { commit(&node, change, &invitation, peer).await });
-    task.await.unwrap_or(Err(InvitationError::Unavailable))
+    let task = tokio::spawn(async move { commit(&node, change, &invitation, peer, is_disabled).await });
+    task.await.unwrap_or(Err(InvitationError::Unavailable)).map(|()| decision)
 }
 
 pub(super) async fn derive_keys(
@@ -144,9 +152,13 @@ async fn commit(
     change: RegisterInvitee,
     invitation: &Invitation,
     peer: IpAddr,
+    is_disabled: bool,
 ) -> Result<(), InvitationError> {
     let user = change.user.clone();
-    let changed = node.storage.run(change).await??;
+    let changed = match is_disabled {
+        true => node.storage.run(RegisterDisabledInvitee(change)).await??,
+        false => node.storage.run(change).await??,
+    };
     tracing::info!(jid = %user, %peer, invitation = id_of(&invitation.hash), "account registered by invitation");
     match (&invitation.contact, changed) {
         (Some(contact), Some(changed)) => {

@@ -246,6 +246,18 @@ texts! {
         fr: "Créer le compte",
         es: "Crear cuenta",
     }
+    AwaitsApproval {
+        en: "Your account awaits approval",
+        de: "Ihr Konto wartet auf die Freigabe",
+        fr: "Votre compte est en attente de validation",
+        es: "Tu cuenta está pendiente de aprobación",
+    }
+    LogInAfterApproval {
+        en: "You can log in as soon as it has been approved.",
+        de: "Sie können sich anmelden, sobald es freigegeben ist.",
+        fr: "Vous pourrez vous connecter dès qu’il aura été validé.",
+        es: "Podrás iniciar sesión en cuanto se apruebe.",
+    }
     TryAgain {
         en: "Please try again",
         de: "Bitte versuchen Sie es noch einmal",

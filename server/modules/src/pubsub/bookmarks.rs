@@ -41,14 +41,14 @@ pub(crate) const STORAGE: &str = "storage:bookmarks";
 const CURRENT: &str = "current";
 
 /// A published bookmark.
-struct Bookmark {
+pub(super) struct Bookmark {
     /// The id of its item.
-    id: String,
-    payload: Element,
+    pub(super) id: String,
+    pub(super) payload: Element,
 }
 
 /// The published bookmarks by the address of the room. Old clients neither see nor delete items that are no bookmark of a room.
-async fn rooms(context: &NodeContext, owner: &BareJid) -> Result<BTreeMap<String, Bookmark>, StorageError> {
+pub(super) async fn rooms(context: &NodeContext, owner: &BareJid) -> Result<BTreeMap<String, Bookmark>, StorageError> {
     let mut rooms = BTreeMap::new();
     for item in read_all(StoredNode { context, owner, name: NODE }).await? {
         let payload = payload_of(&item)?.filter(|payload| payload.is("conference", NODE));
@@ -113,7 +113,7 @@ async fn stored_list(storage: &Storage, owner: &BareJid) -> Result<Option<Elemen
 }
 
 /// The list as the payload of an item. `None` if the user has never had bookmarks.
-async fn list(node: &NodeContext, owner: &BareJid) -> Result<Option<Element>, StorageError> {
+pub(super) async fn list(node: &NodeContext, owner: &BareJid) -> Result<Option<Element>, StorageError> {
     let stored = stored_list(&node.storage, owner).await?;
     let query = for_old_client(node, owner, stored).await?;
     Ok(query.and_then(|query| query.get_child("storage", STORAGE).cloned()))
@@ -138,7 +138,7 @@ pub(super) async fn last_list(node: &NodeContext, client: &FullJid) -> Result<Op
 }
 
 /// Announces a change to clients that want the list (XEP-0411 §3).
-async fn announce_list(request: &Request) -> Effects {
+pub(super) async fn announce_list(request: &Request) -> Effects {
     let announced = async {
         let position = store::position(&request.node, &request.owner).await?;
         let event = list_event(list(&request.node, &request.owner).await?);
@@ -254,7 +254,7 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
 }
 
 /// XEP-0411 §5: only the user may read what is copied from the private storage. The node also has to keep all of it.
-async fn make_private(request: &Request) -> Result<(), Refused> {
+pub(super) async fn make_private(request: &Request) -> Result<(), Refused> {
     let Some(before) = request.stored(NODE).find().await? else { return Ok(()) };
     let change = |state: &mut PubsubNode| {
         let (access, publish) = (AccessModel::Whitelist, PublishModel::Publishers);
@@ -272,7 +272,7 @@ async fn make_private(request: &Request) -> Result<(), Refused> {
 }
 
 /// Before a new client reads or changes bookmarks: publishes those that old clients have stored until now.
-async fn take_over(request: &Request) -> Result<Effects, Refused> {
+pub(super) async fn take_over(request: &Request) -> Result<Effects, Refused> {
     let stored = stored_list(&request.node.storage, &request.owner).await?;
     let list = stored.as_ref().and_then(|query| query.get_child("storage", STORAGE));
     match (&stored, list.is_some_and(|list| conferences(list).next().is_some())) {

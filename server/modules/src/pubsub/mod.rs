@@ -5,6 +5,7 @@
 //! |------------------|----------------------------------------------------------------------|
 //! | `access`         | what a user may do with a node                                       |
 //! | `avatars`        | copies avatars from and to vCards                                    |
+//! | `account_bookmarks` | the bookmarks, as an application sets them                        |
 //! | `bookmarks`      | one list of bookmarks for old and new clients                        |
 //! | `bookmark_forms` | converts bookmarks between their old and new form                    |
 //! | `discovery`      | which nodes and items there are                                      |
@@ -26,6 +27,8 @@
 //! | `subscriptions`  | subscribe and unsubscribe, and the approval by owners                |
 
 mod access;
+#[doc(hidden)]
+pub mod account_bookmarks;
 pub(super) mod avatars;
 mod bookmark_forms;
 pub(super) mod bookmarks;

@@ -18,16 +18,18 @@ use althing_base::metrics::Registration;
 use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
-use althing_engine::auth::{CreateError, create_account};
+use althing_engine::auth::{CreateError, create_account, derive};
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::module::LifeCycleHook;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
+use althing_engine::routing::filters::plugins::{Action, Decision, decide};
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::{BareJid, DomainPart, DomainRef, NodePart, escaping};
 use althing_proto::ns;
 use althing_proto::sasl::Secret;
 use althing_proto::stanza::{IqType, Kind, ParseError, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
+use althing_storage::{Account, CreateAccount, CreateDisabledAccount, GetAccount};
 
 use super::invitations::{self, Preauth, registration as invited};
 use super::{Feature, Module, Spec};
@@ -223,7 +225,11 @@ async fn register(
     if let Some(preauth) = preauth {
         // The rate limit does not apply: a family that is invited has one network address.
         let registered = invited::register(node, preauth, &user, Secret::new(password), peer).await;
-        return registered.map_err(|error| (invited::stanza_error(&error), invited::counted_as(&error)));
+        return match registered {
+            Ok(Decision::Allow | Decision::AllowDisabled) => Ok(()),
+            Ok(Decision::Refuse(error)) => Err((error, Registration::Refused)),
+            Err(error) => Err((invited::stanza_error(&error), invited::counted_as(&error))),
+        };
     }
     if !node.state::<Limiters>().admit(node, peer) {
         let text = "too many registrations from this address: try again later";
@@ -235,10 +241,17 @@ async fn register(
         // and the error is the same as for any existing account. So nobody can find out the names of administrators by trying.
         return Err((StanzaCondition::Conflict.into(), Registration::Conflict));
     }
-    let created = match invitations::is_reserved(node, &user).await {
-        Ok(false) => create_account(node, &user, Secret::new(password)).await,
+    let created = match is_taken(node, &user).await {
+        Ok(false) => {
+            let action = Action::Register { user: user.clone(), address: peer, is_invited: false };
+            match Box::pin(decide(node, action)).await {
+                Decision::Allow => create_account(node, &user, Secret::new(password)).await,
+                Decision::AllowDisabled => create_disabled(node, &user, Secret::new(password)).await,
+                Decision::Refuse(error) => return Err((error, Registration::Refused)),
+            }
+        }
         Ok(true) => Err(CreateError::Exists),
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     };
     match created {
         Ok(()) => {
@@ -257,11 +270,21 @@ async fn register(
     }
 }
 
+/// Plug-ins are not asked about a name that is taken, so it gets the same answer as the name of an administrator.
+async fn is_taken(node: &NodeContext, user: &BareJid) -> Result<bool, CreateError> {
+    Ok(invitations::is_reserved(node, user).await? || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())
+}
+
+/// Creates an account that cannot log in until somebody enables it.
+async fn create_disabled(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> Result<(), CreateError> {
+    let account = Account { credentials: derive(node, password).await?, created: node.now() };
+    let change = CreateDisabledAccount(CreateAccount { user: user.clone(), account });
+    if node.storage.run(change).await? { Ok(()) } else { Err(CreateError::Exists) }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-
-    use althing_storage::GetAccount;
 
     use super::*;
 

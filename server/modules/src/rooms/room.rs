@@ -74,6 +74,7 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
 use super::stored::Interruption;
+pub use presence::trim_nick;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
 pub use erasure::Erasure;

@@ -83,7 +83,7 @@ use repair::Repair;
 pub use repair::lacks;
 pub use service::Granted;
 use service::Service;
-pub use slot::PATH;
+pub use slot::{PATH, file_name};
 use writer::DiskLedger;
 
 /// The module.

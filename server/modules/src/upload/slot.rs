@@ -154,7 +154,9 @@ pub(super) fn quota_reached(limit: u64, at: Option<Timestamp>) -> StanzaError {
 }
 
 /// The name under which a file is stored. It keeps its ending, but has no characters with a meaning in paths.
-pub(super) fn file_name(text: &str) -> String {
+#[doc(hidden)]
+#[must_use]
+pub fn file_name(text: &str) -> String {
     let replaced = |c: char| if c.is_control() || "/\\".contains(c) { '_' } else { c };
     let name: String = text.trim().chars().map(replaced).collect();
     // A path may not have such a segment (RFC 3986 §5.2.4).

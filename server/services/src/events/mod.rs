@@ -1,6 +1,8 @@
 //! The event log for applications: reads it on any node, and maintains it on one. `docs/developers/events.md` describes what holds.
 
 mod cutoffs;
+#[doc(hidden)]
+pub mod presence;
 mod render;
 mod undelivered;
 mod upkeep;

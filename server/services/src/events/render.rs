@@ -10,7 +10,7 @@ use althing_base::rules::own_xml;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::xml::Element;
-use althing_storage::{AuditedAction, EventCursor, EventKind, EventKinds, Fact, LoggedEvent};
+use althing_storage::{AuditedAction, EventCursor, EventKind, EventKinds, Fact, LoggedEvent, PresenceStatus};
 
 use super::Filter;
 use crate::conditions::SENDER_RESOURCE;
@@ -139,6 +139,14 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
             reported.to_bare(),
             json!({ "id": id, "reporter": optional(reporter), "reported": reported.as_str(), "reason": reason }),
         ),
+        Fact::AccountPresence { user, status } => {
+            let status = match status {
+                PresenceStatus::Connected => "connected",
+                PresenceStatus::Sleeping => "sleeping",
+                PresenceStatus::Offline => "offline",
+            };
+            (user.clone(), json!({ "user": user.as_str(), "status": status }))
+        }
         Fact::Audit(action) => return (None, audited(action, "ok")),
         Fact::AuditFailure(action, outcome) => return (None, audited(action, outcome)),
     };
@@ -169,6 +177,7 @@ impl Filter {
             | Fact::AccountDisabled(user)
             | Fact::AccountEnabled(user)
             | Fact::PasswordChanged(user)
+            | Fact::AccountPresence { user, .. }
             | Fact::RosterChanged { user, .. } => has(user.domain().as_str()),
             // A message from a hosted domain itself, such as an abuse report, belongs to that domain. A health notification
             // belongs to the whole server.

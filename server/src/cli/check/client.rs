@@ -22,16 +22,16 @@ use althing_proto::xml::writer::write_attr_value;
 use super::chat::random_text;
 
 /// How a client reaches the server.
-pub(super) struct Target {
+pub(in crate::cli) struct Target {
     /// `host:port`.
-    pub(super) address: String,
-    pub(super) domain: String,
+    pub(in crate::cli) address: String,
+    pub(in crate::cli) domain: String,
     /// The namespace of the stream: that of clients, or of servers (RFC 6120 §4.8.2).
-    pub(super) content: &'static str,
+    pub(in crate::cli) content: &'static str,
     /// `None` for a server without a certificate.
-    pub(super) tls: Option<TlsConnector>,
+    pub(in crate::cli) tls: Option<TlsConnector>,
     /// Whether the port begins with TLS (XEP-0368) instead of STARTTLS.
-    pub(super) is_direct_tls: bool,
+    pub(in crate::cli) is_direct_tls: bool,
 }
 
 /// No TCP connection was made.
@@ -40,7 +40,7 @@ pub(super) struct Target {
 pub(super) struct NoConnection(std::io::Error);
 
 /// A stream to the server. No method has a timeout of its own.
-pub(super) struct Client {
+pub(in crate::cli) struct Client {
     socket: BufReader<Box<dyn Transport>>,
     reader: StreamReader,
     domain: String,
@@ -51,7 +51,7 @@ pub(super) struct Client {
 impl Client {
     /// Connects and negotiates TLS. In a network of `listen.proxy_protocol`, a node expects a header from this machine. A load
     /// balancer in between adds its own, and then the second attempt, without a header, succeeds.
-    pub(super) async fn connect(target: &Target, listen: &Listen) -> anyhow::Result<Self> {
+    pub(in crate::cli) async fn connect(target: &Target, listen: &Listen) -> anyhow::Result<Self> {
         let mut tcp = TcpStream::connect(&target.address).await.map_err(NoConnection)?;
         if !listen.expects_proxy_header(tcp.local_addr()?.ip()) {
             return Client::negotiate(tcp, target).await;
@@ -97,7 +97,7 @@ impl Client {
     }
 
     /// Authenticates and binds a resource. Returns the full JID.
-    pub(super) async fn log_in(&mut self, user: &str, password: &Secret) -> anyhow::Result<String> {
+    pub(in crate::cli) async fn log_in(&mut self, user: &str, password: &Secret) -> anyhow::Result<String> {
         let features = self.open_stream().await?;
         let offered = features.get_child("mechanisms", ns::SASL).into_iter().flat_map(Element::children);
         let offered: Vec<String> = offered.map(Element::text).collect();
@@ -156,7 +156,7 @@ impl Client {
     }
 
     /// Begins a new stream, and returns its features.
-    pub(super) async fn open_stream(&mut self) -> anyhow::Result<Element> {
+    pub(in crate::cli) async fn open_stream(&mut self) -> anyhow::Result<Element> {
         self.reader = StreamReader::new(Limits::AFTER_LOGIN);
         let (content, stream, to) = (self.content, ns::STREAM, escaped(&self.domain));
         self.send(&format!(
@@ -171,7 +171,7 @@ impl Client {
         self.send(&format!("<auth xmlns='{}' mechanism='{mechanism}'>{data}</auth>", ns::SASL)).await
     }
 
-    async fn send(&mut self, xml: &str) -> anyhow::Result<()> {
+    pub(in crate::cli) async fn send(&mut self, xml: &str) -> anyhow::Result<()> {
         self.socket.write_all(xml.as_bytes()).await?;
         Ok(self.socket.flush().await?)
     }
@@ -201,7 +201,7 @@ impl Client {
         Ok(element)
     }
 
-    async fn event(&mut self) -> anyhow::Result<XmlEvent> {
+    pub(in crate::cli) async fn event(&mut self) -> anyhow::Result<XmlEvent> {
         // The first pass has no new bytes: the reader may have another event from earlier ones.
         loop {
             let mut input = self.socket.buffer();
@@ -218,7 +218,7 @@ impl Client {
 }
 
 /// The text of an attribute.
-pub(super) fn escaped(value: &str) -> String {
+pub(in crate::cli) fn escaped(value: &str) -> String {
     let mut out = Vec::new();
     write_attr_value(value, &mut out);
     String::from_utf8_lossy(&out).into_owned()

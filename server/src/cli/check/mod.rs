@@ -22,7 +22,7 @@ mod calls;
 mod certificates;
 mod chat;
 mod checklist;
-mod client;
+pub(super) mod client;
 mod database;
 mod domain;
 mod finding;

@@ -2,6 +2,7 @@
 
 mod child;
 mod layout;
+mod plugins;
 mod ready;
 
 use std::convert::Infallible;
@@ -24,6 +25,7 @@ use super::console::print_line;
 use super::signals::EndSignals;
 use child::Child;
 use layout::NodeFiles;
+use plugins::Plugins;
 
 /// Demo accounts, created by `--demo`.
 const DEMO_USERS: [&str; 2] = ["alice", "bob"];
@@ -78,6 +80,12 @@ pub(super) struct DevArgs {
     /// Create the accounts alice and bob, password "althing-demo"
     #[arg(long)]
     demo: bool,
+    /// Install a plug-in, and reinstall it whenever its file changes; can be repeated
+    #[arg(long = "plugin", value_name = "FILE|BUNDLED")]
+    plugins: Vec<String>,
+    /// A setting for the plug-ins; write NAME:KEY=VALUE to give it to only one; can be repeated
+    #[arg(long = "set", value_name = "KEY=VALUE", requires = "plugins")]
+    settings: Vec<Hidden>,
     /// Configuration file that overrides the generated settings
     #[arg(long = "config", value_name = "OVERLAY.toml")]
     overlay: Option<PathBuf>,
@@ -92,11 +100,12 @@ fn nodes(text: &str) -> anyhow::Result<usize> {
 
 /// Runs the nodes as child processes until a signal arrives.
 pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
+    let plugins = Plugins::new(&args.plugins, &args.settings)?;
     let nodes = layout::prepare(args)?;
     for node in &nodes {
         check_ports(node)?;
     }
-    actix_rt::System::new().block_on(serve(args, &nodes))
+    actix_rt::System::new().block_on(serve(args, &nodes, plugins))
 }
 
 /// Reports ports that are in use, before the nodes start. Otherwise, the readiness probe could be answered by another server.
@@ -116,7 +125,7 @@ fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> {
+async fn serve(args: &DevArgs, nodes: &[NodeFiles], plugins: Plugins) -> anyhow::Result<ExitCode> {
     let mut signals = EndSignals::catch().context("cannot install signal handlers")?;
     if args.demo {
         check_loopback(nodes)?;
@@ -130,7 +139,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
     }
     let outcome = tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),
-        outcome = watch(args, nodes, &mut children) => outcome,
+        outcome = watch(args, nodes, &mut children, plugins) => outcome,
     };
     let deadline = Instant::now() + STOP_TIMEOUT;
     for child in &mut children {
@@ -155,12 +164,28 @@ fn has_own_store(nodes: &[NodeFiles]) -> bool {
 }
 
 /// Waits until all nodes are ready and reports this. Then restarts nodes that end, until one ends that cannot be restarted.
-async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> anyhow::Result<ExitCode> {
+async fn watch(
+    args: &DevArgs,
+    nodes: &[NodeFiles],
+    children: &mut [Child],
+    mut plugins: Plugins,
+) -> anyhow::Result<ExitCode> {
     let pids: Vec<String> = children.iter().map(Child::pid).collect();
     tokio::select! {
         (error, _) = one_ended(children) => return Err(error),
-        begun = begin(args, nodes, &pids) => begun?,
+        begun = begin(args, nodes, &pids, &mut plugins) => begun?,
     }
+    tokio::select! {
+        outcome = restart_ended(args, nodes, children) => outcome,
+        never = plugins.follow(nodes) => match never {},
+    }
+}
+
+async fn restart_ended(
+    args: &DevArgs,
+    nodes: &[NodeFiles],
+    children: &mut [Child],
+) -> anyhow::Result<ExitCode> {
     loop {
         let (error, index) = one_ended(children).await;
         let (Some(node), Some(child)) = (nodes.get(index), children.get_mut(index)) else {
@@ -184,7 +209,12 @@ async fn one_ended(children: &mut [Child]) -> (anyhow::Error, usize) {
     (error, index)
 }
 
-async fn begin(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::Result<()> {
+async fn begin(
+    args: &DevArgs,
+    nodes: &[NodeFiles],
+    pids: &[String],
+    plugins: &mut Plugins,
+) -> anyhow::Result<()> {
     tokio::select! {
         ready = ready::wait(nodes, START_TIMEOUT) => ready?,
         never = init_cluster(nodes) => match never {},
@@ -203,6 +233,7 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) -> anyhow::
     if let Some(link) = nodes.first().and_then(|first| chat_link(args, first)) {
         print_line(format_args!("chat:    {link}"))?;
     }
+    plugins.install(nodes).await;
     Ok(print_line("ready")?)
 }
 
@@ -283,9 +314,9 @@ async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Resu
     made
 }
 
-/// Whether to print only a summary, so that the link to the demo does not scroll away.
+/// Whether to print only a summary, so that the link to the demo does not scroll away. The author of a plug-in needs the log.
 fn is_brief(args: &DevArgs) -> bool {
-    args.demo && args.browser
+    args.demo && args.browser && args.plugins.is_empty()
 }
 
 /// Prints how to log in, and where to find configuration, log, metrics and health checks.

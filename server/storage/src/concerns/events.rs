@@ -23,7 +23,7 @@ use crate::keyspace::{Holds, Keyspace, LockScope, left_out};
 pub use cause::{CausedChange, current_cause, with_cause, with_cause_now};
 pub(crate) use cause::{decode_change, encode_change};
 pub use cursor::{EventCursor, InvalidCursor};
-pub use facts::{AuditedAction, EventKind, EventKinds, Fact};
+pub use facts::{AuditedAction, EventKind, EventKinds, Fact, PresenceStatus};
 pub use future::{FindFutureEvents, FutureEvents, LowerEventTimes};
 pub use log::{
     EventLane, EventLog, EventPage, EventText, ExpireEvents, FindNewEvents, GetEventLog, LoggedEvent,
@@ -57,7 +57,7 @@ struct Entry {
     fact: Bytes,
 }
 
-fn is_on(rows: &Tx<'_, '_>, kind: EventKind) -> Result<bool, Fault> {
+pub(crate) fn is_on(rows: &Tx<'_, '_>, kind: EventKind) -> Result<bool, Fault> {
     Ok(kinds_on(rows)?.contains(kind))
 }
 

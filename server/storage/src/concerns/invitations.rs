@@ -485,6 +485,30 @@ mod tests {
         RegisterInvitee { hash: [seed; 32], presented: at(presented), user, account: account(9), limits }
     }
 
+    mod approvals {
+        use super::*;
+        use crate::{CreateDisabledAccount, GetAccountStatus, RegisterDisabledInvitee};
+
+        crate::conformance::on_every_backend!(only_new_accounts_start_out_disabled);
+
+        async fn only_new_accounts_start_out_disabled(storage: Storage) {
+            crate::conformance::with_users(&storage).await;
+            assert_eq!(create(&storage, invitation(1), None).await, None);
+            for (user, is_new) in [(JULIET, false), ("direct@example.com", true)] {
+                let change = CreateDisabledAccount(CreateAccount { user: jid(user), account: account(1) });
+                assert_eq!(storage.run(change).await, Ok(is_new));
+            }
+            for (user, is_new) in [(JULIET, false), (NEW, true)] {
+                let outcome = storage.run(RegisterDisabledInvitee(registration(1, user, 1))).await.unwrap();
+                assert_eq!(outcome.is_ok(), is_new);
+            }
+            for (user, is_new) in [(JULIET, false), ("direct@example.com", true), (NEW, true)] {
+                let status = storage.ask(GetAccountStatus { user: jid(user) }).await.unwrap().unwrap();
+                assert_eq!(status.disabled.is_some(), is_new, "{user}");
+            }
+        }
+    }
+
     async fn register(storage: &Storage, seed: u8, user: &str, presented: u64) -> Option<InvitationRefusal> {
         storage.run(registration(seed, user, presented)).await.unwrap().err()
     }
@@ -613,7 +637,15 @@ mod tests {
         };
         let credentials = althing_proto::sasl::Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
         let account = Account { credentials, created: at(5) };
-        let commands: [(&str, Command); 4] = [
+        let creation = CreateAccount { user: user(), account: account.clone() };
+        let invitee =
+            RegisterInvitee { hash, presented: at(4), user: user(), account: account.clone(), limits };
+        let commands: [(&str, Command); 6] = [
+            (hex("0398 036a4064 KEYS KEYS KEYS 05"), crate::CreateDisabledAccount(creation).into()),
+            (
+                hex("0399 HASH 04 036a4064 KEYS KEYS KEYS 05 0908"),
+                crate::RegisterDisabledInvitee(invitee).into(),
+            ),
             (
                 hex("0136 INVITATION 0107"),
                 CreateInvitation { invitation: invitation.clone(), limit: Some(7) }.into(),

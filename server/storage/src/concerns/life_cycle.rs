@@ -111,7 +111,9 @@ impl Command {
             |message: &StoreMessage| message.owners.iter().any(MessageOwner::is_absent_recipient);
         match self {
             Command::CreateAccount(_)
+            | Command::CreateDisabledAccount(_)
             | Command::RegisterInvitee(_)
+            | Command::RegisterDisabledInvitee(_)
             | Command::LinkAccount(_)
             | Command::MarkLeaver(_)
             | Command::Import(_)

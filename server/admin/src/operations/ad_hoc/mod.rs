@@ -51,11 +51,12 @@ use super::values::{Limit, Page};
 use super::{Caller, Error, ErrorKind, Operation, Operations};
 
 /// All modules of a node, in the order in which each stage of the pipeline calls them: those of the crate of modules, this one,
-/// and last that for privileged components.
+/// that for privileged components, and last that for plug-ins.
 pub const REGISTRY: &[&dyn Module] = &{
     const OTHERS: &[&dyn Module] = althing_modules::REGISTRY;
-    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 2], 0);
+    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 3], 0);
     all[OTHERS.len() + 1] = &crate::privileges::PrivilegesModule;
+    all[OTHERS.len() + 2] = althing_plugins::MODULE;
     while at < OTHERS.len() {
         all[if at < ADMIN_POSITION { at } else { at + 1 }] = OTHERS[at];
         at += 1;

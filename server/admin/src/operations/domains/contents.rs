@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
 use althing_modules::{groups, pubsub, remove_account};
+use althing_plugins::api::KEY_PREFIX;
 use althing_proto::jid::BareJid;
 use althing_storage::{
     ApiKey, DeleteInvitation, InvitationHash, ListAccounts, ListApiKeys, ListInvitations, ListPubsubNodes,
@@ -16,6 +17,7 @@ use althing_storage::{
 
 use super::first_rooms;
 use crate::operations::keys::RevokeKey;
+use crate::operations::plugins::{DisablePlugin, PutPlugin};
 use crate::operations::{Call, Error, parse_address};
 
 /// The number of accounts or pubsub nodes in one batch.
@@ -81,7 +83,9 @@ impl Part {
                 let nodes = node.storage.ask(query).await?.rows.into_iter();
                 nodes.map(|(name, state)| Item::Node(owner.clone(), name, Box::new(state))).collect()
             }
-            Part::Keys => keys(node, domain).await?.into_iter().map(|key| Item::Key(key.name)).collect(),
+            Part::Keys => {
+                keys(node, domain).await?.into_iter().map(|key| Item::of_key(key, domain)).collect()
+            }
             Part::Invitations => open_invitations(node, domain).await?,
             Part::Groups => {
                 let groups = groups::groups_of_domain(node, &domain.name).await?;
@@ -97,12 +101,21 @@ enum Item {
     Room(BareJid),
     Node(BareJid, String, Box<PubsubNode>),
     Key(String),
+    /// A plug-in that is limited to the domain, and its other domains.
+    Plugin(String, Vec<String>),
     Invitation(InvitationHash),
     Group(String),
     Report(u64),
 }
 
 impl Item {
+    fn of_key(ApiKey { name, mut domains, .. }: ApiKey, domain: &StoredDomain) -> Self {
+        domains.retain(|other| *other != domain.name);
+        name.strip_prefix(KEY_PREFIX)
+            .map(|plugin| Item::Plugin(plugin.to_owned(), domains))
+            .unwrap_or(Item::Key(name))
+    }
+
     /// A large account or group may still exist afterwards.
     async fn delete(self, call: &Call<'_>, deadline: Instant) -> Result<(), Error> {
         let node = call.node;
@@ -116,6 +129,14 @@ impl Item {
             }
             Item::Key(name) => {
                 call.operations.run(call.caller, RevokeKey { name, keep_sessions: false }).await?;
+            }
+            // Without any domain, it would apply to all.
+            Item::Plugin(name, others) if others.is_empty() => {
+                call.operations.run(call.caller, DisablePlugin { name }).await?;
+            }
+            Item::Plugin(name, others) => {
+                let change = PutPlugin { name, domains: Some(others), ..PutPlugin::default() };
+                call.operations.run(call.caller, change).await?;
             }
             Item::Invitation(hash) => {
                 node.storage.run(DeleteInvitation { hash }).await?;

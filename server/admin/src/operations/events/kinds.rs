@@ -41,6 +41,12 @@ async fn enabled_kinds(call: &Call<'_>) -> Result<EventKinds, Error> {
     Ok(if storage.has_events() { storage.ask(GetEventSwitch).await? } else { EventKinds::default() })
 }
 
+/// Whether a node of the cluster does not know one of these kinds.
+pub(crate) fn is_too_new(call: &Call<'_>, kinds: EventKinds) -> bool {
+    kinds.contains(EventKind::AccountPresence)
+        && !call.node.storage.engine.supports(althing_cluster::feature::Feature::Plugins)
+}
+
 /// List event types
 ///
 /// All types are disabled by default.
@@ -84,7 +90,7 @@ impl Operation for SwitchEventKinds {
         // Without the kinds of later releases, which would begin while some nodes cannot write them.
         let enable: EventKinds = parse_kinds(&self.enable)?.iter().collect();
         let disable = parse_kinds(&self.disable)?;
-        if !call.node.storage.has_events() {
+        if !call.node.storage.has_events() || is_too_new(call, enable) {
             return Err(Error::conflict(
                 "a node of the cluster runs an older release: upgrade all nodes first",
             ));
@@ -101,7 +107,7 @@ impl Operation for SwitchEventKinds {
     }
 }
 
-/// Parses `all`, names of kinds, and the first words of names, such as `room`.
+/// Parses `all`, names of kinds, and the first words of names, such as `room`. Only its full name selects `account.presence`.
 ///
 /// # Errors
 /// A name matches no kind.
@@ -109,8 +115,10 @@ pub fn parse_kinds<S: AsRef<str>>(names: &[S]) -> Result<EventKinds, Error> {
     let mut kinds = EventKinds::default();
     for name in names.iter().map(AsRef::as_ref) {
         let is_named = |kind: &EventKind| kind.name() == name || kind.name().split('.').next() == Some(name);
-        let named =
-            if name == "all" { EventKinds::ALL } else { EventKinds::ALL.iter().filter(is_named).collect() };
+        let named = match name {
+            "all" => EventKinds::ALL,
+            _ => EventKinds::ALL.iter().filter(is_named).chain(EventKind::named(name)).collect(),
+        };
         if named.is_empty() {
             let all = Vec::from_iter(EventKind::ALL.iter().map(|kind| kind.name())).join(", ");
             return Err(Error::invalid(format!(

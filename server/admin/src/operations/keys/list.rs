@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use althing_plugins::api::KEY_PREFIX;
 use althing_storage::ListApiKeys;
 
 use super::Key;
@@ -29,6 +30,7 @@ impl Operation for ListKeys {
 
     async fn run(self, call: &Call<'_>) -> Result<Page<Key>, Error> {
         let mut keys = call.node.storage.ask(ListApiKeys).await?;
+        keys.retain(|key| !key.name.starts_with(KEY_PREFIX));
         keys.retain(|key| self.after.as_ref().is_none_or(|after| key.name > *after));
         keys.sort_by(|a, b| a.name.cmp(&b.name));
         let next = self.limit.truncate(&mut keys).map(|key| key.name.clone());

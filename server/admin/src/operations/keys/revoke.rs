@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
+use althing_plugins::api::KEY_PREFIX;
 use althing_storage::{RemoveApiKey, RetireApiKey};
 
 use crate::operations::values::Changed;
@@ -33,6 +34,9 @@ impl Operation for RevokeKey {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let (storage, name) = (&call.node.storage, self.name.clone());
+        if let Some(plugin) = name.strip_prefix(KEY_PREFIX) {
+            return Err(Error::invalid(format!("to revoke this key, run `althing plugin disable {plugin}`")));
+        }
         if self.keep_sessions && !storage.engine.supports(Feature::Rights) {
             return Err(Error::unavailable("sessions can be kept once all nodes run this release"));
         }

@@ -8,7 +8,7 @@ use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
 use althing_engine::routing::messages::submission::{Submission, submit};
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza::{Kind, MessageType, Stanza, is_reserved_for_server};
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::{Element, name};
@@ -169,14 +169,6 @@ impl SendMessage {
         }
         Ok(message)
     }
-}
-
-/// Whether clients trust `child` in a message from a bare address, which otherwise only the server can use: a carbon copy
-/// (XEP-0280), an archive result (XEP-0313), a conversation (XEP-0430) or a PEP event (XEP-0163), in any version.
-fn is_reserved_for_server(child: &Element) -> bool {
-    let namespace = child.ns();
-    (namespace.starts_with("urn:xmpp:carbons:") && child.name() != "private")
-        || ["urn:xmpp:mam:", "urn:xmpp:inbox:", ns::PUBSUB_EVENT].iter().any(|it| namespace.starts_with(it))
 }
 
 /// Parses `xml` as the content of a client's message. Returns this message.

@@ -3,23 +3,21 @@
 //! The time limit begins when a question has its turn, so a flood only slows its sender. A sender cannot make the URL count as down
 //! by messages that it is slow to answer, or fails to: that takes failures for several senders, no answer between them, and a failed probe.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::RandomState;
 use std::io;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::warn;
 
 use althing_base::config::{FilterKind, FilterOutage, FilterRule, read_text};
 use althing_base::runtime::clock;
 use althing_base::runtime::http_client::{HttpClient, HttpError, may_reject_content};
+use althing_base::runtime::shares::Shares;
 use althing_base::runtime::standard_webhooks::{InvalidSecret, Payload, SigningKey, signed_post};
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
@@ -27,15 +25,9 @@ use althing_storage::MAX_MESSAGE_BYTES;
 
 use super::Entrance;
 use super::message::{Message, Receiver, is_xml_text};
-use crate::routing::servers::strangers::site_of;
 
 const DEFAULT_TIMEOUT_MS: u64 = 2_000;
 const DEFAULT_AT_ONCE: usize = 128;
-
-/// One sender gets one of this many parts of `at_once`.
-const SENDER_PARTS: usize = 8;
-/// So do all senders of another server, a component or an application together.
-const ENTRANCE_PARTS: usize = 2;
 
 /// After this many questions in a row without an answer, the URL can count as down.
 const MAX_FAILURES: u32 = 3;
@@ -116,11 +108,8 @@ pub(super) struct Hook {
     key: Option<SigningKey>,
     client: HttpClient,
     timeout: Duration,
-    at_once: usize,
-    /// One permit for each open request. Its queue is fair, and has only a few questions of each sender.
-    requests: Semaphore,
-    /// The permits of each sender and entrance that has questions, by a hash.
-    shares: Mutex<HashMap<u64, Weak<Semaphore>>>,
+    /// One permit for each open request.
+    requests: Shares,
     hasher: RandomState,
     health: Mutex<Health>,
     /// Held during the probe that decides whether the URL is down.
@@ -132,16 +121,13 @@ impl Hook {
     pub(super) fn load(rule: &FilterRule) -> Result<Self, LoadError> {
         let secret = rule.secret_file.as_deref().map(read_text).transpose().map_err(LoadError::SecretFile)?;
         let key = secret.map(|secret| SigningKey::parse(secret.trim())).transpose();
-        let at_once = rule.at_once.unwrap_or(DEFAULT_AT_ONCE);
         Ok(Hook {
             outage: rule.outage.ok_or(LoadError::Incomplete)?,
             url: rule.url.as_deref().and_then(|url| url.parse().ok()).ok_or(LoadError::Incomplete)?,
             key: key.map_err(LoadError::Secret)?,
             client: HttpClient::new(rule.ca.as_deref()).map_err(LoadError::Authority)?,
             timeout: Duration::from_millis(rule.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)),
-            at_once,
-            requests: Semaphore::new(at_once),
-            shares: Mutex::default(),
+            requests: Shares::new(rule.at_once.unwrap_or(DEFAULT_AT_ONCE)),
             hasher: RandomState::new(),
             health: Mutex::default(),
             probing: tokio::sync::Mutex::default(),
@@ -160,25 +146,14 @@ impl Hook {
         if self.health.lock().is_down(Instant::now()) {
             return Err(HookError::Down);
         }
-        let domain = message.from.domain();
-        let sender = self.hasher.hash_one((message.from.node(), domain));
-        let _of_sender = self.take_share(sender, SENDER_PARTS).await;
-        let group = match entrance {
-            Entrance::Client => None,
-            Entrance::Peer => Some(self.hasher.hash_one(("site", site_of(domain.as_str())))),
-            Entrance::Application(number) => Some(self.hasher.hash_one(("application", number))),
-        };
-        let _of_entrance = match group {
-            Some(group) => self.take_share(group, ENTRANCE_PARTS).await,
-            None => None,
-        };
-        let _request = self.requests.acquire().await;
+        let holder = entrance.holder(&message.from, &self.hasher);
+        let _request = self.requests.take(holder).await;
         if !self.health.lock().admit(Instant::now(), self.timeout) {
             return Err(HookError::Down);
         }
         let answer = self.exchange(rule, message, receiver).await;
         // A remote server can make up any number of senders.
-        let origin = group.filter(|_| matches!(entrance, Entrance::Peer)).unwrap_or(sender);
+        let origin = holder.group.filter(|_| matches!(entrance, Entrance::Peer)).unwrap_or(holder.sender);
         let seems_down = self.health.lock().record(origin, answer.as_ref().err());
         if seems_down && let Ok(_probing) = self.probing.try_lock() {
             let probed = Box::pin(self.probe(rule, receiver.kinds, PROBE_ADDRESSES)).await;
@@ -191,22 +166,6 @@ impl Hook {
             self.warn(rule, error);
         }
         answer
-    }
-
-    /// The semaphores are never closed, so there is always a permit.
-    async fn take_share(&self, holder: u64, parts: usize) -> Option<OwnedSemaphorePermit> {
-        let share = {
-            let mut shares = self.shares.lock();
-            shares.get(&holder).and_then(Weak::upgrade).unwrap_or_else(|| {
-                if shares.len() == shares.capacity() {
-                    shares.retain(|_, share| share.strong_count() > 0);
-                }
-                let share = Arc::new(Semaphore::new(self.at_once.div_ceil(parts)));
-                shares.insert(holder, Arc::downgrade(&share));
-                share
-            })
-        };
-        share.acquire_owned().await.ok()
     }
 
     async fn exchange(

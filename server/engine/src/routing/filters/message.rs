@@ -105,7 +105,7 @@ pub(super) fn receivers(config: &Config, stanza: &Stanza) -> Vec<Receiver> {
 }
 
 /// XEP-0033 §4.6.
-fn multicast_addresses(message: &Element) -> Vec<Jid> {
+pub(super) fn multicast_addresses(message: &Element) -> Vec<Jid> {
     let children = message.get_child("addresses", ns::ADDRESS).into_iter().flat_map(Element::children);
     children
         .filter(|child| child.is("address", ns::ADDRESS))

@@ -6,11 +6,15 @@
 //! | `message.rs` | the receivers, kinds and texts of a stanza; rewriting it |
 //! | `rules.rs` | the conditions of the rules |
 //! | `hook.rs` | the URL of a rule: requests, turns and outages |
+//! | `plugins.rs` | the hooks of plug-ins, which follow the rules |
 
 mod hook;
 mod message;
+#[doc(hidden)]
+pub mod plugins;
 mod rules;
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ use tracing::debug;
 
 use althing_base::config::{Config, FilterKind, FilterOutage, FilterRelation};
 use althing_base::metrics::{Dropped, NodeMetrics};
+use althing_base::runtime::shares::Holder;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 
@@ -67,14 +72,30 @@ fn create_counters(rules: &Rules, metrics: &NodeMetrics) {
     }
 }
 
-/// Where a message enters the server.
+/// Where a stanza enters the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Entrance {
+#[doc(hidden)]
+pub enum Entrance {
+    /// The session of its sender.
     Client,
     /// Another server, or a component.
     Peer,
     /// The application with this number.
     Application(u64),
+}
+
+impl Entrance {
+    /// Whose share of a busy filter a stanza of `from` takes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holder(self, from: &Jid, hasher: &RandomState) -> Holder {
+        let group = match self {
+            Entrance::Client => None,
+            Entrance::Peer => Some(hasher.hash_one(("site", strangers::site_of(from.domain().as_str())))),
+            Entrance::Application(number) => Some(hasher.hash_one(("application", number))),
+        };
+        Holder { sender: hasher.hash_one((from.node(), from.domain())), group }
+    }
 }
 
 /// What a rule has done with a message that it matches.
@@ -143,17 +164,29 @@ pub(crate) fn has_rules(node: &NodeContext) -> bool {
     !node.config().filters.rules.is_empty()
 }
 
-/// Begins to apply the rules to a stanza whose `from` is checked.
+/// Begins to apply the rules, and then the hooks of plug-ins, to a stanza whose `from` is checked.
 pub(crate) fn screen(node: &Arc<NodeContext>, stanza: &Stanza, entrance: Entrance) -> Screening {
-    if !has_rules(node) {
-        return Screening::PASS;
-    }
-    let receivers = message::receivers(&node.config(), stanza);
-    if receivers.is_empty() {
+    let hooks = plugins::interested_in(node, stanza.element());
+    let receivers = if has_rules(node) { message::receivers(&node.config(), stanza) } else { Vec::new() };
+    if receivers.is_empty() && hooks.is_none() {
         return Screening::PASS;
     }
     let (node, rules, stanza) = (Arc::clone(node), node.state::<ActiveRules>().0.load_full(), stanza.clone());
-    Screening::start(Box::pin(async move { judge(&rules, stanza, &receivers, entrance, &node).await }))
+    Screening::start(Box::pin(async move {
+        let verdict = match receivers.is_empty() {
+            true => FilterVerdict::Pass,
+            false => judge(&rules, stanza.clone(), &receivers, entrance, &node).await,
+        };
+        let (hooks, stanza) = match (hooks, &verdict) {
+            (Some(hooks), FilterVerdict::Pass) => (hooks, stanza),
+            (Some(hooks), FilterVerdict::Rewrite(rewritten)) => (hooks, rewritten.clone()),
+            _ => return verdict,
+        };
+        match hooks.screen(node, stanza, entrance).await {
+            FilterVerdict::Pass => verdict,
+            other => other,
+        }
+    }))
 }
 
 /// Performs a verdict on `stanza`. Returns the stanza that continues; or else the error for its sender, if it gets one.

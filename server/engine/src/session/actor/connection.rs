@@ -50,6 +50,7 @@ impl Session {
         let actions = self.lifecycle.handle(event, &self.node.config(), Instant::now());
         if before != self.lifecycle.whereabouts() {
             self.publish_whereabouts(before);
+            self.node.sessions.note_change(self.state.jid());
         }
         for action in actions {
             self.perform_transition(action);

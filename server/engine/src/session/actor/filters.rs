@@ -1,4 +1,4 @@
-//! Holds the next stanza of the client back until the operator's filters have a verdict on it.
+//! Holds the next stanza of the client back until the operator's filters and plug-ins have a verdict on it.
 //!
 //! The stanza is not counted meanwhile (XEP-0198). So it is not acknowledged, its session can move at once, and the client sends it
 //! again if the stream is resumed.
@@ -11,7 +11,7 @@ use althing_proto::stanza::Stanza;
 use super::Session;
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
-use crate::routing::filters::{self, Entrance};
+use crate::routing::filters::{self, Entrance, plugins};
 use crate::session::handle::Work;
 
 /// While a stanza waits for its verdict, this many elements of the client are screened side by side.
@@ -21,7 +21,8 @@ impl Session {
     /// Screens the next element. Returns a future if it has to wait for the verdict.
     pub(super) fn wait_for_filters(&self, work: &mut Work) -> Option<BoxFuture<'static, Effects>> {
         if work.screenings.is_empty() {
-            let next = work.elements.front().filter(|_| filters::has_rules(&self.node))?;
+            let is_screened = filters::has_rules(&self.node) || plugins::are_active(&self.node);
+            let next = work.elements.front().filter(|_| is_screened)?;
             work.screenings.push_back(self.screen(next));
         }
         let verdict = work.screenings.front()?.pending()?;
@@ -32,7 +33,9 @@ impl Session {
     }
 
     fn screen(&self, element: &Element) -> Screening {
-        if element.name() != "message" && element.attr("type") != Some("subscribe") {
+        let is_for_rules = filters::has_rules(&self.node)
+            && (element.name() == "message" || element.attr("type") == Some("subscribe"));
+        if !is_for_rules && plugins::interested_in(&self.node, element).is_none() {
             return Screening::PASS;
         }
         // An invalid stanza is refused when it has its turn.

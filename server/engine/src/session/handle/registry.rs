@@ -1,13 +1,15 @@
 //! The sessions of this node.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
 use althing_base::runtime::wait;
 use althing_cluster::routes::BindIndex;
+use althing_proto::jid::{BareJid, FullJid};
 
 use super::SessionHandle;
 
@@ -28,14 +30,38 @@ pub struct SessionRegistry {
     added: tokio::sync::Notify,
     /// Notifies waiting tasks of each removed session.
     removed: tokio::sync::Notify,
+    /// The accounts of which a session has begun, ended, lost its connection or resumed, while `is_watched`.
+    changed: Mutex<HashSet<BareJid>>,
+    is_watched: AtomicBool,
 }
 
 impl SessionRegistry {
+    /// Maximum number of changed accounts that are remembered. A watcher that gets this many has to check all accounts.
+    #[doc(hidden)]
+    pub const MAX_CHANGED: usize = 100_000;
+
+    /// Returns the accounts whose sessions have changed since the last call, and sets whether further changes are noted.
+    #[doc(hidden)]
+    pub fn take_changed(&self, is_watched: bool) -> HashSet<BareJid> {
+        self.is_watched.store(is_watched, Ordering::SeqCst);
+        std::mem::take(&mut *self.changed.lock())
+    }
+
+    pub(crate) fn note_change(&self, jid: &FullJid) {
+        if self.is_watched.load(Ordering::SeqCst) {
+            let mut changed = self.changed.lock();
+            if changed.len() < Self::MAX_CHANGED {
+                changed.insert(jid.to_bare());
+            }
+        }
+    }
+
     /// Adds a session. Its deferred actions run before anybody else can find it, so later stanzas overtake nothing.
     pub fn insert(&self, handle: Arc<SessionHandle>) {
         let mut starting = self.starting.lock();
         starting.remove(&handle.index).into_iter().flatten().for_each(|action| action(Some(&handle)));
-        self.sessions.write().insert(handle.index, handle);
+        self.sessions.write().insert(handle.index, Arc::clone(&handle));
+        self.note_change(&handle.jid);
         self.added.notify_waiters();
     }
 
@@ -71,7 +97,10 @@ impl SessionRegistry {
 
     /// Removes the session of the bind `index`.
     pub fn remove(&self, index: BindIndex) {
-        self.sessions.write().remove(&index);
+        let removed = self.sessions.write().remove(&index);
+        if let Some(session) = removed {
+            self.note_change(&session.jid);
+        }
         self.removed.notify_waiters();
     }
 

@@ -39,6 +39,13 @@ fn is_blank(letter: char) -> bool {
     letter.is_whitespace() || matches!(letter, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' | '\u{2800}')
 }
 
+/// A nickname as a room uses it: without blanks around it (§17.1).
+#[doc(hidden)]
+#[must_use]
+pub fn trim_nick(nick: &str) -> &str {
+    nick.trim_matches(is_blank)
+}
+
 /// The content of a presence that the others get (§17.3).
 fn reflected(presence: &Stanza) -> Element {
     let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY, JOIN_ONLY];
@@ -105,7 +112,7 @@ impl Room {
     pub(super) fn address_for(&self, nick: &str) -> Handled<FullJid> {
         limit_size("a nickname", nick.len(), MAX_NICK_BYTES)?;
         let invalid = |_| StanzaError::new(StanzaCondition::JidMalformed, "a visible nickname is needed");
-        let address = self.jid.with_resource_str(nick.trim_matches(is_blank)).map_err(invalid)?;
+        let address = self.jid.with_resource_str(trim_nick(nick)).map_err(invalid)?;
         if !self.facts.config.federation.enabled || self.facts.config.rooms.remote_domains == 0 {
             return Ok(address);
         }
@@ -115,7 +122,7 @@ impl Room {
             .resource()
             .to_portable_nick()
             .ok_or_else(|| StanzaError::new(StanzaCondition::JidMalformed, text))?;
-        self.jid.with_resource_str(portable.as_str().trim_matches(is_blank)).map_err(invalid)
+        self.jid.with_resource_str(trim_nick(portable.as_str())).map_err(invalid)
     }
 
     /// Refuses a nickname that another user has or has reserved (§7.2.8).

@@ -50,6 +50,7 @@ kinds! {
     RoomLeft = "room.left", "an occupant left a room";
     ReportFiled = "report.filed", "abuse was reported";
     Audit = "audit.action", "an operator, an administrator or an API key has made a change";
+    AccountPresence = "account.presence", "an account is now connected, sleeping or offline";
 }
 
 impl EventKind {
@@ -65,8 +66,12 @@ impl EventKind {
 pub struct EventKinds(u64);
 
 impl EventKinds {
-    /// All kinds, also those of later releases.
+    /// All kinds, also those of later releases, except [`EventKind::AccountPresence`], which has to be named.
     pub const ALL: EventKinds = EventKinds(u64::MAX);
+
+    /// Marks a set that comes from [`ALL`](Self::ALL), in which the bit for presence does not count. Earlier releases have
+    /// stored such sets.
+    const WILDCARD: u64 = 1 << 63;
 
     /// Whether the set has `kind`.
     #[must_use]
@@ -75,7 +80,8 @@ impl EventKinds {
     }
 
     pub(super) fn has_number(self, number: u8) -> bool {
-        self.0.checked_shr(number.into()).is_some_and(|bits| bits & 1 == 1)
+        let is_unnamed = number == EventKind::AccountPresence as u8 && self.0 & Self::WILDCARD != 0;
+        !is_unnamed && self.0.checked_shr(number.into()).is_some_and(|bits| bits & 1 == 1)
     }
 
     /// Whether the set has no kind.
@@ -92,7 +98,8 @@ impl EventKinds {
     /// The union of both sets.
     #[must_use]
     pub fn with(self, other: EventKinds) -> EventKinds {
-        EventKinds(self.0 | other.0)
+        let has_presence = [self, other].iter().any(|kinds| kinds.contains(EventKind::AccountPresence));
+        EventKinds((self.0 | other.0) & if has_presence { !Self::WILDCARD } else { u64::MAX })
     }
 
     /// The kinds that `other` does not have.
@@ -195,6 +202,23 @@ pub enum Fact {
     Audit(AuditedAction),
     /// An action that failed, and the name of its error.
     AuditFailure(AuditedAction, String),
+    AccountPresence {
+        user: BareJid,
+        status: PresenceStatus,
+    },
+}
+
+/// The status of an account, across all its sessions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum PresenceStatus {
+    /// It has no session.
+    #[default]
+    Offline,
+    /// All its sessions wait to be resumed.
+    Sleeping,
+    /// At least one session has a connection.
+    Connected,
 }
 
 /// A change in the audit log.
@@ -235,6 +259,7 @@ impl Fact {
             Fact::RoomLeft { .. } => EventKind::RoomLeft,
             Fact::ReportFiled { .. } => EventKind::ReportFiled,
             Fact::Audit(_) | Fact::AuditFailure(..) => EventKind::Audit,
+            Fact::AccountPresence { .. } => EventKind::AccountPresence,
         }
     }
 }

@@ -74,7 +74,7 @@ macro_rules! signature_checks {
             certificate: &rustls::pki_types::CertificateDer<'_>,
             signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $crate::x509::verify_tls12_signature(message, certificate, signature)
+            $crate::verify_tls12_signature(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -83,11 +83,11 @@ macro_rules! signature_checks {
             certificate: &rustls::pki_types::CertificateDer<'_>,
             signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $crate::x509::verify_tls13_signature(message, certificate, signature)
+            $crate::verify_tls13_signature(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            $crate::x509::algorithms().supported_schemes()
+            $crate::algorithms().supported_schemes()
         }
     };
 }

@@ -1,5 +1,4 @@
-//! The certificates of servers that a node connects to: PostgreSQL, directories, web services and other XMPP servers. The store is
-//! the first crate that needs them.
+//! The certificates of servers that a node connects to: PostgreSQL, directories, web services and other XMPP servers.
 //!
 //! rustls verifies certificates as browsers do. Private installations have others, which OpenSSL makes and accepts: of version 1,
 //! self-signed, or with the host only in the common name.

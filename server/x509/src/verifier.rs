@@ -268,7 +268,8 @@ impl Verifier {
     }
 
     /// Whether a server has presented a certificate.
-    pub(crate) fn was_asked(&self) -> bool {
+    #[doc(hidden)]
+    pub fn was_asked(&self) -> bool {
         self.was_asked.load(Ordering::Relaxed)
     }
 }

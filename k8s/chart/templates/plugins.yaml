@@ -1,0 +1,53 @@
+{{- range $name, $plugin := .Values.plugins }}
+{{- /* The name of a plug-in can be too long for a Job, and can have characters that Kubernetes rejects. */}}
+{{- $object := printf "%s-plugin-%s" (include "althing.fullname" $) (sha256sum $name | trunc 8) }}
+{{- $args := list "plugin" "add" ($plugin.bundled | default "/plugin/source.js") "--name" $name "--reset-settings" }}
+{{- $files := list }}
+{{- range $key, $value := $plugin.settings }}
+{{- /* Kubernetes would expand $(NAME) in an argument. */}}
+{{- $args = append $args (printf "--set=%s=%s" $key $value | replace "$" "$$") }}
+{{- end }}
+{{- range $key, $secret := $plugin.secrets }}
+{{- $path := printf "secret-%d" (len $files) }}
+{{- $args = append $args (printf "--secret-file=%s=/plugin/%s" $key $path) }}
+{{- $files = append $files (dict "secret" (dict "name" $secret.name "items" (list (dict "key" $secret.key "path" $path)))) }}
+{{- end }}
+{{- range $plugin.domains }}
+{{- $args = concat $args (list "--domain" .) }}
+{{- else }}
+{{- $args = append $args "--all-domains" }}
+{{- end }}
+{{- if $plugin.source }}
+{{- $files = append $files (dict "configMap" (dict "name" $object)) }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $object }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" $ | nindent 4 }}
+data:
+  source.js: {{ toJson $plugin.source }}
+{{- end }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $object }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" $ | nindent 4 }}
+  annotations:
+    althing/plugin: {{ quote $name }}
+    helm.sh/hook: post-install,post-upgrade
+    # Helm first waits for the restore, whose weight is 0.
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  # The first attempts can come before the nodes have formed their cluster.
+  backoffLimit: 5
+  template:
+    {{- include "althing.jobTemplate" (dict "root" $ "component" "plugin" "args" $args "pluginFiles" $files) | nindent 4 }}
+{{- end }}

@@ -1,0 +1,145 @@
+//! Plug-ins: JavaScript modules that run on all nodes.
+
+mod change;
+mod list;
+mod logs;
+mod put;
+mod skip;
+
+use althing_cluster::feature::Feature;
+use althing_engine::auth::key_sessions;
+use althing_plugins::api::{KEY_PREFIX, unknown};
+use althing_plugins::{Description, move_cursor, read_cursor, reload_everywhere};
+use althing_services::events;
+use althing_storage::{
+    ApiKey, EventKinds, GetPluginVersion, ListPlugins as ListHeads, PluginHead, PluginSecrets, PluginVersion,
+    SwapPlugin, SwitchEvents,
+};
+
+use super::{Call, Entry, Error, ErrorKind};
+
+pub use change::{DisablePlugin, EnablePlugin, RemovePlugin, RollBackPlugin};
+pub use list::{GetPluginSource, ListPlugins, PluginNode, PluginSource, PluginStatus};
+pub use logs::{GetPluginLog, PluginLog, PluginLogLine};
+pub use put::PutPlugin;
+pub use skip::{SkipPluginEvents, SkippedEvents};
+
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<PutPlugin>(),
+    Entry::of::<ListPlugins>(),
+    Entry::of::<GetPluginSource>(),
+    Entry::of::<GetPluginLog>(),
+    Entry::of::<DisablePlugin>(),
+    Entry::of::<EnablePlugin>(),
+    Entry::of::<RollBackPlugin>(),
+    Entry::of::<SkipPluginEvents>(),
+    Entry::of::<RemovePlugin>(),
+];
+
+/// A stored version of a plug-in.
+#[derive(Clone)]
+struct Content {
+    version: PluginVersion,
+    secrets: PluginSecrets,
+    description: Description,
+}
+
+impl Content {
+    async fn read(call: &Call<'_>, head: &PluginHead, number: u64) -> Result<Self, Error> {
+        let found = call.node.storage.ask(GetPluginVersion { id: head.id, number }).await?;
+        let (version, secrets) = *found.ok_or_else(|| changed_meanwhile(head))?;
+        let description = serde_json::from_str(&version.description).map_err(|error| {
+            Error::new(
+                ErrorKind::Internal,
+                format!("the plug-in {} is unreadable ({error}): remove it, and add it again", head.name),
+            )
+        })?;
+        Ok(Content { version, secrets, description })
+    }
+
+    /// The secret settings that a backup has omitted.
+    fn missing_secrets(&self) -> Vec<String> {
+        self.version.secret_names.iter().filter(|name| !self.secrets.0.contains_key(*name)).cloned().collect()
+    }
+}
+
+fn changed_meanwhile(head: &PluginHead) -> Error {
+    Error::conflict(format!("the plug-in {} was changed by someone else just now: try again", head.name))
+}
+
+fn random<const N: usize>(call: &Call<'_>) -> Result<[u8; N], Error> {
+    call.node.random().ok_or_else(|| Error::unavailable("the system's random number generator failed"))
+}
+
+/// All plug-ins, sorted by name.
+async fn all(call: &Call<'_>) -> Result<Vec<PluginHead>, Error> {
+    let storage = &call.node.storage;
+    Ok(if storage.engine.supports(Feature::Plugins) { storage.ask(ListHeads).await? } else { Vec::new() })
+}
+
+async fn find(call: &Call<'_>, name: &str) -> Result<PluginHead, Error> {
+    let heads = all(call).await?;
+    let found = heads.iter().find(|head| head.name == name).inspect(|_| call.name_target(name));
+    found.cloned().ok_or_else(|| {
+        Error::not_found(unknown("plug-in", name, heads.iter().map(|head| head.name.as_str())))
+    })
+}
+
+/// Turns on the event types of `content`. A plug-in that had no event handlers begins with the next event.
+async fn subscribe(
+    call: &Call<'_>,
+    id: u64,
+    before: Option<&Content>,
+    content: &Content,
+) -> Result<(), Error> {
+    let kinds = content.description.event_kinds();
+    if kinds.is_empty() {
+        return Ok(());
+    }
+    if before.is_none_or(|before| before.description.event_kinds().is_empty()) {
+        events::flush(call.node).await?;
+        let (stored, last) =
+            (read_cursor(call.node, id).await?, events::bounds(call.node, kinds).await?.last);
+        move_cursor(call.node, id, stored, last).await?;
+    }
+    Ok(call.node.storage.run(SwitchEvents { enable: kinds, disable: EventKinds::default() }).await?)
+}
+
+/// Stores `head`, whose current version is `content`, and returns when all nodes have loaded it.
+async fn commit(
+    call: &Call<'_>,
+    before: Option<&PluginHead>,
+    head: PluginHead,
+    content: &Content,
+) -> Result<PluginStatus, Error> {
+    let head = PluginHead { revision: u64::from_be_bytes(random(call)?), ..head };
+    let key = Box::new(ApiKey {
+        id: head.id,
+        name: format!("{KEY_PREFIX}{}", head.name),
+        // No secret has this hash, so only the plug-in can use the key.
+        hash: random(call)?,
+        scopes: content.description.scopes().to_vec(),
+        domains: content.version.domains.clone(),
+        created: call.node.now(),
+        expires: None,
+        last_used: None,
+    });
+    let is_stored =
+        before.is_some_and(|before| head.version == before.version || Some(head.version) == before.previous);
+    let change = SwapPlugin {
+        expected: before.map(|before| before.revision),
+        head: head.clone(),
+        added: (!is_stored).then(|| Box::new((content.version.clone(), content.secrets.clone()))),
+        key: head.is_enabled.then_some(key),
+    };
+    let result = call.node.storage.run(change).await;
+    // Also if the result is unknown.
+    Box::pin(reload_everywhere(call.node)).await;
+    if !result? {
+        return Err(changed_meanwhile(&head));
+    }
+    if !head.is_enabled {
+        Box::pin(key_sessions::end_everywhere(call.node)).await;
+    }
+    list::status(call, head).await
+}

@@ -1,0 +1,32 @@
+//! Metrics of plug-ins.
+
+use std::time::Duration;
+
+use prometheus::{HistogramVec, IntCounterVec};
+
+use super::factory::metrics;
+
+metrics! {
+    /// Metrics of plug-ins, whose names come from the operator.
+    #[doc(hidden)]
+    pub struct PluginMetrics {
+        calls: IntCounterVec = "althing_plugin_calls_total" with [["", "", "failed"]],
+        duration: HistogramVec = "althing_plugin_call_duration_seconds" with [[""]],
+        cpu: HistogramVec = "althing_plugin_cpu_seconds" with [[""]],
+    }
+}
+
+impl PluginMetrics {
+    /// Counts a call of a handler.
+    #[doc(hidden)]
+    pub fn count(&self, plugin: &str, hook: &str, result: &str) {
+        self.calls.with_label_values(&[plugin, hook, result]).inc();
+    }
+
+    /// Records how long a call has taken, and its CPU time.
+    #[doc(hidden)]
+    pub fn record(&self, plugin: &str, duration: Duration, cpu: Duration) {
+        self.duration.with_label_values(&[plugin]).observe(duration.as_secs_f64());
+        self.cpu.with_label_values(&[plugin]).observe(cpu.as_secs_f64());
+    }
+}

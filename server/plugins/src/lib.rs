@@ -1,0 +1,50 @@
+//! Plug-ins: JavaScript modules that an operator installs on the whole cluster. `docs/developers/plugins.md` describes their interface,
+//! which is stable. The Rust items here are only for the other crates of the server.
+//!
+//! | file | content |
+//! |---|---|
+//! | `manifest.rs`, `handler.rs` | PURE: what a plug-in declares and registers |
+//! | `runtime/` | the thread and the JavaScript engine of a plug-in, and their limits |
+//! | `host/` | what JavaScript asks of the node: API operations, stored values and HTTP requests |
+//! | `plugin.rs` | one installed plug-in, and a call of its handlers |
+//! | `registry.rs` | loads the plug-ins from the store |
+//! | `hooks.rs`, `stanzas.rs` | `before`: stanza hooks and vetoes |
+//! | `requests.rs` | `handle`: IQ requests |
+//! | `routes.rs` | `route`: HTTP requests |
+//! | `duties.rs` | `on` and `every`, which run on one node |
+//! | `inspection.rs` | the checks before an installation |
+//! | `diagnostics.rs` | logs, failures and health conditions |
+
+#[doc(hidden)]
+pub mod api;
+#[doc(hidden)]
+pub mod bundled;
+mod diagnostics;
+mod duties;
+mod handler;
+mod hooks;
+mod host;
+mod inspection;
+mod manifest;
+mod plugin;
+mod registry;
+mod requests;
+#[doc(hidden)]
+pub mod routes;
+mod runtime;
+mod stanzas;
+#[doc(hidden)]
+pub mod testing;
+
+#[doc(hidden)]
+pub use {
+    diagnostics::LogLine,
+    duties::{move_cursor, purge_values, read_cursor, run_duties},
+    inspection::{Candidate, inspect},
+    manifest::{Description, Outage},
+    registry::{
+        NodeReport, are_known, encode_reports, expect_read, follow, reload, reload_everywhere,
+        reports_of_all_nodes, try_reload,
+    },
+    requests::MODULE,
+};

@@ -1,0 +1,266 @@
+//! PURE: the manifest of a plug-in, and the description that is stored with its source.
+
+use std::collections::BTreeMap;
+
+use hyper::Uri;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::EventKinds;
+
+use crate::api::{Catalog, unknown};
+use crate::handler::Handler;
+
+/// The version of the interface. It changes only if a plug-in would break.
+const API_VERSION: u32 = 1;
+
+/// The export `manifest`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Manifest {
+    api: u32,
+    description: Option<String>,
+    #[serde(default)]
+    pub(crate) scopes: Vec<String>,
+    /// The origins that `fetch` may reach.
+    #[serde(default)]
+    http: Vec<String>,
+    #[serde(default)]
+    pub(crate) outage: Outage,
+    /// `None` accepts any setting.
+    settings: Option<BTreeMap<String, Setting>>,
+}
+
+/// What happens to a stanza or an action whose hook has failed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[doc(hidden)]
+pub enum Outage {
+    /// It continues unchecked.
+    Pass,
+    /// It is refused with a temporary error.
+    #[default]
+    Refuse,
+}
+
+/// A setting that the manifest declares.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Setting {
+    description: Option<String>,
+    /// Without one, the operator must set it.
+    default: Option<String>,
+    #[serde(default)]
+    secret: bool,
+    /// Whether it is a URL whose origin `fetch` may reach.
+    #[serde(default)]
+    http: bool,
+}
+
+/// A mistake in a manifest.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ManifestError {
+    /// The text in the source that is wrong.
+    near: String,
+    message: String,
+}
+
+impl ManifestError {
+    /// The error with its place in `source`.
+    pub(crate) fn locate(&self, file: &str, source: &str) -> String {
+        let start = source.lines().position(|line| line.contains("const manifest")).unwrap_or(0);
+        let offset = source.lines().skip(start).position(|line| line.contains(&self.near)).unwrap_or(0);
+        format!("manifest: {} (at {file}:{})", self.message, start + offset + 1)
+    }
+}
+
+impl Manifest {
+    pub(crate) fn parse(json: &str, catalog: &Catalog) -> Result<Self, ManifestError> {
+        let wrong = |near: &str, message: String| ManifestError { near: near.to_owned(), message };
+        let value: serde_json::Value =
+            serde_json::from_str(json).map_err(|error| wrong("", error.to_string()))?;
+        let manifest: Manifest = serde_path_to_error::deserialize(value).map_err(|error| {
+            let path = error.path().to_string();
+            wrong(
+                path.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or_default(),
+                error.to_string(),
+            )
+        })?;
+        if manifest.api != API_VERSION {
+            return Err(wrong("api", format!("this server supports only api: {API_VERSION}")));
+        }
+        if let Some(scope) = manifest.scopes.iter().find(|scope| !catalog.scopes.contains(&scope.as_str())) {
+            return Err(wrong(scope, unknown("scope", scope, catalog.scopes.iter().copied())));
+        }
+        let is_origin = |text: &str| {
+            text.parse::<Uri>()
+                .is_ok_and(|url| origin_of(&url).is_some() && url.path() == "/" && url.query().is_none())
+        };
+        match manifest.http.iter().find(|text| !is_origin(text)) {
+            Some(text) => {
+                Err(wrong(text, format!("{text:?} is not an origin such as \"https://app.example.org\"")))
+            }
+            None => Ok(manifest),
+        }
+    }
+
+    /// The values of `plugin.settings`: the given ones that the manifest accepts, and the defaults.
+    pub(crate) fn resolve(
+        &self,
+        given: &BTreeMap<String, String>,
+    ) -> Result<BTreeMap<String, String>, String> {
+        let Some(declared) = &self.settings else { return Ok(given.clone()) };
+        let resolve = |(name, setting): (&String, &Setting)| {
+            let Some(value) = given.get(name).or(setting.default.as_ref()) else {
+                let about =
+                    setting.description.as_ref().map(|about| format!(" ({about})")).unwrap_or_default();
+                let option = if setting.secret { "--secret" } else { "--set" };
+                return Err(format!("the setting {name}{about} is required: add {option} {name}=VALUE"));
+            };
+            if setting.http && !value.is_empty() && parse_origin(value).is_none() {
+                return Err(format!("the setting {name} must be a URL such as https://app.example.org/hook"));
+            }
+            Ok((name.clone(), value.clone()))
+        };
+        declared.iter().map(resolve).collect()
+    }
+
+    /// The origins that `fetch` may reach with these settings.
+    pub(crate) fn origins(&self, given: &BTreeMap<String, String>) -> Vec<String> {
+        let declared = self.settings.iter().flatten().filter(|(_, setting)| setting.http);
+        let urls = declared.filter_map(|(name, setting)| given.get(name).or(setting.default.as_ref()));
+        self.http.iter().chain(urls).filter_map(|url| parse_origin(url)).collect()
+    }
+}
+
+fn parse_origin(url: &str) -> Option<String> {
+    origin_of(&url.parse().ok()?)
+}
+
+/// The origin of an HTTP URL without credentials, in a form that can be compared (RFC 6454 §6.2).
+pub(crate) fn origin_of(url: &Uri) -> Option<String> {
+    let (scheme, authority) = (url.scheme_str()?, url.authority()?);
+    let default_port = match scheme {
+        "http" => 80,
+        "https" => 443,
+        _ => return None,
+    };
+    // `Uri` takes an invalid port for none.
+    let port = if authority.as_str() == authority.host() { default_port } else { authority.port_u16()? };
+    let host =
+        Some(authority.host().to_ascii_lowercase()).filter(|_| !authority.as_str().contains(['@', '*']))?;
+    Some(if port == default_port {
+        format!("{scheme}://{host}")
+    } else {
+        format!("{scheme}://{host}:{port}")
+    })
+}
+
+/// What a version of a plug-in declares and registers. It is stored as JSON, so fields are never renamed or removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Description {
+    pub(crate) manifest: Manifest,
+    /// In the order of their registration.
+    pub(crate) handlers: Vec<Handler>,
+}
+
+impl Description {
+    /// What the plug-in says about itself.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn summary(&self) -> Option<&str> {
+        self.manifest.description.as_deref()
+    }
+
+    /// The scopes of its API key.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn scopes(&self) -> &[String] {
+        &self.manifest.scopes
+    }
+
+    /// The origins in its manifest.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn origins(&self) -> &[String] {
+        &self.manifest.http
+    }
+
+    /// What happens if a hook fails.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn outage(&self) -> Outage {
+        self.manifest.outage
+    }
+
+    /// Its handlers for an operator, such as `before message`.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn labels(&self) -> Vec<String> {
+        self.handlers.iter().map(Handler::to_string).collect()
+    }
+
+    /// The event types that it handles.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn event_kinds(&self) -> EventKinds {
+        self.handlers.iter().map(Handler::event_kinds).fold(EventKinds::default(), EventKinds::with)
+    }
+
+    /// Whether the manifest declares this setting as secret.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_secret(&self, name: &str) -> bool {
+        self.manifest.settings.as_ref().and_then(|declared| declared.get(name)).is_some_and(|it| it.secret)
+    }
+
+    /// Checks that the manifest accepts a setting.
+    ///
+    /// # Errors
+    /// The text for the operator.
+    #[doc(hidden)]
+    pub fn check_setting(&self, name: &str) -> Result<(), String> {
+        match &self.manifest.settings {
+            Some(declared) if !declared.contains_key(name) => {
+                Err(unknown("setting", name, declared.keys().map(String::as_str)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn origins_are_compared_without_case_or_default_ports() {
+        for (url, origin) in [
+            ("https://App.example:443/a?b", Some("https://app.example")),
+            ("http://[::1]:8080", Some("http://[::1]:8080")),
+            ("https://app.example@evil.example", None),
+            ("https://user@app.example:443", None),
+            ("https://app.example:99999", None),
+            ("https://*.example", None),
+            ("ftp://app.example", None),
+            ("app.example", None),
+        ] {
+            assert_eq!(parse_origin(url).as_deref(), origin, "{url}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(69), ..ProptestConfig::default() })]
+        #[test]
+        fn no_suffix_turns_another_host_into_an_allowed_origin(rest in "[a-z0-9.:@/?#%\\\\]{0,12}") {
+            let url = format!("https://app.example{rest}");
+            if parse_origin(&url).as_deref() == Some("https://app.example") {
+                let url: Uri = url.parse().unwrap();
+                prop_assert_eq!((url.host(), url.port_u16().unwrap_or(443)), (Some("app.example"), 443));
+            }
+        }
+    }
+}

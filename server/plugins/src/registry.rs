@@ -1,0 +1,290 @@
+//! Runs the plug-ins that are in the store. The node that changes one asks all nodes to read them again, and a node that misses this
+//! reads them a little later.
+//!
+//! A new version is loaded before it replaces the old one, which finishes its calls. So no stanza passes between the two.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info, warn};
+
+use althing_base::runtime::http_client::HttpClient;
+use althing_cluster::feature::Feature;
+use althing_cluster::task::{DescribePlugins, ReloadPlugins, TaskReply};
+use althing_engine::assembly::stream_config;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::filters::plugins::{self as engine_hooks, Hooks};
+use althing_services::conditions::{self, Topic};
+use althing_services::domains;
+use althing_storage::{GetPluginVersion, ListPlugins, StorageError};
+
+use crate::api::RequestError;
+use crate::diagnostics::{Diagnostics, LogLine};
+use crate::handler::Handler;
+use crate::hooks::Unknown;
+use crate::plugin::Plugin;
+use crate::routes::BodyBudget;
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before the first read is retried. The store of a starting node may respond at any moment.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a node has to load the plug-ins.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node has to describe them.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The plug-ins of a node.
+pub(crate) struct Plugins {
+    pub(crate) installed: watch::Sender<Arc<PluginSet>>,
+    /// False from [`expect_read`] to the first read.
+    are_known: watch::Sender<bool>,
+    /// Held during a read, so that an older list never replaces a newer one.
+    reading: tokio::sync::Mutex<()>,
+    /// Created for the first request, since it reads the system's CAs.
+    client: OnceLock<Result<HttpClient, String>>,
+    pub(crate) bodies: BodyBudget,
+}
+
+impl Default for Plugins {
+    fn default() -> Self {
+        Plugins {
+            installed: watch::Sender::default(),
+            are_known: watch::Sender::new(true),
+            reading: Default::default(),
+            client: OnceLock::new(),
+            bodies: BodyBudget::default(),
+        }
+    }
+}
+
+/// The plug-ins at one moment, sorted by name.
+#[derive(Default)]
+pub(crate) struct PluginSet(pub(crate) Vec<Arc<Plugin>>);
+
+impl PluginSet {
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Arc<Plugin>> {
+        self.0.iter().filter(|plugin| plugin.is_active())
+    }
+
+    pub(crate) fn find_active(&self, id: u64) -> Option<Arc<Plugin>> {
+        self.active().find(|plugin| plugin.head.id == id).cloned()
+    }
+
+    /// The namespaces of their IQ handlers.
+    pub(crate) fn namespaces(&self) -> BTreeSet<&str> {
+        let handlers = self.active().flat_map(|plugin| &plugin.description.handlers);
+        handlers
+            .filter_map(|handler| match handler {
+                Handler::Request { interest, .. } => interest.namespace.as_deref(),
+                _ => None,
+            })
+            .collect()
+    }
+}
+
+pub(crate) fn installed(node: &NodeContext) -> Arc<PluginSet> {
+    Arc::clone(&node.state::<Plugins>().installed.borrow())
+}
+
+/// As [`installed`], once they have been read. `None` if that takes too long.
+pub(crate) async fn known_soon(node: &NodeContext) -> Option<Arc<PluginSet>> {
+    let mut are_known = node.state::<Plugins>().are_known.subscribe();
+    let is_in_time = timeout(LOAD_TIMEOUT, are_known.wait_for(|are_known| *are_known)).await.is_ok();
+    is_in_time.then(|| installed(node))
+}
+
+pub(crate) fn http_client(node: &NodeContext) -> Result<&HttpClient, RequestError> {
+    let client = node
+        .state::<Plugins>()
+        .client
+        .get_or_init(|| HttpClient::with_http2(None).map_err(|error| error.to_string()));
+    client.as_ref().map_err(|error| RequestError::new("network", error))
+}
+
+/// Makes stanzas and logins wait until a starting node has read its plug-ins.
+#[doc(hidden)]
+pub fn expect_read(node: &NodeContext) {
+    node.state::<Plugins>().are_known.send_replace(false);
+    engine_hooks::replace(node, Some(Arc::new(Unknown)));
+}
+
+/// Whether the node has read its plug-ins.
+#[must_use]
+#[doc(hidden)]
+pub fn are_known(node: &NodeContext) -> bool {
+    *node.state::<Plugins>().are_known.borrow()
+}
+
+/// Reads the plug-ins, and returns when they are in force.
+///
+/// # Errors
+/// The store does not respond. The plug-ins stay as they are.
+#[doc(hidden)]
+pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
+    let _reading = node.state::<Plugins>().reading.lock().await;
+    let (heads, before) = (node.storage.ask(ListPlugins).await?, installed(node));
+    if are_known(node) && heads.iter().eq(before.0.iter().map(|plugin| &plugin.head)) {
+        return Ok(());
+    }
+    let (mut plugins, mut started) = (Vec::new(), Vec::new());
+    for head in heads {
+        let earlier = before.0.iter().find(|plugin| plugin.head.id == head.id);
+        if let Some(same) = earlier.filter(|earlier| earlier.head == head) {
+            plugins.push(Arc::clone(same));
+            continue;
+        }
+        // A version is only missing if the plug-in has just changed again.
+        let version = node.storage.ask(GetPluginVersion { id: head.id, number: head.version }).await?;
+        let diagnostics =
+            earlier.map_or_else(|| Arc::new(Diagnostics::new(&head.name)), |it| Arc::clone(&it.diagnostics));
+        let plugin = Arc::new(Plugin::start(node, head, *version.ok_or(StorageError::Busy)?, diagnostics));
+        plugins.push(Arc::clone(&plugin));
+        started.push(plugin);
+    }
+    join_all(started.iter().map(|plugin| plugin.wait_until_loaded())).await;
+    put_in_force(node, PluginSet(plugins));
+    for plugin in started.iter().filter(|plugin| plugin.is_active()) {
+        info!(plugin = plugin.head.name, "plug-in started");
+    }
+    Ok(())
+}
+
+fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
+    let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
+    let before = state.installed.send_replace(Arc::clone(&plugins));
+    let has_hooks = plugins.active().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));
+    engine_hooks::replace(node, has_hooks.then(|| Arc::clone(&plugins) as Arc<dyn Hooks>));
+    if before.namespaces() != plugins.namespaces() {
+        let (_unchanging, modules) = (domains::lock(node), Vec::from_iter(node.modules.modules()));
+        match stream_config(&node.config(), &modules, node.tls().is_some(), node.decoy_secret) {
+            Ok(stream) => node.offer(stream),
+            Err(error) => {
+                warn!(%error, "service discovery cannot be updated with the namespaces of plug-ins")
+            }
+        }
+    }
+    state.are_known.send_replace(true);
+    publish_conditions(node);
+}
+
+fn publish_conditions(node: &NodeContext) {
+    let (plugins, config) = (installed(node), node.config());
+    conditions::set(
+        node,
+        Topic::Plugin,
+        plugins.0.iter().filter_map(|plugin| plugin.condition(&config.node.name)).collect(),
+    );
+}
+
+/// Reads the plug-ins if the cluster can have any.
+#[doc(hidden)]
+pub async fn try_reload(node: &Arc<NodeContext>) {
+    if node.storage.engine.supports(Feature::Plugins) {
+        if let Err(error) = reload(node).await {
+            debug!(%error, "the plug-ins cannot be read now");
+        }
+    // A starting node may only lack the versions of its peers.
+    } else if !are_known(node)
+        && node.lease.holds()
+        && !node.routes.table().metadata().supports(Feature::Plugins)
+    {
+        put_in_force(node, PluginSet::default());
+    }
+}
+
+/// Reads the plug-ins at intervals, and reports their health. Never returns.
+#[doc(hidden)]
+pub async fn follow(node: Arc<NodeContext>) {
+    loop {
+        try_reload(&node).await;
+        publish_conditions(&node);
+        sleep(if are_known(&node) { RELOAD_INTERVAL } else { FIRST_RETRY_DELAY }).await;
+    }
+}
+
+/// Makes all nodes read the plug-ins, and waits for that.
+#[doc(hidden)]
+pub async fn reload_everywhere(node: &NodeContext) {
+    for (member, reply) in node.links.ask_each(node.nodes_up(), &ReloadPlugins {}.into(), LOAD_TIMEOUT).await
+    {
+        let error = match reply {
+            Ok(TaskReply::ReloadPlugins(Ok(()))) => continue,
+            Ok(TaskReply::ReloadPlugins(Err(error))) => error,
+            Ok(other) => format!("unexpected reply {}", other.kind().label()),
+            Err(error) => error.to_string(),
+        };
+        warn!(
+            member = node.links.name(member),
+            error, "a node has not confirmed a change of a plug-in; it reads them every few seconds"
+        );
+    }
+}
+
+/// The state of a plug-in on one node. Nodes exchange it as JSON, so new fields need defaults.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct NodeReport {
+    /// The name of the plug-in.
+    pub name: String,
+    /// The revision that the node has loaded.
+    pub revision: u64,
+    /// Whether it should run, but cannot.
+    pub is_broken: bool,
+    /// The summary of its health condition.
+    pub problem: Option<String>,
+    /// The calls of this revision.
+    pub calls: u64,
+    /// Those that have failed.
+    pub failures: u64,
+    /// Its last lines, if they were requested.
+    pub log: Vec<LogLine>,
+}
+
+/// The reply to [`DescribePlugins`].
+///
+/// # Errors
+/// It cannot be encoded.
+#[doc(hidden)]
+pub fn encode_reports(node: &NodeContext, log_of: Option<&str>) -> serde_json::Result<Bytes> {
+    let report = |plugin: &Arc<Plugin>| NodeReport {
+        name: plugin.head.name.clone(),
+        revision: plugin.head.revision,
+        is_broken: plugin.is_broken(),
+        problem: plugin.condition(&node.config().node.name).map(|condition| condition.summary),
+        calls: plugin.calls.load(Ordering::Relaxed),
+        failures: plugin.failures.load(Ordering::Relaxed),
+        log: if log_of == Some(plugin.head.name.as_str()) { plugin.diagnostics.lines() } else { Vec::new() },
+    };
+    serde_json::to_vec(&Vec::from_iter(installed(node).0.iter().map(report))).map(Bytes::from)
+}
+
+/// The name of each node that is up, with its reports or the reason why they are missing. Sorted by name.
+#[doc(hidden)]
+pub async fn reports_of_all_nodes(
+    node: &NodeContext,
+    log_of: Option<String>,
+) -> Vec<(String, Result<Vec<NodeReport>, String>)> {
+    let replies =
+        node.links.ask_each(node.nodes_up(), &DescribePlugins { log_of }.into(), REPORT_TIMEOUT).await;
+    let mut nodes = Vec::from_iter(replies.into_iter().map(|(member, reply)| {
+        let name =
+            if member == node.node_id { node.config().node.name.clone() } else { node.links.name(member) };
+        let reports = match reply {
+            Ok(TaskReply::DescribePlugins(json)) => {
+                serde_json::from_slice(&json).map_err(|error| error.to_string())
+            }
+            Ok(other) => Err(format!("unexpected reply {}", other.kind().label())),
+            Err(error) => Err(error.to_string()),
+        };
+        (name, reports)
+    }));
+    nodes.sort_by(|a, b| a.0.cmp(&b.0));
+    nodes
+}

@@ -1,0 +1,189 @@
+//! Runs the JavaScript of one plug-in on a thread of its own, because the engine cannot always be stopped.
+//!
+//! | file | content |
+//! |---|---|
+//! | `mod.rs` | the handle that callers use, each with its own deadline |
+//! | `worker.rs` | the thread: its open calls, and the replacement of an engine that has hit a limit |
+//! | `engine.rs` | one QuickJS runtime with the plug-in loaded |
+//! | `budget.rs` | the limit on CPU time |
+//! | `prelude.js` | the object `plugin` |
+
+mod budget;
+mod engine;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use althing_engine::core::priority::WorkPriority;
+
+use crate::api::{Catalog, RequestError};
+use crate::diagnostics::Diagnostics;
+use crate::manifest::Description;
+
+/// The CPU time for which JavaScript may run without waiting for the node.
+pub(crate) const CPU_LIMIT: Duration = Duration::from_millis(100);
+/// The size of an engine's heap, in bytes.
+const MEMORY_LIMIT: usize = 64 << 20;
+/// The stack of the thread, of which JavaScript gets a quarter. Unused pages take no memory.
+const STACK_BYTES: usize = 16 << 20;
+/// After one piece of JavaScript has run for this long, calls fail without being queued.
+const MAX_BUSY_TIME: Duration = Duration::from_secs(5);
+/// How long the top-level code of a module is waited for.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A plug-in to be run.
+pub(crate) struct Program {
+    pub(crate) name: String,
+    pub(crate) source: String,
+    /// Including the secret ones.
+    pub(crate) settings: BTreeMap<String, String>,
+    pub(crate) domains: Vec<String>,
+    pub(crate) catalog: &'static Catalog,
+    /// What it has registered at its installation. `None` before that.
+    pub(crate) expected: Option<Description>,
+}
+
+/// Why a call has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    /// An exception, with its stack trace.
+    #[error("{0}")]
+    Threw(String),
+    #[error("it exceeded its CPU time limit")]
+    Cpu,
+    #[error("it exceeded its memory limit of {} MiB", MEMORY_LIMIT >> 20)]
+    Memory,
+    #[error("it did not finish in time")]
+    Deadline,
+    #[error("its thread is stuck in a loop that cannot be interrupted")]
+    Stuck,
+    #[error("{0}")]
+    Load(String),
+    /// The result cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Performs the requests of one call. It is dropped when the call and all its requests have ended.
+pub(crate) trait Host: Send + Sync {
+    /// Starts a request with its input in JSON. It is called in the order of the requests, and must not block.
+    fn request(self: Arc<Self>, kind: &str, input: &str) -> BoxFuture<'static, Result<String, RequestError>>;
+}
+
+/// A call of a handler.
+pub(crate) struct Call {
+    /// Its position among the registered ones.
+    pub(crate) handler: usize,
+    /// Its argument in JSON.
+    pub(crate) input: String,
+    /// The tree of the stanza in JSON, or empty.
+    pub(crate) tree: String,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) deadline: Instant,
+    /// The CPU time for the whole call, however often it waits.
+    pub(crate) cpu_limit: Duration,
+}
+
+/// The end of a call.
+#[derive(Debug)]
+pub(crate) struct Finished {
+    /// The result in JSON.
+    pub(crate) result: Result<String, Failure>,
+    pub(crate) cpu: Duration,
+}
+
+impl From<Failure> for Finished {
+    fn from(failure: Failure) -> Self {
+        Finished { result: Err(failure), cpu: Duration::ZERO }
+    }
+}
+
+enum Input {
+    /// The sender is for the results of the call's requests. So the thread ends when the handle and the last call are gone.
+    Call(Call, oneshot::Sender<Finished>, mpsc::Sender<Input>),
+    Settle {
+        call: u64,
+        request: u64,
+        result: Result<String, RequestError>,
+    },
+}
+
+/// What the thread tells its callers.
+struct Status {
+    /// The result of the last attempt to load the plug-in, or [`Failure::Stuck`].
+    loaded: watch::Sender<Option<Result<Arc<Description>, Failure>>>,
+    /// Since when JavaScript has been running, if it is.
+    busy_since: Mutex<Option<Instant>>,
+}
+
+/// The handle of a plug-in's thread.
+pub(crate) struct Runtime {
+    inputs: mpsc::Sender<Input>,
+    status: Arc<Status>,
+}
+
+impl Runtime {
+    /// Starts the thread, which loads the program. Its requests run on `tasks`.
+    pub(crate) fn start(
+        program: Program,
+        diagnostics: Arc<Diagnostics>,
+        tasks: tokio::runtime::Handle,
+        priority: WorkPriority,
+    ) -> Self {
+        let (inputs, received) = mpsc::channel();
+        let status = Arc::new(Status { loaded: watch::Sender::new(None), busy_since: Mutex::default() });
+        let (thread, shared) =
+            (std::thread::Builder::new().name(format!("plugin {}", program.name)), Arc::clone(&status));
+        let started = thread.stack_size(STACK_BYTES).spawn(move || {
+            priority.apply();
+            worker::run(&program, &received, &shared, &diagnostics, &tasks);
+        });
+        if let Err(error) = started {
+            status
+                .loaded
+                .send_replace(Some(Err(Failure::Load(format!("its thread cannot be started: {error}")))));
+        }
+        Runtime { inputs, status }
+    }
+
+    /// Waits until the program is loaded.
+    pub(crate) async fn loaded(&self) -> Result<Arc<Description>, Failure> {
+        let mut loaded = self.status.loaded.subscribe();
+        let result = timeout(LOAD_TIMEOUT, loaded.wait_for(Option::is_some)).await;
+        result.ok().and_then(Result::ok).and_then(|loaded| loaded.clone()).unwrap_or(Err(Failure::Deadline))
+    }
+
+    /// Why the plug-in does not work at all.
+    pub(crate) fn problem(&self) -> Option<Failure> {
+        let is_busy = self.status.busy_since.lock().is_some_and(|since| since.elapsed() >= MAX_BUSY_TIME);
+        let failure = self.status.loaded.borrow().as_ref().and_then(|loaded| loaded.as_ref().err().cloned());
+        failure.or(is_busy.then_some(Failure::Stuck))
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.problem() == Some(Failure::Stuck)
+    }
+
+    /// Runs a handler. Returns by the deadline, whatever the thread does.
+    pub(crate) async fn call(&self, call: Call) -> Finished {
+        let ((reply, finished), deadline) = (oneshot::channel(), call.deadline);
+        let gone = || self.problem().unwrap_or(Failure::Stuck).into();
+        if self.is_stuck() || self.inputs.send(Input::Call(call, reply, self.inputs.clone())).is_err() {
+            return gone();
+        }
+        match timeout_at(deadline, finished).await {
+            Ok(Ok(finished)) => finished,
+            Ok(Err(_)) => gone(),
+            Err(_) => self.problem().unwrap_or(Failure::Deadline).into(),
+        }
+    }
+}

@@ -1,0 +1,344 @@
+// The object `plugin`, and the calls between it and Rust (engine.rs). docs/developers/plugins.md describes the interface.
+// This script evaluates to a function, so that a plug-in cannot reach `host`.
+(host) => {
+  // Enough to keep markup out of a name. The parser checks the rest.
+  const NAME = /^[^\s<>&"'=/:!?]+$/;
+  const TEMPORARY = ["internal", "network", "outcome-unknown", "too-many-requests", "unavailable"];
+  const escapeText = (text) => String(text).replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll("]]>", "]]&gt;").replaceAll("\r", "&#13;");
+  const escapeValue = (text) => escapeText(text).replaceAll('"', "&quot;").replaceAll("\n", "&#10;").replaceAll("\t", "&#9;");
+  const isMissing = (value) => value === undefined || value === null;
+
+  /** JSON that Rust accepts: cutting a string can leave half of a surrogate pair. */
+  function encode(value) {
+    const json = JSON.stringify(value);
+    if (!json?.includes("\\ud")) return json;
+    return JSON.stringify(value, (_, item) => (typeof item === "string" ? item.toWellFormed() : item));
+  }
+
+  function checkName(name) {
+    if (typeof name !== "string" || !NAME.test(name)) throw new TypeError(`${JSON.stringify(name)} is not an XML name`);
+    return name;
+  }
+
+  class Element {
+    constructor(name, attrs, children) {
+      this.name = name;
+      this.attrs = attrs;
+      this.children = children;
+    }
+    static from([name, attrs, ...children]) {
+      return new Element(name, attrs, children.map((child) => (typeof child === "string" ? child : Element.from(child))));
+    }
+    get namespace() {
+      return this.attrs.xmlns;
+    }
+    get text() {
+      return this.children.filter((child) => typeof child === "string").join("");
+    }
+    set text(text) {
+      this.children = [String(text)];
+    }
+    all(name, namespace) {
+      const matches = (child) => (isMissing(name) || child.name === name) && (isMissing(namespace) || child.namespace === namespace);
+      return this.children.filter((child) => child instanceof Element && matches(child));
+    }
+    child(name, namespace) {
+      return this.all(name, namespace)[0];
+    }
+    append(...children) {
+      for (const child of children.flat(Infinity)) {
+        if (child instanceof Element) this.children.push(child);
+        else if (typeof child === "object" && child !== null) throw new TypeError("a child must be an element or a string");
+        else if (!isMissing(child) && child !== false) this.children.push(String(child));
+      }
+      return this;
+    }
+    remove(name, namespace) {
+      const removed = new Set(this.all(name, namespace));
+      this.children = this.children.filter((child) => !removed.has(child));
+      return this;
+    }
+    toString(inherited) {
+      let xml = `<${checkName(this.name)}`;
+      Object.entries(this.attrs).forEach(([key, value], index) => {
+        if (isMissing(value) || (key === "xmlns" && value === inherited)) return;
+        // An attribute in a namespace is named "{namespace}name".
+        const end = key.startsWith("{") ? key.lastIndexOf("}") : -1;
+        const prefix = end >= 0 ? `n${index}:` : key.startsWith("xml:") ? "xml:" : "";
+        if (end >= 0) xml += ` xmlns:n${index}="${escapeValue(key.slice(1, end))}"`;
+        xml += ` ${prefix}${checkName(key.slice(end >= 0 ? end + 1 : prefix.length))}="${escapeValue(value)}"`;
+      });
+      if (this.children.length === 0) return `${xml}/>`;
+      const write = (child) => (child instanceof Element ? child.toString(this.namespace ?? inherited) : escapeText(child));
+      return `${xml}>${this.children.map(write).join("")}</${this.name}>`;
+    }
+  }
+
+  function xml(name, attrs, ...children) {
+    if (isMissing(attrs)) attrs = {};
+    if (Object.getPrototypeOf(attrs) !== Object.prototype) throw new TypeError("the second argument of xml() must be an object of attributes");
+    return new Element(checkName(name), { ...attrs }, []).append(children);
+  }
+
+  /** The tree of a stanza is only built if a handler needs it. */
+  class Stanza {
+    #body;
+    #tree;
+    #element;
+    #original;
+    constructor({ body, ...fields }, tree) {
+      this.#body = body ?? undefined;
+      this.#tree = tree;
+      Object.freeze(Object.assign(this, fields));
+    }
+    get element() {
+      if (!this.#element) {
+        this.#element = Element.from(JSON.parse(this.#tree));
+        this.#original = this.#element.toString();
+        Object.freeze(this.#element.attrs);
+      }
+      return this.#element;
+    }
+    get payload() {
+      return this.element.child();
+    }
+    #bodyElement() {
+      return this.element.all("body").find((body) => (body.namespace ?? "jabber:client") === "jabber:client");
+    }
+    get body() {
+      return this.#element ? this.#bodyElement()?.text : this.#body;
+    }
+    set body(text) {
+      if (text === this.body && (text ?? this.text).trim() === this.text) return;
+      if (this.name !== "message" || typeof text !== "string") throw new TypeError("only the body of a message can be set, to a string");
+      const body = this.#bodyElement();
+      // Even if the text is the same: a filter that finds nothing in the body must not let other versions of it through.
+      const isOtherVersion = (child) => child !== body && ["jabber:client body", "http://jabber.org/protocol/xhtml-im html"].includes(`${child.namespace} ${child.name}`);
+      this.element.children = this.element.children.filter((child) => !isOtherVersion(child));
+      if (body) body.text = text;
+      else this.element.append(xml("body", {}, text));
+    }
+    toJSON() {
+      return { ...this, body: this.body, xml: this.element.toString() };
+    }
+    static changes(stanza) {
+      const current = stanza.#element?.toString();
+      return current === stanza.#original ? undefined : current;
+    }
+  }
+
+  class Verdict {
+    constructor(verdict, reason, condition) {
+      Object.assign(this, { verdict, reason: isMissing(reason) ? undefined : String(reason), condition });
+    }
+  }
+
+  const requests = new Map();
+  let lastRequest = 0;
+
+  /** Asks the node for something. The error is created here, so that its stack trace shows the caller. */
+  function request(kind, input) {
+    const error = new Error();
+    return new Promise((resolve, reject) => {
+      const id = ++lastRequest;
+      const refusal = host.request(id, kind, encode(input));
+      if (refusal) throw Object.assign(error, { message: refusal });
+      requests.set(id, { resolve, reject, error });
+    });
+  }
+
+  function settle(id, json, type) {
+    const { resolve, reject, error } = requests.get(id);
+    requests.delete(id);
+    if (type) reject(Object.assign(error, { message: json, type, temporary: TEMPORARY.includes(type) }));
+    else resolve(JSON.parse(json));
+  }
+
+  const parseValue = (json) => (json === null ? undefined : JSON.parse(json));
+
+  class Store {
+    #user;
+    constructor(user) {
+      this.#user = user;
+    }
+    #request(kind, key, more) {
+      if (typeof key !== "string") throw new TypeError("a key must be a string");
+      return request(kind, { user: this.#user, key, ...more });
+    }
+    user(address) {
+      if (typeof address !== "string") throw new TypeError("store.user() needs the address of a user");
+      return new Store(address);
+    }
+    async get(key) {
+      return parseValue(await this.#request("get", key));
+    }
+    async set(key, value) {
+      await this.#request("put", key, { value: encode(value) });
+    }
+    async delete(key) {
+      await this.#request("put", key);
+    }
+    async compareAndSet(key, expected, value) {
+      return this.#request("swap", key, { expected: encode(expected), value: encode(value) });
+    }
+    async update(key, change) {
+      for (;;) {
+        // The updates of a key take turns on each node, so only those of other nodes cause a retry.
+        const expected = await this.#request("lock", key);
+        try {
+          const value = change(parseValue(expected));
+          if (value instanceof Promise) throw new TypeError("the function of update() must not be async");
+          if (await this.#request("swap", key, { expected, value: encode(value) })) return value;
+        } finally {
+          await this.#request("unlock", key);
+        }
+      }
+    }
+    async *entries(prefix = "") {
+      for (let after, more = true; more; ) {
+        const page = await this.#request("list", prefix, { after });
+        for (const [key, json] of page.rows) yield [(after = key), JSON.parse(json)];
+        more = page.more;
+      }
+    }
+  }
+
+  /** The body and the headers of a request or a response. */
+  function content({ json, text, html, body, headers = {} }) {
+    const lower = Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), String(value)]));
+    if (json !== undefined) return { body: encode(json), headers: { "content-type": "application/json", ...lower } };
+    if ([text, html, body].some((part) => !isMissing(part) && typeof part !== "string")) throw new TypeError("a body must be a string: use json for other values");
+    if (isMissing(html ?? text ?? body)) return { body: "", headers: lower };
+    return { body: html ?? text ?? body, headers: { "content-type": `text/${isMissing(html) ? "plain" : "html"}; charset=utf-8`, ...lower } };
+  }
+
+  function checkKeys(object, what, known) {
+    const other = Object.keys(object).find((key) => !known.includes(key));
+    if (other) throw new TypeError(`unknown ${what} "${other}": use ${known.join(", ")}`);
+  }
+
+  async function fetch(url, options = {}) {
+    checkKeys(options, "option of fetch()", ["method", "headers", "json", "body", "timeout"]);
+    const { method = isMissing(options.json ?? options.body) ? "GET" : "POST", timeout } = options;
+    const { status, headers, body } = await request("fetch", { url, method: method.toUpperCase(), timeout, ...content(options) });
+    return {
+      status,
+      ok: status >= 200 && status < 300,
+      headers: { get: (name) => headers[name.toLowerCase()] ?? null },
+      text: async () => body,
+      json: async () => JSON.parse(body),
+    };
+  }
+
+  function hookResult(result) {
+    if (result instanceof Verdict) return result;
+    // `return false` would look like a refusal, and do nothing.
+    if (result !== undefined && typeof result !== "object") throw new TypeError("a hook must return plugin.refuse(), plugin.drop() or nothing");
+    return { verdict: "pass" };
+  }
+
+  // For each method of `plugin`: the argument of its handlers, and their result for Rust.
+  const same = (input) => input;
+  const ADAPTERS = {
+    before: {
+      argument: (input, tree) => (tree ? new Stanza(input, tree) : Object.freeze(input)),
+      result: (result, argument) => ({ ...hookResult(result), xml: argument instanceof Stanza ? Stanza.changes(argument) : undefined }),
+    },
+    handle: {
+      argument: (input, tree) => new Stanza(input, tree),
+      result(result) {
+        if (result instanceof Verdict) return result;
+        if (isMissing(result) || result instanceof Element) return { verdict: "pass", xml: result?.toString() };
+        throw new TypeError("an IQ handler must return plugin.xml(), plugin.refuse() or nothing");
+      },
+    },
+    on: { argument: same, result: () => ({}) },
+    every: { argument: () => undefined, result: () => ({}) },
+    route: {
+      argument: (input) => ({
+        ...input,
+        get json() {
+          try {
+            return JSON.parse(input.body);
+          } catch {
+            throw new Verdict("refuse", "the request body is not valid JSON", "bad-request");
+          }
+        },
+      }),
+      result(result) {
+        if (isMissing(result)) return { status: 204, ...content({}) };
+        if (result instanceof Verdict) return { status: result.condition === "bad-request" ? 400 : 403, ...content({ text: result.reason }) };
+        if (typeof result !== "object") throw new TypeError("a route must return an object such as { json } or { status, text }");
+        checkKeys(result, "field of a response", ["status", "headers", "json", "text", "html"]);
+        return { status: result.status ?? 200, ...content(result) };
+      },
+    },
+  };
+
+  const handlers = [];
+  let isSetUp = false;
+
+  function register(method, name, options, handler) {
+    if (handler === undefined) [options, handler] = [{}, options];
+    if (isSetUp) throw new Error(`${method}() must be called while the plug-in loads, not in a handler`);
+    if (typeof handler !== "function") throw new TypeError(`the last argument of ${method}() must be a function`);
+    const mistake = host.register(encode({ method, name, options }));
+    if (mistake) throw new Error(mistake);
+    handlers.push({ handler, adapter: ADAPTERS[method] });
+  }
+
+  function invoke(call, index, input, tree) {
+    isSetUp = true;
+    const { handler, adapter } = handlers[index];
+    const argument = adapter.argument(JSON.parse(input), tree);
+    const finish = (result) => host.finish(call, encode(adapter.result(result, argument)));
+    const fail = (error) => (error instanceof Verdict ? finish(error) : host.fail(call, error));
+    try {
+      const result = handler(argument);
+      if (result instanceof Promise) result.then(finish).catch(fail);
+      else finish(result);
+    } catch (error) {
+      fail(error);
+    }
+  }
+
+  function show(value) {
+    if (value instanceof Error) return host.describe(value);
+    if (typeof value !== "object" || value instanceof Element) return String(value);
+    try {
+      return JSON.stringify(value);
+    } catch {
+      return String(value);
+    }
+  }
+
+  const log = (isWarning) => (...values) => host.log(isWarning, values.map(show).join(" ").toWellFormed());
+  globalThis.console = { debug: log(false), log: log(false), info: log(false), warn: log(true), error: log(true) };
+  globalThis.crypto = { randomUUID: () => host.uuid() };
+
+  const operation = (_, method) => (typeof method === "string" && !["then", "toJSON"].includes(method) ? (input = {}) => request("api", { method, input }) : undefined);
+
+  function create(json) {
+    const { name, settings, domains } = JSON.parse(json);
+    return Object.freeze({
+      name,
+      settings: Object.freeze(settings),
+      domains: Object.freeze(domains),
+      before: (hook, options, handler) => register("before", hook, options, handler),
+      handle: (stanza, options, handler) => register("handle", stanza, options, handler),
+      on: (type, options, handler) => register("on", type, options, handler),
+      every: (interval, options, handler) => register("every", interval, options, handler),
+      route: (method, path, options, handler) => register("route", `${method} ${path}`, options, handler),
+      refuse: (reason, condition) => new Verdict("refuse", reason, condition),
+      drop: () => new Verdict("drop"),
+      startDisabled: () => new Verdict("disable"),
+      api: new Proxy({}, { get: operation }),
+      store: new Store(),
+      locate: (address) => request("locate", String(address)),
+      fetch,
+      xml,
+    });
+  }
+
+  return { create, invoke, settle };
+};

@@ -1,0 +1,232 @@
+// The interface of Althing's plug-ins and their tests. Update this file with `althing reference plugin-types > althing.d.ts`.
+
+/** The export `manifest`. */
+export interface Manifest {
+  api: 1;
+  description?: string;
+  /** The scopes that `plugin.api` needs. */
+  scopes?: string[];
+  /** The origins that `plugin.fetch` may reach, such as "https://app.example.org". */
+  http?: string[];
+  /** What happens to a stanza or an action whose hook has failed. The default is "refuse". */
+  outage?: "pass" | "refuse";
+  /** A setting without a default is required. With `http`, it is a URL whose origin `plugin.fetch` may reach. */
+  settings?: Record<string, { description?: string; default?: string; secret?: boolean; http?: boolean }>;
+}
+
+type Handler<Input, Output> = (input: Input) => Output | void | Promise<Output | void>;
+type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS";
+type Child = Element | string | number | false | null | undefined | Child[];
+type Prefix<Type> = Type extends `${infer First}.${string}` ? First : never;
+type EventName = keyof Events | Prefix<keyof Events>;
+type EventOf<Name extends string> = { [Type in keyof Events]: Type extends Name | `${Name}.${string}` ? Event<Type> : never }[keyof Events];
+
+/** The argument of the default export. Register all handlers while it runs; use `api`, `store` and `fetch` only in handlers. */
+export interface Plugin {
+  readonly name: string;
+  readonly settings: Readonly<Record<string, string>>;
+  /** The domains that the plug-in is limited to. Empty if it applies to all. */
+  readonly domains: readonly string[];
+  /** Passes, rewrites, refuses or drops a stanza where it enters the server, or vetoes an action. */
+  before<Name extends keyof Hooks>(name: Name, handler: Handler<Hooks[Name], Verdict>): void;
+  before<Name extends keyof Hooks>(name: Name, options: Name extends keyof StanzaTypes ? Interest<Name> : Record<string, never>, handler: Handler<Hooks[Name], Verdict>): void;
+  /** Responds to IQ requests for the server or an account. With `anyone`, also to those of other servers' users. */
+  handle(name: "iq", options: Interest<"iq"> & { namespace: string; anyone?: boolean }, handler: Handler<Stanza, Element | Verdict>): void;
+  /** Handles committed events of a type or a prefix such as "room": in order, at least once, and on one node. */
+  on<Name extends EventName>(type: Name, handler: (event: EventOf<Name>) => unknown): void;
+  /** Runs a job on one node, at an interval such as "30s", "5m", "1h" or "7d". */
+  every(interval: string, handler: () => unknown): void;
+  /** Serves a path such as "/notes/:id" below /plugins/NAME. It is public unless it names a scope. */
+  route(method: Method, path: string, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
+  route(method: Method, path: string, options: { scope?: string }, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
+  /** The result that refuses. `condition` is a stanza error condition of RFC 6120, such as "forbidden". */
+  refuse(reason?: string, condition?: string): Verdict;
+  /** The result that discards a stanza silently. */
+  drop(): Verdict;
+  /** The result of a `register` hook that creates the account disabled. */
+  startDisabled(): Verdict;
+  /** A failed call throws an `Error` whose property `type` names the error type of the API, and whose `temporary` is true if a retry may succeed. */
+  readonly api: Api;
+  readonly store: Store;
+  /** Sends a request to an origin of the manifest. */
+  fetch(url: string, options?: FetchOptions & { timeout?: number }): Promise<FetchResponse>;
+  /** What an address is on this server, whether or not it exists. `rooms` is the room service of its `domain`. */
+  locate(address: string): Promise<{ kind: "user" | "domain" | "room" | "service" | "component" | "remote"; domain: string | null; rooms: string | null }>;
+  xml(name: string, attrs?: Element["attrs"] | null, ...children: Child[]): Element;
+}
+
+/** The result of `refuse`, `drop` or `startDisabled`, which the handler must return. */
+export interface Verdict {
+  readonly verdict: "refuse" | "drop" | "disable";
+}
+
+export interface StanzaTypes {
+  message: "chat" | "groupchat" | "headline" | "normal";
+  presence: "available" | "unavailable" | "subscribe" | "subscribed" | "unsubscribe" | "unsubscribed";
+  iq: "get" | "set";
+}
+
+/** The stanzas that a handler wants. `element` and `namespace` describe a child of the stanza. */
+export interface Interest<Name extends keyof StanzaTypes> {
+  type?: StanzaTypes[Name] | StanzaTypes[Name][];
+  element?: string;
+  namespace?: string;
+}
+
+/** The argument of each hook. Here, `address` is the client's IP address. */
+export interface Hooks {
+  message: Stanza;
+  presence: Stanza;
+  iq: Stanza;
+  register: { user: string; address: string; invited: boolean };
+  login: { user: string; resource: string; address: string | null };
+  "room.create": { user: string; room: string; local: boolean };
+  "room.join": { user: string; room: string; local: boolean; nick: string | null; purpose: "join" | "archive" | "register" };
+  upload: { user: string; name: string; size: number; content_type: string | null };
+}
+
+export interface Stanza {
+  readonly name: keyof StanzaTypes;
+  readonly type: StanzaTypes[keyof StanzaTypes];
+  readonly id: string | null;
+  readonly from: string;
+  readonly to: string | null;
+  /** `from` without its resource. */
+  readonly sender: string;
+  /** `to` without its resource, or the sender if there is no `to`. */
+  readonly recipient: string;
+  /** All recipients, including those of a multicast. */
+  readonly recipients: string[];
+  /** Whether the sender is a user of this server. */
+  readonly local: boolean;
+  /** All text that a recipient may see, for filters. */
+  readonly text: string;
+  /** A hook can assign to the body of a message. */
+  body: string | undefined;
+  /** A hook can change its children, but not its attributes. */
+  readonly element: Element;
+  /** The first child element. An IQ request always has one. */
+  readonly payload: Element;
+}
+
+export interface Element {
+  name: string;
+  attrs: Record<string, string | undefined>;
+  children: (Element | string)[];
+  readonly namespace: string | undefined;
+  text: string;
+  all(name?: string | null, namespace?: string): Element[];
+  child(name?: string | null, namespace?: string): Element | undefined;
+  append(...children: Child[]): this;
+  /** Removes the matching child elements. */
+  remove(name?: string | null, namespace?: string): this;
+  toString(): string;
+}
+
+/** JSON values that all nodes share. A missing value is `undefined`. */
+export interface Store {
+  /** The values of one user, which are deleted with the account. */
+  user(address: string): Store;
+  get(key: string): Promise<any>;
+  set(key: string, value: unknown): Promise<void>;
+  delete(key: string): Promise<void>;
+  /** Sets the value only if it equals `expected`, and returns whether it did. */
+  compareAndSet(key: string, expected: unknown, value: unknown): Promise<boolean>;
+  /** Changes a value atomically. `change` may run several times, and must not be async. */
+  update<Value>(key: string, change: (value: any) => Value): Promise<Value>;
+  entries(prefix?: string): AsyncIterable<[string, any]>;
+}
+
+export interface Event<Type extends keyof Events> {
+  id: string;
+  type: Type;
+  time: string;
+  /** The account or the room. */
+  subject?: string;
+  /** The name of the API key that caused it: "plugin:NAME" for a plug-in. */
+  apikey?: string;
+  data: Events[Type];
+}
+
+export interface RouteRequest {
+  method: Method | "HEAD";
+  path: string;
+  params: Record<string, string>;
+  query: Record<string, string>;
+  /** The names are lowercase. */
+  headers: Record<string, string>;
+  form: Record<string, string>;
+  body: string;
+  /** The parsed body. If it is invalid, reading this ends the handler with status 400. */
+  readonly json: any;
+  /** The client's IP address. */
+  address: string;
+  /** The name of the API key, if the route has a scope. */
+  key: string | null;
+}
+
+export interface RouteResponse {
+  status?: number;
+  headers?: Record<string, string>;
+  json?: unknown;
+  text?: string;
+  html?: string;
+}
+
+export interface FetchOptions {
+  /** The default is POST with a body, and GET without one. */
+  method?: string;
+  headers?: Record<string, string>;
+  json?: unknown;
+  body?: string;
+}
+
+export interface FetchResponse {
+  status: number;
+  ok: boolean;
+  headers: { get(name: string): string | null };
+  text(): Promise<string>;
+  json(): Promise<any>;
+}
+
+/** The argument of a test file's default export. Each test gets a new server for the domain localhost, and has 60 seconds. */
+export type Test = (name: string, run: (t: TestContext) => unknown) => void;
+
+export interface TestContext {
+  /** Creates NAME@localhost if necessary, logs in, and sends initial presence. */
+  user(name: string): Promise<TestClient>;
+  /** Registers NAME@localhost in band, as a new user would. Returns the result or error. */
+  register(name: string): Promise<ReceivedStanza>;
+  /** Waits for up to 30 seconds, for example until a timer has run. */
+  sleep(milliseconds: number): Promise<void>;
+  /** All operations, with the rights of the operator. */
+  readonly api: Api;
+  /** Requests a route of the plug-in, such as "/count". */
+  fetch(path: string, options?: FetchOptions): Promise<FetchResponse>;
+  /** Fails unless both values are equal as JSON. The order of keys does not matter. */
+  equal(actual: unknown, expected: unknown): void;
+  ok(value: unknown, message?: string): void;
+}
+
+export interface TestClient {
+  /** The address of the account, such as "ann@localhost". */
+  readonly address: string;
+  /** The address with the resource. */
+  readonly jid: string;
+  send(xml: string): Promise<void>;
+  /** Sends a chat message. */
+  message(to: string, body: string): Promise<void>;
+  /** Sends a request, and returns its result or error. */
+  iq(type: "get" | "set", payload: string, to?: string): Promise<ReceivedStanza>;
+  /** Takes the oldest stanza whose XML contains the text, or that passes the function. Fails after 5 seconds without one. */
+  next(match: string | ((stanza: ReceivedStanza) => unknown)): Promise<ReceivedStanza>;
+}
+
+export interface ReceivedStanza {
+  name: string;
+  type: string | null;
+  id: string | null;
+  from: string | null;
+  body: string | null;
+  xml: string;
+}

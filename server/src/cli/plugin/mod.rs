@@ -1,0 +1,380 @@
+//! `althing plugin`: installs and manages plug-ins, and helps to write them.
+
+mod test;
+mod test_server;
+pub(super) mod types;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use althing_admin::control::AdminClient;
+use althing_admin::operations::Operation;
+use althing_admin::operations::plugins::{
+    DisablePlugin, EnablePlugin, GetPluginLog, GetPluginSource, ListPlugins, PluginLogLine, PluginNode,
+    PluginStatus, PutPlugin, RemovePlugin, RollBackPlugin, SkipPluginEvents,
+};
+use althing_base::config::{Hidden, read_text};
+use althing_plugins::bundled;
+
+use super::console::{Format, print_json_lines, print_line, print_next};
+use super::table::table;
+use super::{NodeOptions, block_on};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum PluginCommand {
+    #[command(flatten)]
+    Manage(ManageCommand),
+    /// Write a working plug-in, its test and the type declarations into the current directory
+    New {
+        /// The name of the plug-in
+        name: String,
+    },
+    /// Run the tests in NAME.test.js, each against a temporary server; exit code 1 if one fails
+    Test {
+        /// The plug-in, such as notes.js
+        file: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+}
+
+/// The commands that need a running node.
+#[derive(Debug, Subcommand)]
+pub(super) enum ManageCommand {
+    /// Install or update a plug-in on all nodes; exit code 1 if a node does not run it
+    Add {
+        /// A JavaScript file, or the name of a bundled plug-in
+        #[arg(value_name = "FILE|BUNDLED")]
+        origin: String,
+        /// The name of the plug-in; defaults to the file's name without .js
+        #[arg(long)]
+        name: Option<String>,
+        #[command(flatten)]
+        changes: Changes,
+        #[command(flatten)]
+        node_options: NodeOptions,
+    },
+    /// Change the settings or the domains of a plug-in
+    Set {
+        #[command(flatten)]
+        plugin: NameArgs,
+        #[command(flatten)]
+        changes: Changes,
+    },
+    /// List the plug-ins, with their handlers and their problems
+    List {
+        /// List the plug-ins that come with the server instead
+        #[arg(long)]
+        bundled: bool,
+        #[command(flatten)]
+        node_options: NodeOptions,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Print the source of an installed plug-in
+    Source(NameArgs),
+    /// Stop a plug-in on all nodes, and keep its settings and stored values
+    Disable(NameArgs),
+    /// Start a disabled plug-in, or restart a running one
+    Enable(NameArgs),
+    /// Restore the previous version, with its settings and domains
+    Rollback(NameArgs),
+    /// Remove a plug-in with its settings and stored values
+    Remove(NameArgs),
+    /// Print the recent console output and failures of a plug-in, from all nodes
+    Logs {
+        #[command(flatten)]
+        plugin: NameArgs,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Skip the event that a failing handler keeps retrying
+    Skip {
+        #[command(flatten)]
+        plugin: NameArgs,
+        /// Skip all pending events
+        #[arg(long)]
+        all: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NameArgs {
+    /// The name of the plug-in
+    name: String,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+impl NameArgs {
+    async fn run<O>(&self, mut input: Value) -> anyhow::Result<O::Output>
+    where
+        O: Operation<Output: serde::de::DeserializeOwned>,
+    {
+        input["name"] = json!(self.name);
+        self.node_options.connect().await?.run::<O>(input).await
+    }
+}
+
+/// The options that give settings a value.
+#[derive(Debug, Args)]
+pub(super) struct Settings {
+    /// Set a setting; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<Hidden>,
+    /// Set a secret setting, which is never shown again; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    secret: Vec<Hidden>,
+    /// Read a secret setting from a file, so that it stays out of the shell's history; can be repeated
+    #[arg(long, value_name = "KEY=FILE")]
+    secret_file: Vec<Hidden>,
+}
+
+impl Settings {
+    /// The fields `settings` and `secrets` of [`PutPlugin`].
+    fn input(&self) -> anyhow::Result<Value> {
+        let mut secrets = parse_pairs("--secret", &self.secret)?;
+        for (key, file) in parse_pairs("--secret-file", &self.secret_file)? {
+            // The error omits the path, which may be the secret itself by mistake.
+            let text = read_text(Path::new(&file))
+                .with_context(|| format!("--secret-file: the file for {key} cannot be read"))?;
+            secrets.insert(key, text.trim_end_matches(['\r', '\n']).to_owned());
+        }
+        Ok(json!({ "settings": parse_pairs("--set", &self.set)?, "secrets": secrets }))
+    }
+}
+
+/// The options of `add` and `set`. Whatever they omit stays as it is.
+#[derive(Debug, Args)]
+pub(super) struct Changes {
+    #[command(flatten)]
+    settings: Settings,
+    /// Remove a setting, so that its default applies; can be repeated
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Remove all settings that this command does not set
+    #[arg(long)]
+    reset_settings: bool,
+    /// Limit the plug-in to this domain; can be repeated
+    #[arg(long = "domain", value_name = "DOMAIN")]
+    domains: Vec<String>,
+    /// Apply the plug-in to all domains again
+    #[arg(long, conflicts_with = "domains")]
+    all_domains: bool,
+}
+
+impl Changes {
+    fn input(&self) -> anyhow::Result<Value> {
+        let mut input = self.settings.input()?;
+        for key in &self.unset {
+            ensure!(!key.contains('='), "--unset: expected KEY, without a value");
+            let is_set = input["settings"][key].is_string() || input["secrets"][key].is_string();
+            ensure!(!is_set, "the setting {key} is both set and unset");
+            input["settings"][key] = Value::Null;
+        }
+        input["reset_settings"] = self.reset_settings.into();
+        if self.all_domains || !self.domains.is_empty() {
+            input["domains"] = json!(self.domains);
+        }
+        Ok(input)
+    }
+}
+
+/// Splits the values of an option at their first `=`. The error shows no value, which may be secret.
+pub(super) fn parse_pairs(option: &str, texts: &[Hidden]) -> anyhow::Result<BTreeMap<String, String>> {
+    let parse = |text: &Hidden| {
+        let pair = text.expose().split_once('=').filter(|(key, _)| !key.is_empty());
+        let (key, value) = pair.with_context(|| format!("{option}: expected a key, \"=\" and a value"))?;
+        Ok((key.to_owned(), value.to_owned()))
+    };
+    texts.iter().map(parse).collect()
+}
+
+/// Where the source of a plug-in comes from.
+pub(super) struct Origin {
+    /// The default name of the plug-in.
+    pub(super) name: String,
+    /// `None` for the bundled plug-in of that name.
+    file: Option<PathBuf>,
+}
+
+impl Origin {
+    pub(super) fn parse(argument: &str) -> Self {
+        let base = argument.rsplit('/').next().unwrap_or(argument);
+        let name = base.strip_suffix(".js").or(base.strip_suffix(".mjs")).unwrap_or(base);
+        Origin { name: name.to_owned(), file: (name != argument).then(|| PathBuf::from(argument)) }
+    }
+
+    /// Adds the name and the current source to an input of [`PutPlugin`].
+    pub(super) fn complete(&self, mut input: Value) -> anyhow::Result<Value> {
+        input["name"] = json!(self.name);
+        match &self.file {
+            Some(file) => input["source"] = read_source(file)?.into(),
+            None => input["bundled"] = json!(self.name),
+        }
+        Ok(input)
+    }
+}
+
+fn read_source(file: &Path) -> anyhow::Result<String> {
+    read_text(file).with_context(|| format!("{} cannot be read", file.display()))
+}
+
+pub(super) fn plugin(command: PluginCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        PluginCommand::Manage(command) => block_on(manage(command))?,
+        PluginCommand::New { name } => create_files(&name)?,
+        PluginCommand::Test { file, settings } => return test::run(&Origin::parse(&file), &settings),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn manage(command: ManageCommand) -> anyhow::Result<()> {
+    let line = match command {
+        ManageCommand::Add { origin, name, changes, node_options } => {
+            let mut input = Origin::parse(&origin).complete(changes.input()?)?;
+            if let Some(name) = name {
+                input["name"] = name.into();
+            }
+            summarize(&node_options.connect().await?.run::<PutPlugin>(input).await?)?
+        }
+        ManageCommand::Set { plugin, changes } => {
+            summarize(&plugin.run::<PutPlugin>(changes.input()?).await?)?
+        }
+        ManageCommand::List { bundled: true, format, .. } => {
+            let line =
+                |name: &str| if format.json { json!({ "name": name }).to_string() } else { name.to_owned() };
+            Vec::from_iter(bundled::ALL.iter().map(|(name, _)| line(name))).join("\n")
+        }
+        ManageCommand::List { node_options, format, .. } => {
+            return print_list(node_options.connect().await?, format).await;
+        }
+        ManageCommand::Source(plugin) => {
+            let source = plugin.run::<GetPluginSource>(json!({})).await?.source;
+            source.strip_suffix('\n').unwrap_or(&source).to_owned()
+        }
+        ManageCommand::Disable(plugin) => summarize(&plugin.run::<DisablePlugin>(json!({})).await?)?,
+        ManageCommand::Enable(plugin) => summarize(&plugin.run::<EnablePlugin>(json!({})).await?)?,
+        ManageCommand::Rollback(plugin) => summarize(&plugin.run::<RollBackPlugin>(json!({})).await?)?,
+        ManageCommand::Remove(plugin) => {
+            plugin.run::<RemovePlugin>(json!({})).await?;
+            format!("{}: removed", plugin.name)
+        }
+        ManageCommand::Logs { plugin, format } => {
+            let log = plugin.run::<GetPluginLog>(json!({})).await?;
+            match format.json {
+                true => print_json_lines(&log.lines)?,
+                false => log.lines.iter().try_for_each(|line| print_next(log_line(line)))?,
+            }
+            ensure!(
+                log.silent_nodes.is_empty(),
+                "the log of {} is missing: no response",
+                log.silent_nodes.join(", ")
+            );
+            return Ok(());
+        }
+        ManageCommand::Skip { plugin, all } => {
+            match plugin.run::<SkipPluginEvents>(json!({ "all": all })).await?.first {
+                _ if all => format!("{}: skipped all pending events", plugin.name),
+                Some(event) => format!("{}: skipped the event {event}", plugin.name),
+                None => format!("{}: no event is pending", plugin.name),
+            }
+        }
+    };
+    Ok(print_line(line)?)
+}
+
+/// Plug-ins log what users send, which must not control the terminal or forge lines.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+fn log_line(line: &PluginLogLine) -> String {
+    let level = if line.warning { "WARN" } else { "INFO" };
+    printable(&format!("{} {} {level} {}", line.time.0.to_xep0082(), line.node, line.text))
+}
+
+fn problem_of(node: &PluginNode) -> Option<String> {
+    let problem =
+        node.problem.as_deref().or((!node.current).then_some("The node has not loaded the last change."))?;
+    Some(printable(&format!("{}: {problem}", node.node)))
+}
+
+/// The line that confirms a change, or an error that names the nodes where it has not taken effect.
+pub(super) fn summarize(status: &PluginStatus) -> anyhow::Result<String> {
+    let PluginStatus { name, version, nodes, .. } = status;
+    let problems =
+        Vec::from_iter(nodes.iter().filter(|node| node.broken || !node.current).filter_map(problem_of));
+    ensure!(
+        problems.is_empty(),
+        "{name}: version {version} is stored, but there are problems:\n  {}",
+        problems.join("\n  ")
+    );
+    Ok(match nodes.len() {
+        _ if !status.enabled => {
+            format!("{name}: version {version} is disabled; `althing plugin enable {name}` starts it")
+        }
+        1 => format!("{name}: version {version} runs on 1 node"),
+        count => format!("{name}: version {version} runs on {count} nodes"),
+    })
+}
+
+async fn print_list(mut client: AdminClient, format: Format) -> anyhow::Result<()> {
+    let plugins = client.list::<ListPlugins, PluginStatus>(json!({})).await?;
+    if format.json {
+        return print_json_lines(&plugins);
+    }
+    let row = |plugin: PluginStatus| {
+        let mut state = Vec::from_iter((!plugin.enabled).then(|| "disabled".to_owned()));
+        state.extend(plugin.nodes.iter().filter_map(problem_of));
+        if !plugin.events_off.is_empty() {
+            state.push(format!("turned off: {}", plugin.events_off.join(",")));
+        }
+        let or =
+            |text: String, empty: &str| if text.is_empty() { empty.to_owned() } else { printable(&text) };
+        vec![
+            plugin.name,
+            plugin.version.to_string(),
+            or(plugin.domains.join(","), "all"),
+            plugin.nodes.iter().map(|node| node.calls).sum::<u64>().to_string(),
+            plugin.nodes.iter().map(|node| node.failures).sum::<u64>().to_string(),
+            plugin.lag.to_string(),
+            or(plugin.handlers.join(", "), "-"),
+            or(state.join("; "), "ok"),
+        ]
+    };
+    let head = ["NAME", "VERSION", "DOMAINS", "CALLS", "FAILURES", "LAG", "HANDLERS", "STATE"];
+    print_next(table(&head, plugins.into_iter().map(row)).trim_end())
+}
+
+/// `althing plugin new`.
+fn create_files(name: &str) -> anyhow::Result<()> {
+    let name = name.strip_suffix(".js").unwrap_or(name);
+    let is_valid = name.len() <= 64
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
+    ensure!(is_valid, "a name has up to 64 letters, digits, -, _ and ., and begins with a letter or digit");
+    let (plugin, test) = (format!("{name}.js"), format!("{name}.test.js"));
+    for file in [&plugin, &test] {
+        ensure!(!Path::new(file).exists(), "{file} already exists: choose another name");
+    }
+    let declarations = types::declarations();
+    for (file, text) in [
+        (plugin.as_str(), include_str!("template.js")),
+        (test.as_str(), include_str!("template.test.js")),
+        ("althing.d.ts", declarations.as_str()),
+    ] {
+        std::fs::write(file, text).with_context(|| format!("{file} cannot be written"))?;
+    }
+    Ok(print_line(format_args!(
+        "wrote {plugin}, {test} and althing.d.ts\n\
+         test it:    althing plugin test {plugin}\n\
+         try it:     althing dev --demo --plugin {plugin}\n\
+         install it: althing plugin add {plugin}"
+    ))?)
+}

@@ -1,0 +1,53 @@
+//! `althing plugin test`: runs each test of a plug-in against a new server.
+
+use std::cell::RefCell;
+use std::process::ExitCode;
+use std::rc::Rc;
+
+use anyhow::{Context, anyhow, ensure};
+
+use althing_plugins::testing::Suite;
+
+use super::test_server::TestServer;
+use super::{Origin, Settings, printable, read_source};
+use crate::cli::console::print_line;
+
+/// The tests and the server take turns on this thread: the server's main task runs while a test waits for it.
+pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCode> {
+    let name = &origin.name;
+    let file = origin.file.as_ref().with_context(|| format!("expected a file, such as {name}.js"))?;
+    ensure!(!name.ends_with(".test"), "expected the file of the plug-in, not that of its tests");
+    let input = origin.complete(settings.input()?)?;
+    let test_file = format!("{name}.test.js");
+    let source = read_source(&file.with_file_name(&test_file))?;
+
+    let system = Rc::new(actix_rt::System::new());
+    let current = Rc::new(RefCell::new(None::<TestServer>));
+    let (runner, shared) = (Rc::clone(&system), Rc::clone(&current));
+    let host = move |request: &str| -> Result<String, String> {
+        let mut server = shared.borrow_mut();
+        let server = server.as_mut().ok_or("the server and the console can only be used in a test")?;
+        let response = runner.block_on(Box::pin(server.respond(request)));
+        response.map(|value| value.to_string()).map_err(|error| format!("{error:#}"))
+    };
+    let suite = Suite::load(&test_file, &source, host).map_err(|error| anyhow!(error))?;
+    ensure!(!suite.names().is_empty(), "{test_file} has no tests");
+
+    let mut failed = 0;
+    for (index, test) in suite.names().iter().enumerate() {
+        let server = system.block_on(Box::pin(TestServer::start(name, input.clone())))?;
+        current.replace(Some(server));
+        let result = suite.run(index);
+        let server = current.take().context("the server has vanished")?;
+        let log = system.block_on(Box::pin(server.stop()))?;
+        print_line(format_args!("{:6} {test}", if result.is_ok() { "ok" } else { "FAILED" }))?;
+        if let Err(error) = result {
+            failed += 1;
+            for line in error.lines().map(printable).chain(log) {
+                print_line(format_args!("       {line}"))?;
+            }
+        }
+    }
+    print_line(format_args!("{} passed, {failed} failed", suite.names().len() - failed))?;
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

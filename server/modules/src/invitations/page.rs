@@ -265,7 +265,10 @@ impl LandingPage<'_> {
 
     /// The form after a plug-in has refused the registration, with its reason.
     pub(super) fn form_after_veto(&self, name: &str, reason: Option<&str>) -> Markup {
-        self.form_below(name, &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } })
+        self.form_below(
+            name,
+            &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } },
+        )
     }
 
     fn form_below(&self, name: &str, problem: &Markup) -> Markup {

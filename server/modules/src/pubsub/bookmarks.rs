@@ -48,7 +48,10 @@ pub(super) struct Bookmark {
 }
 
 /// The published bookmarks by the address of the room. Old clients neither see nor delete items that are no bookmark of a room.
-pub(super) async fn rooms(context: &NodeContext, owner: &BareJid) -> Result<BTreeMap<String, Bookmark>, StorageError> {
+pub(super) async fn rooms(
+    context: &NodeContext,
+    owner: &BareJid,
+) -> Result<BTreeMap<String, Bookmark>, StorageError> {
     let mut rooms = BTreeMap::new();
     for item in read_all(StoredNode { context, owner, name: NODE }).await? {
         let payload = payload_of(&item)?.filter(|payload| payload.is("conference", NODE));

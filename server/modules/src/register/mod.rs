@@ -272,11 +272,16 @@ async fn register(
 
 /// Plug-ins are not asked about a name that is taken, so it gets the same answer as the name of an administrator.
 async fn is_taken(node: &NodeContext, user: &BareJid) -> Result<bool, CreateError> {
-    Ok(invitations::is_reserved(node, user).await? || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())
+    Ok(invitations::is_reserved(node, user).await?
+        || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())
 }
 
 /// Creates an account that cannot log in until somebody enables it.
-async fn create_disabled(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> Result<(), CreateError> {
+async fn create_disabled(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    password: Secret,
+) -> Result<(), CreateError> {
     let account = Account { credentials: derive(node, password).await?, created: node.now() };
     let change = CreateDisabledAccount(CreateAccount { user: user.clone(), account });
     if node.storage.run(change).await? { Ok(()) } else { Err(CreateError::Exists) }

@@ -74,7 +74,6 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
 use super::stored::Interruption;
-pub use presence::trim_nick;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
 pub use erasure::Erasure;
@@ -88,6 +87,7 @@ pub(super) use mentions::Mention;
 pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
 use occupants::{Occupant, Review};
 pub(super) use presence::Crowding;
+pub use presence::trim_nick;
 pub(super) use private::PrivateCopy;
 pub(super) use queries::{Read, Wanted};
 pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;

@@ -578,7 +578,12 @@ impl Outbox {
     /// Whether more than half of the limit is queued.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.bytes.get() > self.limit.get() / 2
+        self.is_crowded_after(0)
+    }
+
+    /// Whether it would be crowded with this many more bytes.
+    pub(crate) fn is_crowded_after(&self, bytes: usize) -> bool {
+        self.bytes.get() + bytes > self.limit.get() / 2
     }
 
     /// Whether the client is connected and its stream is not closing.

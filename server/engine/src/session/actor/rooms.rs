@@ -161,8 +161,14 @@ impl Session {
         }
         self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
         let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };
-        if !self.outbox.is_open() && self.outbox.is_crowded() {
-            stanzas.retain(|stanza| !self.hold_back_private_message(stanza));
+        if !self.outbox.is_open() {
+            // One publication can have more private messages than fit into the outbox.
+            let mut added = 0;
+            stanzas.retain(|stanza| {
+                let is_held = self.outbox.is_crowded_after(added) && self.hold_back_private_message(stanza);
+                added += if is_held { 0 } else { stanza.to_bytes().len() };
+                !is_held
+            });
         }
         let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
         self.perform_in_order(effects);

@@ -35,6 +35,7 @@ class User(Client):
 
     def __init__(self, node):
         super().__init__(node)
+        self.passed_over = []
         account = register(self.open())
         self.bare, self.path = account.jid, f"/v1/users/{account.jid}"
         self.log_in(account)
@@ -43,14 +44,22 @@ class User(Client):
         self.send("<presence/>")
         self.sync()
 
+    def take(self, is_wanted):
+        """The first such stanza. Others stay for later calls: a push and a presence come from different nodes, in any order."""
+        while not (found := [stanza for stanza in self.passed_over if is_wanted(stanza)]):
+            self.passed_over.append(self.receive())
+        self.passed_over.remove(found[0])
+        return found[0]
+
+    def wait_for(self, path):
+        return self.take(lambda stanza: stanza.find(path) is not None)
+
     def push(self):
         return self.wait_for(f"{{{ROSTER}}}query")[0][0]
 
     def presence_of(self, other, kind=None):
-        while True:
-            stanza = self.receive()
-            if (xmpp.name(stanza), stanza.get("from"), stanza.get("type")) == ("presence", other.jid, kind):
-                return stanza
+        wanted = ("presence", other.jid, kind)
+        return self.take(lambda stanza: (xmpp.name(stanza), stanza.get("from"), stanza.get("type")) == wanted)
 
     def vcard_of(self, other):
         return self.ask("get", "<vCard xmlns='vcard-temp'/>", other.bare)[0]

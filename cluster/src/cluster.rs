@@ -45,8 +45,9 @@ pub use external::ExternalStore;
 pub use recovery::{RecoveryError, RecoverySurvey, Remains, SurveyedMember, is_recovering};
 pub use view::{ClusterView, MemberView};
 
-/// Number of threads of the cluster's runtime. Its tasks are short, and disk access has other threads.
-const WORKERS: usize = 2;
+/// From this number of cores on, the cluster's runtime has a second thread. Its tasks are short, and disk access has other threads, so
+/// two threads mostly wake each other.
+const CORES_FOR_SECOND_WORKER: usize = 8;
 /// Time limit for each step of an orderly stop.
 const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks of the connections while this node stops, and the number of failed checks in a row
@@ -167,7 +168,9 @@ impl Cluster {
         hooks: Hooks,
     ) -> Result<Self, ClusterError> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let builder = builder.worker_threads(WORKERS).thread_name("cluster").enable_all();
+        let is_large =
+            std::thread::available_parallelism().is_ok_and(|cores| cores.get() >= CORES_FOR_SECOND_WORKER);
+        let builder = builder.worker_threads(1 + usize::from(is_large)).thread_name("cluster").enable_all();
         let runtime = builder.build().map_err(ClusterError::of)?;
         let assembled = runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
         Ok(Cluster::new(runtime, assembled))

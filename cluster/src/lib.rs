@@ -51,11 +51,15 @@ mod machine;
 pub mod members;
 pub mod node_id;
 pub mod origin;
+#[doc(hidden)]
+pub mod priority;
 pub mod raft;
 pub mod routes;
 pub mod store_log;
 pub mod supervisor;
 pub mod task;
+#[doc(hidden)]
+pub mod tick;
 mod upkeep;
 pub mod wire;
 

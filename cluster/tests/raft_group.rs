@@ -13,9 +13,7 @@ use althing_cluster::raft::{
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{Config, Raft, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -57,7 +55,7 @@ impl RaftNetworkV2<RouteGroup> for Wire {
         &mut self,
         rpc: AppendEntriesRequest<RouteGroup>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<RouteGroup>, RPCError<RouteGroup>> {
+    ) -> Result<AppendResult<RouteGroup>, RPCError<RouteGroup>> {
         self.node()?.append_entries(rpc).await.map_err(|error| gone(&error).into())
     }
 

@@ -234,14 +234,14 @@ impl Controller {
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));
             self.waits_for_seat();
             self.record_times(&state);
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            crate::tick::wait(CHECK_INTERVAL).await;
         }
     }
 
     /// The steps of this node's own removal. It records the removal itself: the leader cannot tell its last step from a restart.
     async fn retire(&self) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            crate::tick::wait(CHECK_INTERVAL).await;
             if !self.parts.table.is_retiring(self.own()) {
                 continue;
             }

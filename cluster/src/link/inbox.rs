@@ -10,6 +10,10 @@ const MAX_REPLIES: usize = 8192;
 /// Maximum total size of these replies in bytes. No single reply is larger than this.
 const MAX_REPLY_BYTES: usize = 16 << 20;
 
+/// Answers are not deferred beyond this many tasks, or tasks of this many bytes. The limits of senders are far higher.
+const MAX_DEFERRED_TASKS: usize = 64;
+const MAX_DEFERRED_BYTES: usize = 256 << 10;
+
 /// How to handle a received task or request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Arrival {
@@ -44,6 +48,15 @@ pub(crate) struct Inbox {
     replies: BTreeMap<u64, Bytes>,
     bytes: usize,
     due: BTreeSet<u64>,
+    /// Set while all answers that are due can wait.
+    deferred: Option<Deferred>,
+}
+
+/// The tasks whose answers are deferred.
+#[derive(Debug, Default, Clone, Copy)]
+struct Deferred {
+    tasks: usize,
+    bytes: usize,
 }
 
 impl Inbox {
@@ -52,6 +65,7 @@ impl Inbox {
     pub(crate) fn connected(&mut self) -> u64 {
         self.connection += 1;
         self.due.clear();
+        self.deferred = None;
         self.ack_due = self.done > 0;
         self.connection
     }
@@ -67,6 +81,7 @@ impl Inbox {
             }
             return Arrival::Run;
         }
+        self.hurry();
         if !wants_reply {
             self.ack_due |= number <= self.done;
         } else if self.replies.contains_key(&number) {
@@ -75,6 +90,26 @@ impl Inbox {
             return Arrival::ReplyLost;
         }
         Arrival::Repeated
+    }
+
+    /// Lets the answer to a task of this size wait for later ones, unless an urgent one is due. Call this before recording the
+    /// answer. Returns whether the writer has to be woken.
+    pub(crate) fn defer(&mut self, bytes: usize) -> bool {
+        let is_first = !self.ack_due && self.due.is_empty();
+        let before = if is_first { Some(Deferred::default()) } else { self.deferred };
+        let after = before.map(|before| Deferred { tasks: before.tasks + 1, bytes: before.bytes + bytes });
+        self.deferred = after.filter(|all| all.tasks < MAX_DEFERRED_TASKS && all.bytes < MAX_DEFERRED_BYTES);
+        is_first || self.deferred.is_none()
+    }
+
+    /// Ends the deferral: all answers are sent with the next write.
+    pub(crate) fn hurry(&mut self) {
+        self.deferred = None;
+    }
+
+    /// Whether answers are due, and all of them can wait.
+    pub(crate) fn is_deferring(&self) -> bool {
+        self.deferred.is_some()
     }
 
     /// Whether a task or request is queued or running.
@@ -112,7 +147,7 @@ impl Inbox {
     /// Takes the answers that are to be sent now, until the replies have `enough` bytes. Takes nothing for a
     /// `connection` that is not the latest, because the answers would be lost with it.
     pub(crate) fn take(&mut self, connection: u64, enough: usize) -> Answers {
-        if connection != self.connection {
+        if connection != self.connection || self.is_deferring() {
             return Answers::default();
         }
         let ack = std::mem::take(&mut self.ack_due).then_some(self.done);
@@ -140,6 +175,29 @@ mod tests {
 
     fn body(size: usize) -> Bytes {
         Bytes::from(vec![0; size])
+    }
+
+    #[test]
+    fn deferred_answers_leave_with_an_urgent_one_or_at_their_limit() {
+        let mut inbox = Inbox::default();
+        let connection = inbox.connected();
+        let finish = |inbox: &mut Inbox, number, bytes| {
+            let wakes = inbox.defer(bytes);
+            inbox.done_in_order(number);
+            (wakes, inbox.take(connection, 1).ack)
+        };
+        assert_eq!([1, 2].map(|number| finish(&mut inbox, number, 10)), [(true, None), (false, None)]);
+        assert_eq!(finish(&mut inbox, 3, MAX_DEFERRED_BYTES), (true, Some(3)));
+        assert_eq!(finish(&mut inbox, 4, 10), (true, None));
+        inbox.hurry();
+        inbox.replied(5, Bytes::new());
+        assert_eq!(
+            finish(&mut inbox, 6, 10),
+            (true, Some(6)),
+            "the urgent reply does not wait for a later one"
+        );
+        let answered = (7..200).find(|number| finish(&mut inbox, *number, 10).1.is_some());
+        assert_eq!(answered, Some(6 + MAX_DEFERRED_TASKS as u64));
     }
 
     #[test]

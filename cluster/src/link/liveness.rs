@@ -16,8 +16,9 @@ use crate::link::error::ConnectError;
 use crate::link::frame::{Frame, Lane};
 use crate::link::hello::Hello;
 use crate::link::io::FrameSource;
-use crate::link::{Context, LinkTimes, next_beat};
+use crate::link::{Context, LinkTimes};
 use crate::node_id::{Incarnation, NodeId};
+use crate::tick;
 
 /// Even an idle connection sends a heartbeat at this interval, so that firewalls and NATs keep it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -151,7 +152,7 @@ impl Liveness {
         let (mut own, now) = (self.own.lock(), Instant::now());
         let is_check_due = now >= own.next_check;
         if is_check_due {
-            own.next_check = next_beat(self.times.heartbeat);
+            own.next_check = tick::next(self.times.heartbeat);
         }
         // Decide and record under one lock, because both connections of the lane `routes` check at the same moment.
         let mut contact = self.contact.lock();

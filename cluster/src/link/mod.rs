@@ -171,9 +171,3 @@ pub(crate) async fn wake(notify: &Notify, until: Instant) {
     // The caller continues in both cases.
     let _ = timeout_at(until, notify.notified()).await;
 }
-
-/// The time of the next heartbeat. All connections use the same moments, so their heartbeats wake an idle node once.
-pub(crate) fn next_beat(interval: Duration) -> Instant {
-    let passed = crate::lease::boot_time().as_nanos() % interval.as_nanos().max(1);
-    Instant::now() + interval - Duration::from_nanos(u64::try_from(passed).unwrap_or(0))
-}

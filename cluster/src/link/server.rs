@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ use crate::link::{Context, wake};
 use crate::machine::tune;
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::{Run, TaskReply};
+use crate::tick;
 
 /// Maximum number of connections, including those in the handshake. Beyond it, connections wait in the kernel's
 /// queue.
@@ -37,6 +39,9 @@ const MAX_CONNECTIONS: usize = 4096;
 const MAX_SENDERS: usize = 1024;
 /// Maximum number of concurrent requests of one sender. Beyond it, reading from its connection pauses.
 const MAX_ASIDE: usize = 256;
+
+/// Answers that nobody waits for are sent together, at the ticks of this interval.
+const DEFERRED_ANSWER_INTERVAL: Duration = Duration::from_millis(125);
 
 /// One incarnation of a node that sends to this one. On the lane `tasks` it outlives its connections.
 pub(crate) struct Sender {
@@ -72,8 +77,10 @@ impl Sender {
         number: u64,
         wants_reply: bool,
         in_order: bool,
+        bytes: usize,
         result: Result<TaskReply, TaskRefusal>,
     ) {
+        let can_wait = !wants_reply || result.as_ref().is_ok_and(only_returns_credit);
         let reply = match result {
             result if wants_reply => {
                 let bytes = result
@@ -87,6 +94,10 @@ impl Sender {
             }
         };
         let mut inbox = self.inbox.lock();
+        if !can_wait {
+            inbox.hurry();
+        }
+        let wakes = !can_wait || inbox.defer(bytes);
         if in_order {
             inbox.done_in_order(number);
         }
@@ -94,7 +105,9 @@ impl Sender {
             inbox.replied(number, body);
         }
         drop(inbox);
-        self.wake.notify_one();
+        if wakes {
+            self.wake.notify_one();
+        }
     }
 
     /// Registers a new connection, which ends the previous one. Returns its number, and a receiver for the number of
@@ -110,6 +123,11 @@ impl Sender {
         self.inbox.lock().replied(number, reply_body(result, lane.max_body()));
         self.wake.notify_one();
     }
+}
+
+/// Whether the sender needs a reply only to free its share of the link.
+fn only_returns_credit(reply: &TaskReply) -> bool {
+    matches!(reply, TaskReply::RelayBytes(true) | TaskReply::ConfirmRelay(_) | TaskReply::EndRelay(_))
 }
 
 /// The accepting side of all links.
@@ -286,7 +304,8 @@ impl Accepted<'_> {
         let in_order = run == Run::InOrder || !wants_reply;
         let number = frame.id;
         let source = TaskSource { node: sender.node, incarnation, applied };
-        let done = Done::Remote { sender: sender.clone(), number, wants_reply, in_order };
+        let done =
+            Done::Remote { sender: sender.clone(), number, wants_reply, in_order, bytes: frame.body.len() };
         let job = Job { source, task, done };
         if in_order {
             // The worker lives as long as its sender.
@@ -346,12 +365,18 @@ impl Accepted<'_> {
         W: AsyncWrite + Unpin,
     {
         let context = &self.server.context;
-        let mut out = BytesMut::new();
+        let (mut out, mut deferred_until) = (BytesMut::new(), None);
         loop {
             out.clear();
             let (answers, is_busy) = {
                 let mut inbox = self.sender.inbox.lock();
-                (inbox.take(self.connection, BATCH), inbox.is_busy())
+                if deferred_until.is_some_and(|until| until <= Instant::now()) {
+                    inbox.hurry();
+                }
+                deferred_until = inbox
+                    .is_deferring()
+                    .then(|| deferred_until.unwrap_or_else(|| tick::next(DEFERRED_ANSWER_INTERVAL)));
+                (inbox.take(self.connection, BATCH), inbox.is_busy() || inbox.is_deferring())
             };
             if let Some(number) = answers.ack {
                 write_bare(&mut out, self.version, self.lane, FrameKind::Ack, number);
@@ -361,7 +386,8 @@ impl Accepted<'_> {
                 Frame { version, lane, kind, id, body }.write(&mut out)?;
             }
             if !self.liveness.begin_write(!out.is_empty(), is_busy) {
-                wake(&self.sender.wake, self.liveness.next_check()).await;
+                let check = self.liveness.next_check();
+                wake(&self.sender.wake, deferred_until.map_or(check, |until| until.min(check))).await;
                 continue;
             }
             context.traffic.count_write(self.lane, count_frames(&out));

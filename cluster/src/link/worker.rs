@@ -30,6 +30,8 @@ pub(crate) enum Done {
         wants_reply: bool,
         /// Whether the task was executed in order, so that all earlier ones are done too.
         in_order: bool,
+        /// The size of its frame's body.
+        bytes: usize,
     },
     /// A caller on this node; `None` if nobody waits for the result.
     Local(Option<oneshot::Sender<Result<TaskReply, TaskRefusal>>>),
@@ -138,8 +140,8 @@ impl Done {
     /// Reports the result.
     fn with(self, result: Result<TaskReply, TaskRefusal>) {
         match self {
-            Done::Remote { sender, number, wants_reply, in_order } => {
-                sender.finished(number, wants_reply, in_order, result);
+            Done::Remote { sender, number, wants_reply, in_order, bytes } => {
+                sender.finished(number, wants_reply, in_order, bytes, result);
             }
             Done::Local(waiter) => {
                 if let Some(waiter) = waiter {

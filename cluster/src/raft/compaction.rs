@@ -22,7 +22,7 @@ use crate::link::Links;
 use crate::node_id::NodeId;
 
 /// Interval between two decisions.
-const TICK: Duration = Duration::from_millis(200);
+const TICK: Duration = Duration::from_millis(250);
 /// The cost of an entry on disk and at a restart besides its content, in bytes.
 const ENTRY_OVERHEAD: u64 = 256;
 /// Time after which a snapshot that was requested and not taken is requested again.
@@ -269,7 +269,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
             {
                 return;
             }
-            tokio::time::sleep(TICK).await;
+            crate::tick::wait(TICK).await;
         }
     }
 

@@ -14,6 +14,10 @@ const MAX_PATIENCE_IN_ELECTIONS: u32 = 5;
 /// The wait grows by the sum of about this many delays of the node's timers.
 const DELAY_SAMPLES: u32 = 8;
 
+/// After handing over its leadership, a node leaves the elections to the others for this many timeouts. openraft would let it campaign
+/// first if its successor fails, although it is probably stopping.
+const HANDOVER_IN_ELECTIONS: u32 = 2;
+
 /// The recent elections of one group. Clones share one state.
 #[derive(Clone)]
 pub(crate) struct Elections {
@@ -35,6 +39,9 @@ struct State {
     answering: usize,
     /// A term in which this node has got votes, and the time since which these voters have confirmed no earlier leader.
     predecessor: Option<(u64, Instant)>,
+    /// When a leader last announced a transfer, and when this node last did.
+    transfer_at: Option<Instant>,
+    own_transfer_at: Option<Instant>,
 }
 
 impl Elections {
@@ -48,6 +55,8 @@ impl Elections {
             delays: Duration::ZERO,
             answering: 0,
             predecessor: None,
+            transfer_at: None,
+            own_transfer_at: None,
         };
         let votes_from = if has_voted { now + timeout } else { now };
         Elections { timeout, votes_from, state: Arc::new(Mutex::new(state)) }
@@ -61,12 +70,8 @@ impl Elections {
         let state = self.state.lock();
         let patience = self.timeout * state.undecided.max(1) + state.delays;
         state.answering == 0
+            && state.own_transfer_at.is_none_or(|at| at.elapsed() >= self.timeout * HANDOVER_IN_ELECTIONS)
             && state.active_at.elapsed() >= patience.min(self.timeout * MAX_PATIENCE_IN_ELECTIONS)
-    }
-
-    /// Whether the shortest wait for an election ends within this time.
-    pub(crate) fn may_begin_within(&self, time: Duration) -> bool {
-        self.state.lock().active_at.elapsed() + time >= self.timeout
     }
 
     /// Runs the `answer` to a request of a leader. It waits for the disk, and the leader sends no further heartbeat meanwhile.
@@ -91,11 +96,22 @@ impl Elections {
         (state.term, state.active_at) = (term.max(state.term), Instant::now());
     }
 
-    /// Records a vote for this node. The voter has heard no leader for a while, unless the leader has asked for the election.
-    pub(crate) fn record_vote(&self, term: u64, is_transfer: bool) {
-        let now = Instant::now();
-        let since = now.checked_sub(self.timeout).filter(|_| !is_transfer).unwrap_or(now);
+    /// Records that a leader, which `is_own` if it is this node, has announced a transfer. That releases its voters from their promise.
+    pub(crate) fn record_transfer(&self, is_own: bool) {
         let mut state = self.state.lock();
+        state.transfer_at = Some(Instant::now());
+        if is_own {
+            state.own_transfer_at = state.transfer_at;
+        }
+    }
+
+    /// Records a vote for this node. The voter has heard no leader for a while, unless a leader has just released it.
+    pub(crate) fn record_vote(&self, term: u64, is_transfer: bool) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let follows_transfer =
+            state.transfer_at.is_some_and(|at| now < at + self.timeout * MAX_PATIENCE_IN_ELECTIONS);
+        let since =
+            now.checked_sub(self.timeout).filter(|_| !is_transfer && !follows_transfer).unwrap_or(now);
         state.predecessor = state.predecessor.max(Some((term, since)));
     }
 
@@ -148,13 +164,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_timers_run_again_before_an_election_may_begin() {
-        let elections = Elections::new(TIMEOUT, false);
-        assert!(!elections.may_begin_within(TIMEOUT / 4));
-        tokio::time::advance(TIMEOUT * 3 / 4).await;
-        assert!(elections.may_begin_within(TIMEOUT / 4) && !elections.may_begin());
-        elections.answer_leader(async {}).await;
-        assert!(!elections.may_begin_within(TIMEOUT / 4));
+    async fn after_a_failed_transfer_the_old_leader_campaigns_last_and_assumes_no_silence() {
+        for (is_own, seconds) in [(false, 1), (true, 2)] {
+            let elections = Elections::new(TIMEOUT, false);
+            elections.record_transfer(is_own);
+            assert_eq!(wait(&elections).await, seconds);
+            elections.record_vote(2, false);
+            assert_eq!(elections.since_predecessor(2), Duration::ZERO);
+            tokio::time::advance(TIMEOUT * 10).await;
+            elections.record_vote(3, false);
+            assert_eq!(elections.since_predecessor(3), TIMEOUT);
+        }
     }
 
     #[tokio::test(start_paused = true)]

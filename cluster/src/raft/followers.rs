@@ -1,4 +1,5 @@
-//! PURE: the entries that each voter has acknowledged to this leader. A voter that lacks one of them has lost data.
+//! PURE: the entries that each voter has acknowledged to this leader. A voter that lacks one of them has lost data, and
+//! a voter that is behind a quorum can get its entries later (`pacing.rs`).
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,8 @@ pub(crate) struct FollowerLogs {
     acknowledged: BTreeMap<NodeId, u64>,
     /// The index since which each voter has been one. It may have acknowledged earlier entries without flushing them.
     voter_since: BTreeMap<NodeId, u64>,
+    /// The followers in `acknowledged`, those with the longest log first. Among equals, the first to acknowledge comes first.
+    ranking: Vec<NodeId>,
 }
 
 impl FollowerLogs {
@@ -22,18 +25,29 @@ impl FollowerLogs {
             self.voter_since.insert(voter, before.get(&voter).map_or(index, |since| index.min(*since)));
         }
         self.acknowledged.retain(|follower, _| self.voter_since.contains_key(follower));
+        self.ranking.retain(|follower| self.voter_since.contains_key(follower));
     }
 
     /// Records that a follower has the log of the leader of `term` up to `index`.
     pub(crate) fn record(&mut self, term: u64, follower: NodeId, index: u64) {
         if term > self.term {
             // The leaders in between may have replaced entries that were not committed.
-            (self.term, self.acknowledged) = (term, BTreeMap::new());
+            (self.term, self.acknowledged, self.ranking) = (term, BTreeMap::new(), Vec::new());
         }
         if term == self.term && self.voter_since.get(&follower).is_some_and(|since| index >= *since) {
-            let known = self.acknowledged.entry(follower).or_default();
-            *known = index.max(*known);
+            if self.acknowledged.get(&follower).is_some_and(|known| index <= *known) {
+                return;
+            }
+            self.acknowledged.insert(follower, index);
+            self.ranking.retain(|other| *other != follower);
+            let rank = self.ranking.partition_point(|other| self.acknowledged.get(other) >= Some(&index));
+            self.ranking.insert(rank, follower);
         }
+    }
+
+    /// Whether the leader has a quorum with the followers that are ahead of this one.
+    pub(crate) fn is_spare(&self, follower: NodeId) -> bool {
+        self.ranking.iter().skip(self.voter_since.len() / 2).any(|spare| *spare == follower)
     }
 
     /// Whether a follower has acknowledged the entry at `index` in this term.
@@ -44,6 +58,7 @@ impl FollowerLogs {
     /// Forgets the acknowledgements of a follower.
     pub(crate) fn forget(&mut self, follower: NodeId) {
         self.acknowledged.remove(&follower);
+        self.ranking.retain(|other| *other != follower);
     }
 }
 
@@ -65,6 +80,23 @@ mod tests {
         assert!(!logs.has_acknowledged(5, one, 1), "a reply to the earlier term");
         logs.forget(two);
         assert!(!logs.has_acknowledged(5, two, 4));
+    }
+
+    #[test]
+    fn the_spare_followers_change_only_when_one_overtakes_another() {
+        let (mut logs, nodes) = (FollowerLogs::default(), [0, 1, 2, 3, 4].map(NodeId::new));
+        let spares = |logs: &FollowerLogs| Vec::from_iter((1..5).filter(|id| logs.is_spare(nodes[*id])));
+        logs.set_voters(nodes, 0);
+        assert_eq!(spares(&logs), [0; 0], "no follower has answered yet");
+        for (order, index, expected) in
+            [([1, 2, 3, 4], 7, [3, 4]), ([2, 1, 4, 3], 8, [3, 4]), ([2, 4, 3, 1], 9, [1, 3])]
+        {
+            order.into_iter().for_each(|id| logs.record(1, nodes[id], index));
+            logs.record(1, nodes[order[0]], index);
+            assert_eq!(spares(&logs), expected);
+        }
+        logs.set_voters(nodes.into_iter().take(3), 10);
+        assert_eq!(spares(&logs), [1]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, Instant as _, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -16,13 +16,13 @@ use tokio::sync::watch;
 
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::barrier::Barrier;
-use super::commit_notices::Awaited;
 use super::compaction::{Compaction, Compactor, LogLimits};
 use super::elections::Elections;
 use super::followers::FollowerLogs;
 use super::leader::{Leader, own_read_index};
 use super::log_store::{Deferral, LogStore, Loss};
 use super::network::{Network, Snapshots, dial};
+use super::pacing::Pacing;
 use super::proposer::{OnBatch, Proposer};
 use super::search::LeaderSearch;
 use super::service::{Serve, Service};
@@ -35,6 +35,7 @@ use crate::feature::Feature;
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::{Incarnation, NodeId};
+use crate::tick;
 
 /// Maximum number of entries in one message to a follower. The log limits their size.
 const MAX_PAYLOAD: u64 = 1_024;
@@ -210,13 +211,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             failures: failures.clone(),
         };
         // The route table is read without asking the leader.
-        let awaited = if is_store { Awaited::by_reads() } else { Awaited::always() };
+        let pacing = if is_store { Pacing::lazy() } else { Pacing::immediate() };
         let elections = Elections::new(times.election, log.has_vote());
         let followers = Arc::<Mutex<FollowerLogs>>::default();
         let network = Network {
             links: links.clone(),
             snapshots,
-            awaited: awaited.clone(),
+            pacing: pacing.clone(),
             elections: elections.clone(),
             followers: followers.clone(),
         };
@@ -246,8 +247,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         );
         tokio::spawn(links.supervisor().finite("raft_members", following));
         let search = LeaderSearch::default();
-        let leader =
-            Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone(), search: search.clone() };
+        let leader = Leader {
+            raft: raft.clone(),
+            links: links.clone(),
+            gate: gate.clone(),
+            search: search.clone(),
+            pacing: pacing.clone(),
+        };
         // Changes of routes return only when they are in this node's own table. Reads of the store pass the barrier instead.
         let proposer =
             Proposer::start(leader.clone(), answers, (!is_store).then(|| applied.clone()), on_batch);
@@ -264,7 +270,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             takes_in: Arc::default(),
             received: Mutex::default(),
             loss: loss.clone(),
-            awaited,
+            pacing,
             elections: elections.clone(),
         };
         let handle = GroupHandle {
@@ -303,8 +309,12 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let own = self.raft.metrics().borrow_watched().id;
         let is_full =
             !self.gate.is_open() && self.metrics().membership_config.voter_ids().any(|id| id != own);
-        self.raft.runtime_config().heartbeat(!is_full);
-        self.raft.runtime_config().elect(!is_full);
+        let switches = self.raft.runtime_config();
+        // Setting a switch wakes the group.
+        if switches.is_elect_enabled() == is_full {
+            switches.heartbeat(!is_full);
+            switches.elect(!is_full);
+        }
     }
 
     /// Transfers leadership to another voter, if this node is the leader and there is one. Returns when another node
@@ -404,7 +414,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             last_log: metrics.last_log_index.unwrap_or(0),
             applied: *self.applied.borrow(),
             voters: metrics.membership_config.voter_ids().collect(),
-            learners: metrics.membership_config.membership().learner_ids().collect(),
+            learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             is_leader: metrics.current_leader == Some(metrics.id),
             leader_changes: self.leader_changes(),
             reads_waiting: self.barrier.waiting() as u64,
@@ -429,7 +439,7 @@ impl<M: RaftStateMachine<RouteGroup>> GroupHandle<RouteGroup, M> {
     }
 }
 
-/// Counts changes of the leader, pauses timers and measures their delay, and connects to all members. A node that only follows needs
+/// Counts changes of the leader, measures the delay of timers, and connects to all members. A node that only follows needs
 /// the connections too: it sends proposals, and may need votes. Also tracks which members must flush their entries. Ends with the group.
 async fn follow<C: Group, M: RaftStateMachine<C>>(
     raft: Raft<C, M>,
@@ -443,17 +453,15 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
     let mut metrics = raft.server_metrics();
     let mut known = None;
     loop {
-        let (membership, leader, has_timers) = {
+        let (membership, leader) = {
             let metrics = metrics.borrow_watched();
-            (metrics.membership_config.clone(), metrics.current_leader, has_timers(&metrics, &elections))
+            (metrics.membership_config.clone(), metrics.current_leader)
         };
-        // openraft would check its timers five times for each heartbeat, and wake an idle follower each time.
-        raft.runtime_config().tick(has_timers);
         if leader.is_some() && leader != known {
             changes.fetch_add(1, Ordering::Relaxed);
             known = leader;
         }
-        for (node, member) in membership.nodes() {
+        for (node, member) in membership.membership().nodes() {
             dial::<C>(&links, *node, member);
         }
         let changed_at = membership.log_id().as_ref().map_or(0, |id| id.index);
@@ -463,11 +471,21 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             let applied = applied_as_learner::<C>(&raft.metrics().borrow_watched());
             deferral.set_learner_at(applied);
         }
-        let due = tokio::time::Instant::now() + DIAL_INTERVAL;
-        match tokio::time::timeout_at(due, metrics.changed()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return,
-            Err(_) => elections.record_delay(due.elapsed()),
+        let due = tick::next(DIAL_INTERVAL);
+        // These metrics also change with each message of the leader.
+        while let Ok(changed) = tokio::time::timeout_at(due, metrics.changed()).await {
+            if changed.is_err() {
+                return;
+            }
+            let now = metrics.borrow_watched();
+            let is_same =
+                now.current_leader == leader && now.membership_config.log_id() == membership.log_id();
+            if !is_same || tokio::time::Instant::now() >= due {
+                break;
+            }
+        }
+        if tokio::time::Instant::now() >= due {
+            elections.record_delay(due.elapsed());
         }
     }
 }
@@ -477,14 +495,6 @@ fn applied_as_learner<C: Group>(metrics: &RaftMetrics<C>) -> Option<u64> {
     let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
     let votes = memberships.iter().any(|stored| stored.voter_ids().any(|voter| voter == metrics.id));
     metrics.last_applied.as_ref().filter(|_| !votes).map(|id| id.index)
-}
-
-/// Whether a heartbeat or an election may become due within [`DIAL_INTERVAL`].
-fn has_timers<C: Group>(metrics: &RaftServerMetrics<C>, elections: &Elections) -> bool {
-    let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
-    let votes = memberships.iter().any(|stored| stored.voter_ids().any(|voter| voter == metrics.id));
-    let follows = metrics.current_leader.is_some_and(|leader| leader != metrics.id);
-    metrics.state.is_leader() || (votes && (!follows || elections.may_begin_within(DIAL_INTERVAL)))
 }
 
 fn config<C: Group>(times: GroupTimes) -> Config {

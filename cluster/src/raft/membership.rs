@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::storage::RaftStateMachine;
-use openraft::{ChangeMembers, Instant as _, Raft, RaftTypeConfig};
+use openraft::{ChangeMembers, Instant as _, Membership, Raft, RaftTypeConfig};
 
 use super::types::Member;
 use crate::members::group::{Change, Group, GroupError, GroupName, GroupView, Progress};
@@ -38,7 +38,12 @@ where
 #[async_trait]
 impl<C, SM> Group for RaftGroup<C, SM>
 where
-    C: RaftTypeConfig<NodeId = NodeId, Node = Member>,
+    C: RaftTypeConfig<
+            NodeId = NodeId,
+            Node = Member,
+            Membership = Membership<NodeId, Member>,
+            MembershipEdit = ChangeMembers<NodeId, Member>,
+        >,
     SM: RaftStateMachine<C>,
 {
     fn name(&self) -> GroupName {

@@ -2,7 +2,6 @@
 
 mod answers;
 pub mod barrier;
-mod commit_notices;
 mod compaction;
 mod elections;
 pub(crate) mod fatal;
@@ -13,6 +12,7 @@ pub mod log_store;
 pub mod membership;
 mod network;
 mod pace;
+mod pacing;
 pub mod proposer;
 mod purge;
 pub mod raft_routes;

@@ -11,11 +11,10 @@ use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
-use openraft::entry::RaftEntry as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
@@ -23,12 +22,12 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::commit_notices::Awaited;
 use super::compaction::{Compaction, HeldLog};
 use super::elections::Elections;
 use super::followers::FollowerLogs;
 use super::pace::{Failure, Paces};
-use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
+use super::pacing::Pacing;
+use super::rpc::{Ballot, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
 use super::runtime::REPLY_TIMEOUT;
 use super::spool::{OUTGOING, REPORT_INTERVAL, Spool, SpoolFile, with_reports};
 use super::types::{Group, Member};
@@ -52,7 +51,7 @@ const INSTALLATION_POLL: Duration = Duration::from_millis(500);
 pub(crate) struct Network<S> {
     pub(crate) links: Arc<Links>,
     pub(crate) snapshots: Snapshots<S>,
-    pub(crate) awaited: Awaited,
+    pub(crate) pacing: Pacing,
     pub(crate) elections: Elections,
     pub(crate) followers: Arc<Mutex<FollowerLogs>>,
 }
@@ -76,7 +75,7 @@ pub(crate) struct PeerClient<S> {
     links: Arc<Links>,
     target: NodeId,
     snapshots: Snapshots<S>,
-    awaited: Awaited,
+    pacing: Pacing,
     elections: Elections,
     followers: Arc<Mutex<FollowerLogs>>,
 }
@@ -115,9 +114,9 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient<S> {
         dial::<C>(&self.links, target, node);
-        let (snapshots, awaited) = (self.snapshots.clone(), self.awaited.clone());
+        let (snapshots, pacing) = (self.snapshots.clone(), self.pacing.clone());
         let (links, elections) = (self.links.clone(), self.elections.clone());
-        PeerClient { links, target, snapshots, awaited, elections, followers: self.followers.clone() }
+        PeerClient { links, target, snapshots, pacing, elections, followers: self.followers.clone() }
     }
 }
 
@@ -190,49 +189,57 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let (own, target) = (self.own(), self.target);
         let failed = |e| error(e, RPCTypes::AppendEntries, own, target, ttl);
-        let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
-        let last = rpc.entries.last().map_or(previous, |entry| Some(entry.log_id().index));
-        let term = rpc.vote.leader_id().term();
+        let (previous, last, term) =
+            (rpc.prev_log_id.clone(), rpc.last_log_id(), rpc.vote.leader_id().term());
         // Before the request is sent: a later acknowledgement on the other connection says nothing about its reply.
+        let acknowledged = previous.as_ref().map(|id| id.index);
         let acknowledged =
-            previous.filter(|index| self.followers.lock().has_acknowledged(term, target, *index));
+            acknowledged.filter(|index| self.followers.lock().has_acknowledged(term, target, *index));
         let Reply::Append(reply) = self.call(Request::Append(rpc), ttl).await.map_err(failed)? else {
             return Err(failed(odd()));
         };
-        match (&reply, last, acknowledged) {
-            (AppendEntriesResponse::Success, Some(last), _) => {
-                self.followers.lock().record(term, target, last)
-            }
-            (AppendEntriesResponse::Conflict, _, Some(lost)) => {
+        let result = reply.into_result(previous, last).ok_or_else(|| failed(odd()))?;
+        match (&result, acknowledged) {
+            (Ok(Some(last)), _) => self.followers.lock().record(term, target, last.index),
+            (Err(AppendError::Conflict { .. }), Some(lost)) => {
                 return Err(failed(self.refuse::<C>(lost).await));
             }
             _ => {}
         }
-        Ok(reply)
+        Ok(result)
     }
 
     fn stream_append<'s, R>(
         &'s mut self,
         requests: R,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         R: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        let requests = Box::pin(self.awaited.merge_notices(requests));
+        let (followers, target) = (Arc::clone(&self.followers), self.target);
+        let requests =
+            Box::pin(self.pacing.pace(target, requests, move || followers.lock().is_spare(target)));
         stream_append_sequential(self, requests, option)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::Vote, self.own(), self.target, ttl);
-        let (term, is_transfer) = (rpc.vote.leader_id().term(), rpc.leadership_transfer);
+        let (term, is_transfer) = (rpc.vote.leader_id().term(), rpc.leadership_transfer_from.is_some());
         self.elections.record_election(term);
-        let Reply::Vote(reply) = self.call(Request::Vote(rpc), ttl).await.map_err(failed)? else {
+        let ballot = Ballot::of(&rpc);
+        let request = match rpc.leadership_transfer_from {
+            Some(leader) if self.links.peer_supports(self.target, Feature::TransferVotes) => {
+                Request::TransferVote(ballot, leader)
+            }
+            _ => Request::Vote(ballot),
+        };
+        let Reply::Vote(reply) = self.call(request, ttl).await.map_err(failed)? else {
             return Err(failed(odd()));
         };
         if reply.vote_granted {
@@ -248,7 +255,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     ) -> Result<VoteResponse<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::Vote, self.own(), self.target, ttl);
-        match self.call(Request::PreVote(rpc), ttl).await.map_err(failed)? {
+        match self.call(Request::PreVote(Ballot::of(&rpc)), ttl).await.map_err(failed)? {
             // Without the reply, openraft asks again later.
             Reply::Vote(_) if !self.elections.may_begin() => Err(failed(LinkError::Deadline)),
             Reply::Vote(reply) => Ok(reply),
@@ -263,6 +270,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::TransferLeader, self.own(), self.target, ttl);
+        self.elections.record_transfer(true);
         match self.call(Request::Transfer(rpc), ttl).await.map_err(failed)? {
             Reply::Transfer(reply) => Ok(reply),
             _ => Err(failed(odd())),

@@ -37,7 +37,7 @@ const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// After a batch with this many commands, the next commands are expected to arrive together too.
 const BUSY_BATCH_COMMANDS: usize = 4;
-/// Time for which a batch then collects commands.
+/// The longest time for which a batch then waits for them.
 const GATHER_DELAY: Duration = Duration::from_millis(4);
 
 /// Whether a command starts a batch at once.
@@ -234,17 +234,19 @@ impl<C: Group> Gathered<C> {
     }
 }
 
-/// PURE: how long the next batch collects commands after its first one, depending on the number of commands in the
-/// previous batch and the number that wait. Clients that get replies together write again together. Without a delay,
-/// they would alternate in two half-empty batches, and each batch costs all nodes a write to disk.
-fn gathers_for(previous: usize, waiting: usize) -> Duration {
-    if previous < BUSY_BATCH_COMMANDS || waiting >= previous { Duration::ZERO } else { GATHER_DELAY }
+/// PURE: the number of commands that the next batch waits for, given the number in the previous batch and the number that were queued
+/// at its end. Clients that get replies together write again together. Without waiting, they would alternate in two half-empty batches,
+/// and each batch costs all nodes a write to disk.
+fn expected_commands(previous: usize, queued: usize) -> usize {
+    if previous < BUSY_BATCH_COMMANDS || queued >= previous { 0 } else { previous + queued }
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
     async fn run(mut self, mut queue: mpsc::Receiver<Job<C>>, own: mpsc::WeakSender<Job<C>>) {
         let (mut held, mut previous) = (None::<Job<C>>, 0);
         loop {
+            let expected = expected_commands(previous, queue.len() + usize::from(held.is_some()));
+            let mut gathers_until = None;
             let first = match held.take() {
                 Some(job) => job,
                 None => match queue.recv().await {
@@ -252,8 +254,8 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     None => return,
                 },
             };
-            let (mut gathered, mut now) = (Gathered::new(), Instant::now());
-            let (mut bytes, mut urgent, due) = (0, 0, now + UNHURRIED_WAIT);
+            let mut gathered = Gathered::new();
+            let (mut bytes, mut urgent, due) = (0, 0, Instant::now() + UNHURRIED_WAIT);
             let mut next = Some(first);
             while let Some(job) = next.take() {
                 bytes += C::size(&job.command);
@@ -262,20 +264,16 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     break;
                 }
                 if job.urgency == Urgency::Now {
-                    if urgent == 0 {
-                        let pause = gathers_for(previous, queue.len() + 1);
-                        if !pause.is_zero() {
-                            tokio::time::sleep(pause).await;
-                        }
-                        now = Instant::now();
-                    }
+                    gathers_until.get_or_insert_with(|| Instant::now() + GATHER_DELAY);
                     urgent += 1;
                 }
-                gathered.take(job, now);
+                gathered.take(job, Instant::now());
                 if gathered.commands.len() < C::MAX_COMMANDS {
-                    next = match urgent {
-                        0 => tokio::time::timeout_at(due, queue.recv()).await.unwrap_or(None),
-                        _ => queue.try_recv().ok(),
+                    next = match gathers_until {
+                        Some(_) if urgent >= expected => queue.try_recv().ok(),
+                        until => {
+                            tokio::time::timeout_at(until.unwrap_or(due), queue.recv()).await.unwrap_or(None)
+                        }
                     };
                 }
             }
@@ -339,9 +337,9 @@ mod tests {
 
     #[test]
     fn a_batch_gathers_only_where_more_are_to_be_expected() {
-        assert_eq!(gathers_for(BUSY_BATCH_COMMANDS - 1, 1), Duration::ZERO, "who is alone waits for nobody");
-        assert_eq!(gathers_for(BUSY_BATCH_COMMANDS, 1), GATHER_DELAY);
-        assert_eq!(gathers_for(9, 8), GATHER_DELAY);
-        assert_eq!(gathers_for(9, 9), Duration::ZERO, "as many are there already");
+        assert_eq!(expected_commands(BUSY_BATCH_COMMANDS - 1, 0), 0, "a single client does not wait");
+        assert_eq!(expected_commands(BUSY_BATCH_COMMANDS, 0), BUSY_BATCH_COMMANDS);
+        assert_eq!(expected_commands(9, 8), 17);
+        assert_eq!(expected_commands(9, 9), 0, "as many are there already");
     }
 }

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::alias::{LogIdOf, VoteOf};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
+use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
 use serde::{Deserialize, Serialize};
 
 /// A request on the lane of a group.
@@ -13,9 +15,9 @@ pub(crate) enum Request<C: RaftTypeConfig> {
     /// Entries from the leader, or its heartbeat.
     Append(AppendEntriesRequest<C>),
     /// A candidate requests a vote.
-    Vote(VoteRequest<C>),
+    Vote(Ballot<C>),
     /// A node asks whether it would get a vote.
-    PreVote(VoteRequest<C>),
+    PreVote(Ballot<C>),
     /// The leader asks the node to take over its leadership.
     Transfer(TransferLeaderRequest<C>),
     /// To the leader: write this batch to the log.
@@ -27,6 +29,75 @@ pub(crate) enum Request<C: RaftTypeConfig> {
     /// The leader has found that the node lacks the entry with this index, which the node had acknowledged. The reply
     /// is always a refusal.
     Lost(u64),
+    /// As `Vote`, with the vote of the leader that has asked for the election. Needs `Feature::TransferVotes`.
+    TransferVote(Ballot<C>, VoteOf<C>),
+}
+
+/// A vote request in the encoding of all releases.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Ballot<C: RaftTypeConfig> {
+    vote: VoteOf<C>,
+    last_log_id: Option<LogIdOf<C>>,
+    /// Whether a leader has asked for the election.
+    pub(crate) is_transfer: bool,
+}
+
+impl<C: RaftTypeConfig> Ballot<C> {
+    pub(crate) fn of(request: &VoteRequest<C>) -> Self {
+        let (vote, last_log_id) = (request.vote.clone(), request.last_log_id.clone());
+        Ballot { vote, last_log_id, is_transfer: request.leadership_transfer_from.is_some() }
+    }
+
+    /// The request of an election that `leader` has asked for, or of an ordinary one.
+    pub(crate) fn into_request(self, leader: Option<VoteOf<C>>) -> VoteRequest<C> {
+        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from: leader }
+    }
+
+    /// Guesses the leader behind a transfer from an older release, which does not name it. Its successor campaigns in the next
+    /// term, so a voter that `follows` the leader of any other term keeps its promise not to vote.
+    pub(crate) fn presumed_leader(&self, follows: VoteOf<C>) -> Option<VoteOf<C>> {
+        let is_next_term = follows.leader_id().term().next() == self.vote.leader_id().term();
+        (self.is_transfer && is_next_term).then_some(follows)
+    }
+}
+
+/// The reply to entries, in the encoding of all releases.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) enum Appended<C: RaftTypeConfig> {
+    /// The follower has all entries of the request.
+    All,
+    /// It has them up to this one. No release sends this.
+    UpTo(Option<LogIdOf<C>>),
+    /// It lacks the entry before them.
+    Conflict,
+    /// It follows a later leader.
+    HigherVote(VoteOf<C>),
+}
+
+impl<C: RaftTypeConfig> Appended<C> {
+    pub(crate) fn of(result: AppendResult<C>) -> Self {
+        match result {
+            Ok(_) => Appended::All,
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+        }
+    }
+
+    /// The result for a request with the entries after `previous` up to `last`; `None` if it cannot have this reply.
+    pub(crate) fn into_result(
+        self,
+        previous: Option<LogIdOf<C>>,
+        last: Option<LogIdOf<C>>,
+    ) -> Option<AppendResult<C>> {
+        Some(match self {
+            Appended::All => Ok(last),
+            Appended::UpTo(id) => Ok(Some(id).filter(|id| (&previous..=&last).contains(&id))?),
+            Appended::Conflict => Err(AppendError::Conflict { log_id: previous?, hint: None }),
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
 }
 
 /// The reply to a [`Request`].
@@ -34,7 +105,7 @@ pub(crate) enum Request<C: RaftTypeConfig> {
 #[serde(bound = "")]
 pub(crate) enum Reply<C: RaftTypeConfig> {
     /// Reply to `Append`.
-    Append(AppendEntriesResponse<C>),
+    Append(Appended<C>),
     /// Reply to `Vote` and `PreVote`.
     Vote(VoteResponse<C>),
     /// Reply to `Transfer`.
@@ -103,3 +174,40 @@ pub(crate) struct SnapshotPiece {
 
 /// Size of a piece of a snapshot in bytes.
 pub(crate) const PIECE: usize = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use openraft::impls::leader_id_adv::LeaderId;
+
+    use super::*;
+    use crate::node_id::NodeId;
+    use crate::raft::types::StoreGroup;
+    use crate::wire;
+
+    type Vote = VoteOf<StoreGroup>;
+
+    fn transfer_request() -> VoteRequest<StoreGroup> {
+        VoteRequest {
+            vote: Vote::new(5, NodeId::new(2)),
+            last_log_id: Some(LogIdOf::<StoreGroup>::new(LeaderId { term: 4, node_id: NodeId::new(1) }, 9)),
+            leadership_transfer_from: Some(Vote::new_committed(4, NodeId::new(1))),
+        }
+    }
+
+    #[test]
+    fn votes_and_replies_to_entries_keep_the_encoding_of_earlier_releases() {
+        let vote = Request::Vote(Ballot::of(&transfer_request()));
+        assert_eq!(wire::encode(&vote).unwrap(), [1, 5, 2, 0, 1, 4, 1, 9, 1]);
+        let replies = [Appended::All, Appended::Conflict, Appended::HigherVote(Vote::new(5, NodeId::new(2)))];
+        let encoded = replies.map(|reply| wire::encode(&Reply::<StoreGroup>::Append(reply)).unwrap());
+        assert_eq!(encoded, [vec![0, 0], vec![0, 2], vec![0, 3, 5, 2, 0]]);
+    }
+
+    #[test]
+    fn a_delayed_transfer_of_an_older_release_does_not_override_the_lease_of_a_later_leader() {
+        let ballot = Ballot::of(&transfer_request());
+        let follows = |term| Vote::new_committed(term, NodeId::new(1));
+        assert_eq!([4, 5].map(|term| ballot.presumed_leader(follows(term))), [Some(follows(4)), None]);
+        assert_eq!(Ballot { is_transfer: false, ..ballot }.presumed_leader(follows(4)), None);
+    }
+}

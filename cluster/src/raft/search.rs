@@ -100,7 +100,7 @@ impl LeaderSearch {
 
     async fn pause(&self, longest: Duration) {
         // The search continues in both cases.
-        let _ = timeout(longest, self.doubted.notified()).await;
+        let _ = tokio::time::timeout_at(crate::tick::next(longest), self.doubted.notified()).await;
     }
 }
 

@@ -14,19 +14,21 @@ use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::RaftStateMachine;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::commit_notices::Awaited;
 use super::elections::Elections;
 use super::leader::own_read_index;
 use super::log_store::Loss;
-use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
-use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool};
+use super::pacing::Pacing;
+use super::rpc::{
+    Appended, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest,
+};
+use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool, remove_large_file};
 use super::types::Group;
 use crate::blocking;
 use crate::disk::Gate;
@@ -81,7 +83,7 @@ pub(crate) struct Service<C: Group, M: RaftStateMachine<C>, S> {
     pub(crate) received: Mutex<Option<Received>>,
     /// Records that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
-    pub(crate) awaited: Awaited,
+    pub(crate) pacing: Pacing,
     pub(crate) elections: Elections,
 }
 
@@ -134,6 +136,14 @@ where
         });
     }
 
+    async fn vote(&self, request: VoteRequest<C>) -> Result<Reply<C>, TaskRefusal> {
+        let reply = self.with_space(self.raft.vote(request)).await?;
+        if reply.vote_granted {
+            self.elections.record_election(reply.vote.leader_id().term());
+        }
+        Ok(Reply::Vote(reply))
+    }
+
     /// Returns the answer of the group, or an error once the disk has too little space: then the group would not
     /// answer until there is space.
     async fn with_space<T, E: std::fmt::Display>(
@@ -164,32 +174,35 @@ where
             }
             Request::Append(rpc) => {
                 let appended = std::pin::pin!(self.with_space(self.raft.append_entries(rpc)));
-                Reply::Append(self.elections.answer_leader(appended).await?)
+                Reply::Append(Appended::of(self.elections.answer_leader(appended).await?))
             }
-            Request::Vote(rpc) | Request::PreVote(rpc)
-                if !rpc.leadership_transfer && !self.elections.may_vote() =>
+            Request::Vote(ballot) | Request::PreVote(ballot)
+                if !ballot.is_transfer && !self.elections.may_vote() =>
             {
                 return Err(failed("the node has only just started"));
             }
-            Request::Vote(rpc) => {
-                let reply = self.with_space(self.raft.vote(rpc)).await?;
-                if reply.vote_granted {
-                    self.elections.record_election(reply.vote.leader_id().term());
-                }
-                Reply::Vote(reply)
+            Request::Vote(ballot) => {
+                let follows = self.raft.metrics().borrow_watched().vote.clone();
+                let leader = ballot.presumed_leader(follows);
+                self.vote(ballot.into_request(leader)).await?
             }
-            Request::PreVote(rpc) => Reply::Vote(self.with_space(self.raft.pre_vote(rpc)).await?),
+            Request::TransferVote(ballot, leader) => self.vote(ballot.into_request(Some(leader))).await?,
+            Request::PreVote(ballot) => {
+                Reply::Vote(self.with_space(self.raft.pre_vote(ballot.into_request(None))).await?)
+            }
             Request::Transfer(rpc) => {
+                self.elections.record_transfer(false);
                 Reply::Transfer(self.with_space(self.raft.handle_transfer_leader(rpc)).await?)
             }
             Request::Propose(batch) => {
-                let written = tokio::time::timeout(PROPOSAL_TIMEOUT, self.raft.client_write(batch));
+                let write = self.pacing.hedge(self.raft.client_write(batch));
+                let written = tokio::time::timeout(PROPOSAL_TIMEOUT, write);
                 let written = self.with_space(written).await?.map_err(failed)?;
                 Reply::Proposed(written.log_id.index, written.data)
             }
             Request::ReadIndex => {
                 let index = own_read_index(&self.raft).await.map_err(failed)?;
-                self.awaited.raise(index);
+                self.pacing.record_read(from, index);
                 Reply::ReadIndex(index)
             }
             Request::Member(bytes) => Reply::Member(self.members.answer(from, C::LANE, bytes).await?),
@@ -214,7 +227,7 @@ where
         self.incoming.lock().retain(|from, incoming| {
             let is_running = incoming.reported.elapsed() < 3 * REPORT_INTERVAL;
             if !is_running {
-                drop(std::fs::remove_file(self.dir.join(format!("{INCOMING}{from}-{}", incoming.transfer))));
+                drop(remove_large_file(&self.dir.join(format!("{INCOMING}{from}-{}", incoming.transfer))));
             }
             is_running
         });
@@ -233,7 +246,7 @@ where
         let SnapshotPiece { transfer, offset, bytes, last, .. } = piece;
         // Each transfer has its own file, because a piece of an abandoned transfer may still be written.
         let path = |transfer: u64| self.dir.join(format!("{INCOMING}{from}-{transfer}"));
-        let forget = |transfer: u64| drop(std::fs::remove_file(path(transfer)));
+        let forget = |transfer: u64| drop(remove_large_file(&path(transfer)));
         let known = self.incoming.lock().remove(&from);
         if !self.gate.is_open() {
             known.iter().for_each(|known| forget(known.transfer));

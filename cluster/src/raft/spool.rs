@@ -133,8 +133,16 @@ impl Write for SpoolFile {
 impl Drop for SpoolFile {
     fn drop(&mut self) {
         // The next start deletes files that remain.
-        let _left = std::fs::remove_file(&self.path);
+        let _left = remove_large_file(&self.path);
     }
+}
+
+/// Deletes a file without blocking: the file system can take seconds to free a large one, so another thread does that.
+pub(super) fn remove_large_file(path: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    std::fs::remove_file(path)?;
+    // Truncated, because the caller may close its own descriptor last.
+    std::thread::Builder::new().name("file-removal".to_owned()).spawn(move || file.set_len(0)).map(drop)
 }
 
 fn no_space(why: std::fmt::Arguments<'_>) -> io::Error {

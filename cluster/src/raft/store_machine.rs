@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,11 +12,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::spool::{Progress, Spool, SpoolFile, with_reports};
@@ -28,6 +29,10 @@ use crate::wire;
 
 /// The file of a received snapshot that was not installed completely yet.
 const FILE: &str = "store.snapshot";
+
+/// A job takes no more entries once it has this many commands or bytes, because the replies to its first entry wait for the last.
+const JOB_COMMANDS: usize = 32;
+const JOB_BYTES: usize = 64 << 10;
 
 /// The state of a replica, which [`Replica::apply`] writes together with the rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -94,30 +99,106 @@ impl StoreMachine {
         self.applied.subscribe()
     }
 
-    /// Applies commands. Writes the applied index and the replies together with the rows.
-    async fn commit(&mut self, origin: Option<Origin>, commands: Vec<Bytes>) -> io::Result<StoreReplies> {
-        let mut mark = self.mark.clone();
-        let (sealed, seal) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(None)));
-        let (keep_mark, keep_error) = (sealed.clone(), seal.clone());
-        let make = move |replies: &[Bytes]| {
-            if let Some(origin) = origin {
-                mark.answered.remember(origin, StoreReplies(replies.to_vec()));
+    /// Adds an entry to `job`, and to the mark except for its replies.
+    async fn add(&mut self, job: &mut Job, (entry, responder): EntryResponder<StoreGroup>) -> io::Result<()> {
+        let mut batch = StoreBatch::default();
+        let mut membership = None;
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(changed) => membership = Some(changed),
+            EntryPayload::Normal(normal) => batch = normal,
+        }
+        let StoreBatch { origin, commands } = batch;
+        if job.is_full() || origin.is_some_and(|origin| job.may_repeat(origin)) {
+            self.run(std::mem::take(job)).await?;
+        }
+        self.mark.last = Some(entry.log_id);
+        if let Some(membership) = membership {
+            self.mark.membership = StoredMembershipOf::<StoreGroup>::new(self.mark.last, membership);
+        }
+        let first = job.commands.len();
+        let known = match origin.map_or(Seen::New, |origin| self.mark.answered.seen(origin)) {
+            Seen::New => {
+                job.commands.extend(commands);
+                None
             }
-            let bytes = wire::encode(&mark).unwrap_or_else(|error| {
-                *keep_error.lock() = Some(error);
-                Vec::new()
-            });
-            *keep_mark.lock() = Some(mark);
-            Bytes::from(bytes)
+            Seen::Done(replies) => Some(replies),
+            // Only a node with an old copy of its disk still waits. Without replies, it acknowledges nothing.
+            Seen::Superseded => Some(StoreReplies::default()),
         };
-        let replies = self.replica.apply(commands, Box::new(make)).await?;
-        if let Some(error) = seal.lock().take() {
-            return Err(io::Error::other(error));
+        job.parts.push(Part { origin, commands: first..job.commands.len(), known });
+        job.responders.push(responder);
+        Ok(())
+    }
+
+    /// Applies a job. Writes the applied index and the replies together with the rows.
+    async fn run(&mut self, Job { commands, parts, responders }: Job) -> io::Result<()> {
+        if parts.is_empty() {
+            return Ok(());
         }
-        if let Some(mark) = sealed.lock().take() {
-            self.mark = mark;
+        let (mut mark, (keep, mut sealed)) = (self.mark.clone(), oneshot::channel());
+        let seal = move |replies: &[Bytes]| {
+            for part in parts.iter().filter(|part| part.known.is_none()) {
+                if let Some(origin) = part.origin {
+                    mark.answered.remember(origin, part.replies(replies));
+                }
+            }
+            let encoded = wire::encode(&mark).map(Bytes::from);
+            let bytes = encoded.clone().unwrap_or_default();
+            let _stopped = keep.send(encoded.map(|_| (mark, parts)));
+            bytes
+        };
+        let replies = self.replica.apply(commands, Box::new(seal)).await?;
+        let (mark, parts) = sealed.try_recv().map_err(io::Error::other)?.map_err(io::Error::other)?;
+        self.mark = mark;
+        self.applied.send_replace(self.mark.last.map_or(0, |id| id.index));
+        for (part, responder) in parts.into_iter().zip(responders) {
+            let replies = part.replies(&replies);
+            if let Some(answers) = &self.answers {
+                answers.tell(part.origin, &replies);
+            }
+            if let Some(responder) = responder {
+                responder.send(replies);
+            }
         }
-        Ok(StoreReplies(replies))
+        Ok(())
+    }
+}
+
+/// Consecutive entries that the replica applies in one call, with one mark.
+#[derive(Default)]
+struct Job {
+    commands: Vec<Bytes>,
+    /// One of each for every entry.
+    parts: Vec<Part>,
+    responders: Vec<Option<ApplyResponder<StoreGroup>>>,
+}
+
+impl Job {
+    fn is_full(&self) -> bool {
+        self.commands.len() >= JOB_COMMANDS
+            || self.commands.iter().map(Bytes::len).sum::<usize>() >= JOB_BYTES
+    }
+
+    /// Whether only the result of this job can tell if the batch of `origin` is new.
+    fn may_repeat(&self, origin: Origin) -> bool {
+        let mut earlier = self.parts.iter().filter_map(|part| part.origin);
+        earlier.any(|it| it.node == origin.node && (it.start, it.number) >= (origin.start, origin.number))
+    }
+}
+
+/// One entry of a [`Job`].
+struct Part {
+    origin: Option<Origin>,
+    commands: Range<usize>,
+    /// The replies to a batch that is not applied again.
+    known: Option<StoreReplies>,
+}
+
+impl Part {
+    fn replies(&self, of_job: &[Bytes]) -> StoreReplies {
+        let own = || StoreReplies(of_job.get(self.commands.clone()).unwrap_or_default().to_vec());
+        self.known.clone().unwrap_or_else(own)
     }
 }
 
@@ -141,30 +222,11 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<StoreGroup>>> + Unpin + OptionalSend,
     {
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let id = entry.log_id;
-            self.mark.last = Some(id);
-            let mut origin = None;
-            let replies = match entry.payload {
-                EntryPayload::Blank => self.commit(None, Vec::new()).await?,
-                EntryPayload::Membership(membership) => {
-                    self.mark.membership = StoredMembershipOf::<StoreGroup>::new(Some(id), membership);
-                    self.commit(None, Vec::new()).await?
-                }
-                EntryPayload::Normal(batch) => {
-                    origin = batch.origin;
-                    self.apply_batch(batch).await?
-                }
-            };
-            self.applied.send_replace(id.index);
-            if let Some(answers) = &self.answers {
-                answers.tell(origin, &replies);
-            }
-            if let Some(responder) = responder {
-                responder.send(replies);
-            }
+        let mut job = Job::default();
+        while let Some(entry) = entries.try_next().await? {
+            self.add(&mut job, entry).await?;
         }
-        Ok(())
+        self.run(job).await
     }
 
     async fn get_snapshot_builder(&mut self) -> StoreSnapshotBuilder {
@@ -178,8 +240,8 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
         };
         // From now on, a restart after a crash finds the file and installs it.
         let kept = self.dir.join(FILE);
-        std::fs::rename(&file, &kept)?;
-        File::open(&self.dir)?.sync_all()?;
+        let (to, dir) = (kept.clone(), self.dir.clone());
+        blocking::run(move || std::fs::rename(file, to).and_then(|()| File::open(dir)?.sync_all())).await??;
         take_in(&*self.replica, &kept, &progress).await?;
         let mark = self.replica.mark().await?.ok_or_else(|| invalid("it has no mark"))?;
         self.mark = wire::decode(&mark).map_err(invalid)?;
@@ -195,23 +257,6 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
         let built = self.built.lock().clone();
         let snapshot = |meta| SnapshotOf::<StoreGroup, StoreSnapshot> { meta, snapshot: StoreSnapshot::Own };
         Ok(built.map(snapshot))
-    }
-}
-
-impl StoreMachine {
-    async fn apply_batch(&mut self, StoreBatch { origin, commands }: StoreBatch) -> io::Result<StoreReplies> {
-        match origin.map_or(Seen::New, |origin| self.mark.answered.seen(origin)) {
-            Seen::New => self.commit(origin, commands).await,
-            Seen::Done(replies) => {
-                self.commit(None, Vec::new()).await?;
-                Ok(replies)
-            }
-            Seen::Superseded => {
-                self.commit(None, Vec::new()).await?;
-                // Only a node with an old copy of its disk still waits. Without replies, it acknowledges nothing.
-                Ok(StoreReplies::default())
-            }
-        }
     }
 }
 
@@ -278,7 +323,8 @@ async fn take_in(replica: &dyn Replica, path: &Path, progress: &Progress) -> io:
     };
     with_reports(replace_rows(replica, path, progress), report).await?;
     tracing::info!(group, total, "snapshot installed");
-    std::fs::remove_file(path)
+    let path = path.to_owned();
+    blocking::run(move || std::fs::remove_file(path)).await?
 }
 
 async fn replace_rows(replica: &dyn Replica, path: &Path, progress: &Progress) -> io::Result<()> {

@@ -39,6 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 mod events;
 mod full;
+mod jobs;
 mod seats;
 mod snapshots;
 

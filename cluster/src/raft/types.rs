@@ -4,7 +4,7 @@ use std::fmt;
 
 use althing_proto::jid::FullJid;
 use bytes::Bytes;
-use openraft::RaftTypeConfig;
+use openraft::{ChangeMembers, Membership, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;
@@ -71,7 +71,16 @@ pub struct StoreReplies(pub Vec<Bytes>);
 
 /// The differences between the two groups.
 pub trait Group:
-    RaftTypeConfig<NodeId = NodeId, Node = Member, Term = u64, D: Clone, R: Clone, Entry: Clone>
+    RaftTypeConfig<
+        NodeId = NodeId,
+        Node = Member,
+        Term = u64,
+        Membership = Membership<NodeId, Member>,
+        MembershipEdit = ChangeMembers<NodeId, Member>,
+        D: Clone,
+        R: Clone,
+        Entry: Clone,
+    >
 {
     /// A command.
     type Command: Send + 'static;

@@ -62,8 +62,6 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
     own: NodeId,
     disk: DiskReports,
 ) {
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut level = disk.disk.as_ref().map(|disk| disk.watch());
     let mut changed = async || {
         if let Some(level) = &mut level
@@ -77,7 +75,7 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
     let mut stall = Stall::default();
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = crate::tick::wait(CHECK_INTERVAL) => {}
             () = changed() => {}
         }
         group.stand_aside_when_full();
@@ -144,7 +142,7 @@ pub(crate) async fn separate_leaders(
 ) {
     let mut separation = Separation::default();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        crate::tick::wait(CHECK_INTERVAL).await;
         let leadership = routes.leadership().filter(|_| store.leadership().is_some() && is_settled(&state()));
         if !separation.check(leadership.map(|leadership| leadership.term)) {
             continue;

@@ -107,10 +107,8 @@ impl Granting {
 
     /// Declares silent nodes down while this node is the leader. Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut interval = tokio::time::interval(CHECK_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            interval.tick().await;
+            crate::tick::wait(CHECK_INTERVAL).await;
             if self.look(&mut self.state.lock()).is_none() {
                 continue;
             }

@@ -27,7 +27,7 @@ use crate::wire;
 /// Interval between two requests for a lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between two updates of the lease's state.
-const TICK_INTERVAL: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(125);
 /// Maximum time to wait for the leader's reply to one request, or until the log is applied. A lease that arrives after its end
 /// still keeps the node from closing its streams.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,7 +177,7 @@ impl Holder {
         };
         let watch = async {
             loop {
-                tokio::time::sleep(TICK_INTERVAL).await;
+                crate::tick::wait(TICK_INTERVAL).await;
                 if self.table.node(node) != Some(NodeState::Up(incarnation)) {
                     tracing::debug!(incarnation = incarnation.0, "this start of the node was declared down");
                     self.lease.lose();

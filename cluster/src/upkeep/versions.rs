@@ -27,7 +27,7 @@ pub(crate) async fn remember(dir: PathBuf, links: Arc<Links>) {
     let mut stored: BTreeMap<NodeId, u16> = wire::decode(&bytes).unwrap_or_default();
     links.assume_versions(&stored);
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        crate::tick::wait(INTERVAL).await;
         let versions = links.versions();
         if versions == stored {
             continue;

@@ -175,7 +175,7 @@ pub(crate) fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
 /// Ends the tunnels to nodes that are down or unreachable, and all of them if this node loses its lease. Never returns.
 pub async fn watch_peers(node: Arc<NodeContext>) {
     loop {
-        sleep(PEER_CHECK_INTERVAL).await;
+        althing_cluster::tick::wait(PEER_CHECK_INTERVAL).await;
         // Relayed clients wait as long as those of a node that is cut off. The link has already waited for its own timeout.
         let patience = node.config().cluster.close().saturating_sub(LinkTimes::default().silence);
         let now = Instant::now();

@@ -64,6 +64,17 @@ def device(node, account):
     return session(node, account, xmpp.agent(uuid.uuid4(), "Phone"), xmpp.request_token(HT), xmpp.bind2())
 
 
+def test_a_new_password_replaces_the_old_one_on_all_nodes_immediately(nodes, api):
+    """One of the nodes is a spare follower, which gets its entries late."""
+    for node in nodes * 3:
+        old = create(api)
+        new, client = Account(old.jid, "another password"), connect(node, old)
+        api.put(path(old), {"password": new.password})
+        assert client.send_password(old, "PLAIN").result() == "not-authorized"
+        assert login(node, new, "SCRAM-SHA-256") == "success"
+        client.drop()
+
+
 @pytest.mark.parametrize("password", ["a-&()|<>\\'\"", "za\u017c\u00f3\u0142\u0107 \u5bc6\u7801"])
 def test_a_user_is_created_changed_and_deleted(nodes, api, password):
     account = Account(f"\u00e4+{uuid.uuid4().hex}%#?@{DOMAIN}", password)

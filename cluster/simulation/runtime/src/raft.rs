@@ -14,6 +14,14 @@ use crate::{task, time, world};
 pub struct RaftRuntime;
 
 impl openraft::Instant for time::Instant {
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(u64::try_from(duration.as_nanos()).ok()?).map(time::Instant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        time::Instant::checked_sub(self, duration)
+    }
+
     #[inline]
     fn now() -> Self {
         time::Instant::now()

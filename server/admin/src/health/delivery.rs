@@ -119,7 +119,7 @@ pub(super) async fn send_chats(node: &Arc<NodeContext>) {
             sleep(backoff.next_delay()).await;
         } else {
             backoff.reset();
-            sleep(CHECK_INTERVAL).await;
+            althing_cluster::tick::wait(CHECK_INTERVAL).await;
         }
     }
 }
@@ -219,7 +219,7 @@ impl Target {
 pub(super) async fn send_requests(node: &NodeContext) {
     let (mut notify, mut heartbeat) = (Target::new("health.notify_url"), Target::new("health.heartbeat_url"));
     loop {
-        sleep(CHECK_INTERVAL).await;
+        althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let config = Arc::clone(&node.config());
         if let Some((url, notification)) =
             config.health.notify_url.as_ref().zip(pending(node, Recipient::Url))

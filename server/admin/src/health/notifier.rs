@@ -90,7 +90,7 @@ async fn persist(node: &NodeContext) {
     state(node).ledger.merge(saved.clone(), node.now());
     let mut has_warned = false;
     loop {
-        sleep(SAVE_INTERVAL).await;
+        althing_cluster::tick::wait(SAVE_INTERVAL).await;
         let ledger = state(node).ledger.clone();
         if ledger == saved {
             continue;

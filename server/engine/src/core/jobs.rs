@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 use althing_cluster::backoff::Backoff;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::supervisor::{RESTART_BACKOFF, catch_panic};
+use althing_cluster::tick;
 
 use super::context::NodeContext;
 
@@ -21,6 +22,9 @@ use super::context::NodeContext;
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between two warnings about a job that keeps failing.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The shortest interval whose ticks coincide with those of other periodic checks.
+const TICK: Duration = Duration::from_millis(250);
 
 /// The nodes that run a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +51,7 @@ impl Scope {
 
     /// The delay between checks of the membership, and before a retry. Users are waiting while a share is taken over.
     fn check_interval(self) -> Duration {
-        Duration::from_millis(if self == Scope::Share { 200 } else { 1_000 })
+        Duration::from_millis(if self == Scope::Share { 250 } else { 1_000 })
     }
 }
 
@@ -92,7 +96,9 @@ impl Job {
         loop {
             runner.wait().await;
             let delay = runner.attempt(Box::pin(round())).await;
-            runner.due = Instant::now() + delay;
+            // Frequent jobs share their ticks. A delay that the round has chosen is exact.
+            let is_frequent = delay == self.interval && (TICK..=4 * TICK).contains(&delay);
+            runner.due = if is_frequent { tick::next(delay) } else { Instant::now() + delay };
         }
     }
 }
@@ -149,7 +155,7 @@ impl Runner<'_> {
             return;
         }
         loop {
-            sleep_until(self.due.min(Instant::now() + scope.check_interval())).await;
+            sleep_until(self.due.min(tick::next(scope.check_interval()))).await;
             while !scope.includes(node) {
                 // A short suspension of the lease moves no share.
                 self.seen.take_if(|_| scope == Scope::OneNode);

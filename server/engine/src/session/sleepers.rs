@@ -112,7 +112,7 @@ pub async fn wake(node: Arc<NodeContext>, jid: FullJid) {
 pub async fn keep_budget(node: Arc<NodeContext>) {
     let mut woken = HashSet::<BindIndex>::new();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let budget = node.config().push.sleep_bytes;
         let (sleepers, wake_from) = (node.sleepers(), budget - budget / 4);
         let presence = sleepers.held_presence_bytes.load(Ordering::Relaxed);

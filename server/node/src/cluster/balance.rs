@@ -194,7 +194,8 @@ pub(crate) async fn run(node: Arc<NodeContext>, cluster: Arc<Cluster>, metrics: 
     let mut closer =
         Closer { node, candidates: Vec::new(), next_search: Instant::now(), pending: Vec::new() };
     let mut sleepers = SleeperMover::default();
-    let mut ticks = tokio::time::interval(DECISION_INTERVAL);
+    let mut ticks =
+        tokio::time::interval_at(althing_cluster::tick::next(DECISION_INTERVAL), DECISION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

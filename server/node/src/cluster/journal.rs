@@ -20,7 +20,7 @@ const CHECKS_UNTIL_LOST: u32 = 8;
 /// Logs lost and restored connections, and new leaders. Runs until it is dropped.
 pub(crate) async fn log_changes(cluster: Arc<Cluster>) {
     let (own, mut journal) = (cluster.node(), Journal::default());
-    let mut ticks = tokio::time::interval(PERIOD);
+    let mut ticks = tokio::time::interval_at(althing_cluster::tick::next(PERIOD), PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

@@ -1,0 +1,19 @@
+//! Common moments for periodic checks, so that they wake an idle thread once instead of once each.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep};
+
+use crate::lease::boot_time;
+
+/// The next multiple of `interval` on the boot clock. Intervals should be multiples of 250 ms, so that their ticks coincide.
+#[must_use]
+pub fn next(interval: Duration) -> Instant {
+    let passed = boot_time().as_nanos() % interval.as_nanos().max(1);
+    Instant::now() + interval - Duration::from_nanos(u64::try_from(passed).unwrap_or(0))
+}
+
+/// Sleeps until the [`next`] tick, which is at most `interval` away.
+pub fn wait(interval: Duration) -> Sleep {
+    tokio::time::sleep_until(next(interval))
+}

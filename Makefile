@@ -86,7 +86,13 @@ test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## run the reco
 test-clocks: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test wrong system clocks on both stores (apt-get install libfaketime)
 	$(VENV)/bin/python -m pytest -q -n 3 --dist load tests/faults/clocks
 
-ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test ops
+# A debug build is too slow to fill the store.
+.PHONY: test-stalls
+test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(VENV)/bin/python -m pytest -q -rP tests/faults/stalls
+
+ALL_TESTS := test test-backup test-clocks test-stalls test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)

@@ -36,7 +36,7 @@ async fn a_node_that_gets_no_more_files_ends_with_an_error_and_serves_again() {
     let log = node.log();
     assert!(log.contains("Too many open files"), "{log}");
     let last = log.lines().last().unwrap_or_default();
-    assert!(last.contains("an earlier write failed"), "{last}");
+    assert!(last.contains("cannot write") && last.contains("store-fjall"), "{last}");
 
     node.restart().await.unwrap();
     let mut client = connect(&endpoint, &account, "phone").await.unwrap();

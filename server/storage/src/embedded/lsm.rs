@@ -8,14 +8,16 @@
 //! | `held`    | frees replaced tables outside of fjall's lock                     |
 //! | `journal` | detects that a journal has lost flushed writes                    |
 //! | `space`   | the disk space that compactions need, and the space that they free |
+//! | `writeback` | syncs journal and tables in small steps                         |
 
 mod gaps;
 mod held;
 mod journal;
 mod scan;
 mod space;
+mod writeback;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -26,16 +28,20 @@ use super::batch::Batch;
 use super::fault::Fault;
 use super::keys;
 use journal::{Copies, FlushedBatches, Progress};
+use writeback::GrowingTables;
 
 pub(crate) use held::HeldTables;
 pub(crate) use scan::{LsmTree, Scan};
 
 /// Number of flushed tables that are merged into the first level at once. Each scan reads all of them, so more would slow it down.
 const LEVEL_0_TABLES: u8 = 8;
-/// The size of a merged table. The journal's flush can wait for the disk while one is synced.
+/// The size of a merged table.
 const TABLE_BYTES: u64 = 32 << 20;
 /// How much larger each level is than the one before; the last ratio repeats. The first level has 256 MiB.
 const LEVEL_RATIOS: [f32; 4] = [4.0, 4.0, 4.0, 10.0];
+
+/// The approximate size of a row in the journal, apart from its key and value.
+const ROW_OVERHEAD_BYTES: usize = 24;
 
 /// The options for the rows of a new store. One that exists keeps those that it was created with.
 ///
@@ -51,6 +57,10 @@ fn row_options() -> KeyspaceCreateOptions {
 /// An open fjall database.
 pub(crate) struct Lsm {
     database: fjall::Database,
+    folder: PathBuf,
+    growing: GrowingTables,
+    /// Bytes that the journal has got since its last write-back.
+    journaled: AtomicU64,
     pub(super) rows: LsmTree,
     /// The tree for old values of snapshots.
     pub(super) spill: LsmTree,
@@ -83,8 +93,13 @@ impl Lsm {
 
     fn recover(path: &Path, cache_bytes: u64) -> Result<Lsm, Fault> {
         // With two threads, the default on two cores, one of them spins for as long as the other one compacts.
-        let database = fjall::Database::builder(path).worker_threads(4).cache_size(cache_bytes).open()?;
+        let builder = fjall::Database::builder(path).worker_threads(4).cache_size(cache_bytes);
+        let growing = GrowingTables::default();
+        let filter = Arc::new(growing.clone());
+        let filters = Arc::new(move |name: &str| (name == keys::TREE).then(|| filter.clone() as _));
+        let database = builder.with_compaction_filter_factories(filters).open()?;
         let rows = database.keyspace(keys::TREE, row_options)?;
+        growing.follow(&rows);
         let keyspace = |name| database.keyspace(name, KeyspaceCreateOptions::default);
         let (spill, format) = (keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
         let batches = rows.get(keys::BATCHES)?.map_or(Ok(0), |count| {
@@ -93,6 +108,9 @@ impl Lsm {
         })?;
         Ok(Lsm {
             database,
+            folder: path.to_owned(),
+            growing,
+            journaled: AtomicU64::new(0),
             rows: rows.into(),
             spill: spill.into(),
             format: format.into(),
@@ -110,9 +128,10 @@ impl Lsm {
         // after the replica has stopped, and end the node.
         let mut writes = OwnedWriteBatch::with_capacity(self.database.clone(), batch.len() + 1)
             .durability(Some(PersistMode::Buffer));
-        let mut deleted = 0;
+        let (mut deleted, mut bytes) = (0, 0);
         // A snapshot from a replica of an older release may contain the count of another store.
         for (key, value) in batch.iter().filter(|(key, _)| ***key != *keys::BATCHES) {
+            bytes += ROW_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, |value| value.len());
             match value {
                 Some(value) => writes.insert(keyspace, key.clone(), value.clone()),
                 None => {
@@ -128,6 +147,7 @@ impl Lsm {
         self.rows.write(inserted, || writes.commit())?;
         self.batches.store(count, Ordering::SeqCst);
         self.deleted.fetch_add(deleted, Ordering::Relaxed);
+        self.journaled.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::priority;
 use althing_cluster::store_log::UNHURRIED_WAIT;
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
@@ -51,7 +52,18 @@ impl Embedded {
     /// # Errors
     /// As [`Storage::open_embedded`](super::super::Storage::open_embedded).
     pub fn open(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
-        Self::start(recovery::open(dir, options)?, dir, options)
+        // fjall's workers inherit the priority of a cluster's sessions. With a lower one, they would hold its locks for too long.
+        let open = || {
+            priority::lower();
+            recovery::open(dir, options)
+        };
+        let opened = std::thread::scope(|scope| scope.spawn(open).join());
+        Self::start(
+            opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+            dir,
+            options,
+            priority::lower,
+        )
     }
 
     /// As [`Embedded::open`], for a single server. If the rows belonged to a replica of a cluster, they no longer do: a
@@ -62,15 +74,22 @@ impl Embedded {
     pub fn open_alone(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
         let rows = recovery::open(dir, options)?;
         rows.leave_group().map_err(|fault| rows.explain(fault, "write"))?;
-        Self::start(rows, dir, options)
+        Self::start(rows, dir, options, || {})
     }
 
-    fn start(rows: Rows, dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
+    /// The threads for housekeeping begin with `set_priority`.
+    fn start(
+        rows: Rows,
+        dir: &Path,
+        options: EmbeddedOptions,
+        set_priority: fn(),
+    ) -> Result<Self, StorageError> {
         let rows = Arc::new(rows);
         let queue = options.queue.max(1);
         let mut threads = Vec::new();
         let (writes, write_queue) = mpsc::channel(queue);
-        threads.push(spawn(dir, "store-write", &rows, move |rows| writer::run(rows, write_queue))?);
+        let (wake, woken) = std::sync::mpsc::sync_channel(1);
+        threads.push(spawn(dir, "store-write", &rows, move |rows| writer::run(rows, write_queue, &wake))?);
         let mut reads = Vec::new();
         for _ in 0..options.readers.max(1) {
             let (read, read_queue) = mpsc::channel(queue);
@@ -82,7 +101,14 @@ impl Embedded {
         if let Some(lsm) = rows.lsm() {
             space.set_compaction_bytes(lsm.compaction_bytes());
             let space = Arc::clone(&space);
-            threads.push(spawn(dir, "store-upkeep", &rows, move |rows| upkeep::run(rows, &space, &stopped))?);
+            threads.push(spawn(dir, "store-upkeep", &rows, move |rows| {
+                set_priority();
+                upkeep::run(rows, &space, &stopped);
+            })?);
+            threads.push(spawn(dir, "store-sync", &rows, move |rows| {
+                set_priority();
+                upkeep::write_back(rows, &woken);
+            })?);
         }
         let queues = Queues { writes, reads: Readers::new(reads), _upkeep: stop };
         Ok(Embedded {

@@ -1,5 +1,4 @@
-//! The thread that looks after a fjall database while no change arrives: it notices a failed compaction, and frees disk
-//! space and memory.
+//! The threads that look after a fjall database: they notice a failed compaction, free disk space and memory, and sync its files.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -37,6 +36,13 @@ pub(super) fn run(rows: &Rows, space: &DiskSpace, stop: &Receiver<()>) {
             let _remembered = rows.fail(fault);
             return;
         }
+    }
+}
+
+/// Runs [`Lsm::write_back`]. After a failed sync it is unknown what the disk contains, so the store refuses all further writes.
+pub(super) fn write_back(rows: &Rows, wake: &Receiver<()>) {
+    if let Some(Err(fault)) = rows.lsm().map(|lsm| lsm.write_back(wake)) {
+        let _remembered = rows.fail(fault);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 
 use althing_cluster::store_log::Seal;
 use althing_proto::jid::BareJid;
@@ -11,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::fault::Fault;
 use super::keys;
+use super::lsm::Lsm;
 use super::rows::Rows;
 use super::view::View;
 use crate::concerns::accounts::finish_deletion;
@@ -48,8 +50,9 @@ impl Caller {
 /// Commands that share one flush, each with its caller.
 type Group = (Vec<Command>, Vec<Caller>);
 
-/// Runs until all senders are dropped and the queue is empty. The database is closed afterwards.
-pub(crate) fn run(rows: &Arc<Rows>, mut queue: mpsc::Receiver<Write>) {
+/// Runs until all senders are dropped and the queue is empty. The database is closed afterwards. `writeback` wakes the thread that
+/// syncs fjall's files.
+pub(crate) fn run(rows: &Arc<Rows>, mut queue: mpsc::Receiver<Write>, writeback: &SyncSender<()>) {
     let mut taken = Vec::with_capacity(GROUP);
     let can_wait = |write: &Write| matches!(write, Write::Command(_, caller) if caller.is_unhurried);
     let mut is_open = true;
@@ -63,6 +66,9 @@ pub(crate) fn run(rows: &Arc<Rows>, mut queue: mpsc::Receiver<Write>) {
             // Waiting callers learn of the failure because the sender of their answer is dropped.
             let _remembered = rows.fail_panicked();
             taken.clear();
+        }
+        if rows.lsm().is_some_and(Lsm::needs_writeback) {
+            let _already_woken = writeback.try_send(());
         }
     }
 }

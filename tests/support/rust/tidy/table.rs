@@ -179,6 +179,11 @@ pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
         "nothing is sent: the thread ends when the sender is dropped",
     ),
     (
+        "server/storage/src/embedded/store.rs",
+        "woken",
+        "one signal without data, and further ones are redundant",
+    ),
+    (
         "cluster/src/members/founder.rs",
         "init_requests",
         "commands of the admin socket, whose connections are bounded",

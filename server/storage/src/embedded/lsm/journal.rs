@@ -62,6 +62,14 @@ impl FlushedBatches {
     }
 }
 
+/// The paths of the journals in `folder`, oldest first.
+pub(super) fn paths(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == JOURNAL));
+    paths.sort_by_key(|path| path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok()));
+    Ok(paths)
+}
+
 /// The journals of a database, oldest first.
 pub(super) struct Copies(Vec<Journal>);
 
@@ -76,18 +84,13 @@ struct Journal {
 impl Copies {
     /// Copies the journals in `folder`. A copy that an interrupted start has left stays, since it is the older one.
     pub(super) fn make(folder: &Path) -> io::Result<Self> {
-        let mut paths = Vec::new();
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
-            let number = path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok());
-            match path.extension().and_then(|extension| extension.to_str()) {
-                Some(JOURNAL) => paths.push((number, path)),
-                Some(COPY) if !path.with_extension(JOURNAL).exists() => fs::remove_file(path)?,
-                _ => {}
+            if path.extension().is_some_and(|it| it == COPY) && !path.with_extension(JOURNAL).exists() {
+                fs::remove_file(path)?;
             }
         }
-        paths.sort_unstable();
-        let journals = paths.into_iter().map(|(_, path)| {
+        let journals = paths(folder)?.into_iter().map(|path| {
             let original = File::open(&path)?;
             Ok(Journal { copy: copy(&original, &path)?, original, path })
         });

@@ -15,6 +15,9 @@ use crate::embedded::keys;
 /// merges a table of up to 64 MiB with about ten of the next level.
 const DEEP_COMPACTION_BYTES: u64 = 2 << 30;
 
+/// The size at which fjall flushes a memory table.
+const MAX_MEMORY_TABLE_BYTES: u64 = 64 << 20;
+
 /// Number of deleted rows from which it is worth rewriting all tables.
 const RECLAIM_MIN_ROWS: u64 = 100;
 
@@ -52,7 +55,9 @@ impl Lsm {
     /// bytes. Returns whether it did. Without this, the rows would stay until new writes cause a compaction.
     pub(crate) fn reclaim(&self, free: u64) -> Result<bool, Fault> {
         let keyspace = self.rows.keyspace();
-        let needed = keyspace.disk_space() + 2 * self.database.write_buffer_size();
+        // fjall's own count of the bytes in memory misses the flushes of `writeback.rs`.
+        let sealed = keyspace.sealed_memtable_count() as u64 * MAX_MEMORY_TABLE_BYTES;
+        let needed = keyspace.disk_space() + 2 * (keyspace.tree.active_memtable().size() + sealed);
         if self.deleted.load(Ordering::Relaxed) < RECLAIM_MIN_ROWS || needed > free {
             return Ok(false);
         }

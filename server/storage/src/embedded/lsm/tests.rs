@@ -201,3 +201,28 @@ async fn a_failed_background_thread_fails_the_store_without_a_write() {
     tokio::time::timeout(Duration::from_secs(60), failed).await.unwrap();
     assert!(store.close().await.unwrap_err().to_string().contains("compaction"));
 }
+
+#[test]
+fn a_paced_flush_keeps_the_latest_rows_and_the_view_of_an_open_scan() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut lsm = Lsm::open(folder.path(), CACHE_BYTES).unwrap();
+    let values = |rows: fjall::Iter| Vec::from_iter(rows.map(|row| row.value().unwrap().to_vec()));
+    let scan = |lsm: &Lsm| fjall::Readable::prefix(&lsm.database.snapshot(), lsm.rows.keyspace(), "r");
+    let large = noise(3 << 20);
+    write(&lsm, 0..4, Some(b"first"));
+    lsm.flush_memory_table().unwrap();
+    write(&lsm, 0..2, Some(b"second"));
+    let earlier = scan(&lsm);
+    write(&lsm, 0..1, Some(b"third"));
+    write(&lsm, 0..1, Some(&large));
+    write(&lsm, 1..3, None);
+    lsm.flush_memory_table().unwrap();
+    let keyspace = lsm.rows.keyspace();
+    assert_eq!((keyspace.sealed_memtable_count(), keyspace.tree.active_memtable().size()), (0, 0));
+    assert_eq!(values(earlier), [&b"second"[..], b"second", b"first", b"first"]);
+    for _ in 0..2 {
+        assert!(values(scan(&lsm)) == [&large[..], b"first"], "deleted rows stay deleted");
+        drop(lsm);
+        lsm = Lsm::open(folder.path(), CACHE_BYTES).unwrap();
+    }
+}

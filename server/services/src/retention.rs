@@ -23,11 +23,14 @@ use althing_storage::{
     SweepRules, Swept,
 };
 
-/// Time from the beginning of one round to the next, at least and at most. Short rounds spread the work evenly.
+/// Time from the beginning of one round to the next, at least and at most.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// The time that each account adds to the interval. A round lists all accounts, so a large site has fewer rounds.
-const INTERVAL_PER_ACCOUNT: Duration = Duration::from_millis(5);
+/// The time that each account adds to the interval. Visiting an account costs several times as much as deleting one more of its
+/// messages, so all but small sites let them accumulate.
+const INTERVAL_PER_ACCOUNT: Duration = Duration::from_millis(60);
+/// The same for a round after the limits have changed, whose effect the operator is waiting for.
+const CATCH_UP_PER_ACCOUNT: Duration = Duration::from_millis(5);
 /// The part of the interval over which deletions are spread. The rest is a reserve for slow commits.
 const PACED_PART: f64 = 0.75;
 /// Delay after each page, unless the round is late.
@@ -47,20 +50,75 @@ struct Round {
     archive: u64,
     /// Listed accounts, including the shares of other nodes.
     accounts: u32,
+    /// Unset if the node has lost its lease or the limits have changed.
+    is_complete: bool,
+}
+
+impl Round {
+    /// Logs the deletions, and returns the number of accounts.
+    fn report(&self) -> u32 {
+        if self.inbox + self.archive > 0 {
+            tracing::info!(expired = self.inbox, deleted = self.archive, "old messages were deleted");
+        }
+        self.accounts
+    }
 }
 
 /// Runs until it is dropped. `now` reads the [expiry time](NodeContext::expiry_time).
 pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     let job = |name| Job::cleanup(name, MAX_ROUND_INTERVAL, Scope::OneNode);
     let messages = Job::cleanup("message_expiry", MIN_ROUND_INTERVAL, Scope::Share);
-    let mut accounts = 0;
+    let mut last = None;
     let invitations = async || Ok(invitations::delete_old(&node, now()).await.map(|_| Next::Interval)?);
     tokio::join!(
-        messages.run(&node, async || delete_messages(&node, now(), &mut accounts).await),
+        messages.run(&node, async || round_if_due(&node, now(), &mut last).await),
         job("account_deletions").run(&node, async || finish_deletions(&node).await),
         job("invitation_expiry").run(&node, invitations),
         job("idempotency_keys").run(&node, async || forget_sends(&node, now()).await),
     );
+}
+
+/// The last complete round of this node.
+struct LastRound {
+    began: Instant,
+    time: Timestamp,
+    /// The rules of all domains for that time.
+    rules: Vec<SweepRules>,
+    accounts: u32,
+}
+
+fn rules_of_domains(node: &NodeContext, time: Timestamp) -> Vec<SweepRules> {
+    let config = node.config();
+    config.xmpp.domains.iter().map(|domain| config.sweep_rules(domain, time)).collect()
+}
+
+/// Runs a round if its interval has passed, or if the limits have changed.
+async fn round_if_due(
+    node: &NodeContext,
+    now: Timestamp,
+    last: &mut Option<LastRound>,
+) -> anyhow::Result<Next> {
+    if !is_sweeper(node) {
+        return Ok(Next::NotReady);
+    }
+    let (began, accounts) = (Instant::now(), last.as_ref().map_or(0, |last| last.accounts));
+    let mut per_account = CATCH_UP_PER_ACCOUNT;
+    if let Some(last) = last.as_ref().filter(|last| last.rules == rules_of_domains(node, last.time)) {
+        let interval = interval(accounts, INTERVAL_PER_ACCOUNT);
+        // Checks are a minimal interval apart, so the nearest one counts.
+        if last.began.elapsed() + MIN_ROUND_INTERVAL / 2 >= interval {
+            per_account = INTERVAL_PER_ACCOUNT;
+        } else if now < last.time.after(interval) {
+            return Ok(Next::Interval);
+        }
+    }
+    let rules = rules_of_domains(node, now);
+    let round = round(node, now, accounts, per_account).await?;
+    let accounts = round.report();
+    if round.is_complete {
+        *last = Some(LastRound { began, time: now, rules, accounts });
+    }
+    Ok(Next::After(MIN_ROUND_INTERVAL.saturating_sub(began.elapsed())))
 }
 
 /// Runs one round of message expiry for this node's share. `accounts` carries the number of accounts from one round to the next.
@@ -72,22 +130,18 @@ pub async fn delete_messages(node: &NodeContext, now: Timestamp, accounts: &mut 
         return Ok(Next::NotReady);
     }
     let began = Instant::now();
-    let Round { inbox, archive, accounts: listed } = round(node, now, *accounts).await?;
-    *accounts = listed;
-    if inbox + archive > 0 {
-        tracing::info!(expired = inbox, deleted = archive, "old messages were deleted");
-    }
-    Ok(Next::After(interval(listed).saturating_sub(began.elapsed())))
+    *accounts = round(node, now, *accounts, CATCH_UP_PER_ACCOUNT).await?.report();
+    Ok(Next::After(interval(*accounts, CATCH_UP_PER_ACCOUNT).saturating_sub(began.elapsed())))
 }
 
-fn interval(accounts: u32) -> Duration {
-    (INTERVAL_PER_ACCOUNT * accounts).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL)
+fn interval(accounts: u32, per_account: Duration) -> Duration {
+    (per_account * accounts).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL)
 }
 
 /// The time from the start of a round by which the first `listed` of the `expected` accounts should be swept.
-fn schedule(listed: u32, expected: u32) -> Duration {
+fn schedule(listed: u32, expected: u32, per_account: Duration) -> Duration {
     let all = expected.max(listed).max(1);
-    interval(all).mul_f64(PACED_PART * f64::from(listed) / f64::from(all))
+    interval(all, per_account).mul_f64(PACED_PART * f64::from(listed) / f64::from(all))
 }
 
 fn has_shares(node: &NodeContext) -> bool {
@@ -142,21 +196,29 @@ async fn forget_sends(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next
 }
 
 /// One round through all accounts, with the current configuration. It is paced for the `expected` number of accounts.
-async fn round(node: &NodeContext, now: Timestamp, expected: u32) -> Result<Round, StorageError> {
+async fn round(
+    node: &NodeContext,
+    now: Timestamp,
+    expected: u32,
+    per_account: Duration,
+) -> Result<Round, StorageError> {
     let domains = node.config().xmpp.domains.clone();
-    let began = Instant::now();
+    let (began, initial_rules) = (Instant::now(), rules_of_domains(node, now));
     let (mut all, deadline) = (Round::default(), began + MAX_ROUND_INTERVAL);
     for domain in domains {
         let mut after = None;
         loop {
-            if !is_sweeper(node) {
+            // A slow round gives way to one that applies new limits to all accounts.
+            if !is_sweeper(node)
+                || (per_account == INTERVAL_PER_ACCOUNT && rules_of_domains(node, now) != initial_rules)
+            {
                 return Ok(all);
             }
             let rules = node.config().sweep_rules(&domain, now);
             let (due, listed) = find_due(node, domain.clone(), after, rules).await?;
             all.accounts += listed;
             let pace = SweepPace {
-                period: schedule(all.accounts, expected).saturating_sub(began.elapsed()),
+                period: schedule(all.accounts, expected, per_account).saturating_sub(began.elapsed()),
                 deadline: Some(deadline),
                 // On PostgreSQL, each node has its own writer.
                 sweepers: if node.storage.engine.postgres().is_some() { 1 } else { sweepers(node) },
@@ -175,7 +237,7 @@ async fn round(node: &NodeContext, now: Timestamp, expected: u32) -> Result<Roun
             sleep_until(deadline.min(Instant::now() + PAGE_DELAY)).await;
         }
     }
-    Ok(all)
+    Ok(Round { is_complete: true, ..all })
 }
 
 /// Completes the deletions of accounts whose node has failed meanwhile.
@@ -267,7 +329,7 @@ mod tests {
             (368, (0, 1)),
             (369, (0, 0)),
         ] {
-            round(&node, day(today), 0).await.unwrap();
+            round(&node, day(today), 0, Duration::ZERO).await.unwrap();
             assert_eq!(there(&node.storage).await, left, "on day {today}");
         }
     }
@@ -279,7 +341,7 @@ mod tests {
         for (days, today, left) in [(0, 1_000, 1), (10, 11, 1), (10, 12, 0)] {
             let host = Host { domain: "localhost".to_owned(), retention_days: Some(days), ..Host::default() };
             node.configure(|config| config.xmpp.hosts = vec![host]);
-            round(&node, day(today), 0).await.unwrap();
+            round(&node, day(today), 0, Duration::ZERO).await.unwrap();
             assert_eq!(there(&node.storage).await.1, left, "on day {today}");
         }
     }
@@ -295,6 +357,28 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_large_site_has_fewer_rounds_but_follows_a_new_limit_or_a_clock_jump_at_the_next_check() {
+        let (node, mut last) = (node().await, None);
+        let mut check = async |today| {
+            keep(&node, 1).await;
+            round_if_due(&node, day(today), &mut last).await.unwrap();
+            last.as_mut().unwrap().accounts = 10_000;
+            tokio::time::advance(MIN_ROUND_INTERVAL).await;
+            there(&node.storage).await == (0, 0)
+        };
+        let mut rounds = Vec::new();
+        for minute in 0..=21 {
+            if check(10_000).await {
+                rounds.push(minute);
+            }
+        }
+        assert_eq!(rounds, [0, 10, 20]);
+        assert!(check(10_001).await && !check(10_001).await);
+        node.configure(|config| config.archive.retention_days = 7);
+        assert!(check(10_001).await && !check(10_001).await);
+    }
+
     /// The age and the size of an archive are limited separately, and 0 disables each limit.
     #[tokio::test]
     async fn an_archive_goes_by_age_and_size_as_configured() {
@@ -302,13 +386,13 @@ mod tests {
         node.configure(|config| config.archive.retention_days = 0);
         keep(&node, 1).await;
         keep(&node, 2).await;
-        round(&node, day(100_000), 0).await.unwrap();
+        round(&node, day(100_000), 0, Duration::ZERO).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 2));
         node.configure(|config| config.archive.max_bytes_per_user = 10);
-        round(&node, day(100_000), 0).await.unwrap();
+        round(&node, day(100_000), 0, Duration::ZERO).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 1));
         node.configure(|config| config.archive.max_bytes_per_user = 0);
-        round(&node, day(100_000), 0).await.unwrap();
+        round(&node, day(100_000), 0, Duration::ZERO).await.unwrap();
         assert_eq!(there(&node.storage).await, (0, 1));
     }
 
@@ -321,10 +405,10 @@ mod tests {
         }
         let late = day(10_000);
         node.lease = Lease::none();
-        assert_eq!(round(&node, late, 0).await, Ok(Round::default()));
+        assert_eq!(round(&node, late, 0, Duration::ZERO).await, Ok(Round::default()));
         assert_eq!(there(&node.storage).await, (u32::try_from(many).unwrap(), many));
         node.lease = Lease::always();
-        let swept = round(&node, late, 0).await.unwrap();
+        let swept = round(&node, late, 0, Duration::ZERO).await.unwrap();
         assert_eq!((swept.inbox, swept.archive), (many, many));
         assert_eq!(there(&node.storage).await, (0, 0));
     }
@@ -350,7 +434,7 @@ mod tests {
     fn a_round_is_spread_over_most_of_its_interval() {
         let cases = [(0, 0), (200, 0), (200, 600), (600, 600), (500_000, 1_000_000)];
         assert_eq!(
-            cases.map(|(listed, expected)| schedule(listed, expected).as_secs()),
+            cases.map(|(listed, expected)| schedule(listed, expected, CATCH_UP_PER_ACCOUNT).as_secs()),
             [0, 45, 15, 45, 225]
         );
     }

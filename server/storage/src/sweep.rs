@@ -13,7 +13,10 @@ use tokio::time::{Instant, sleep};
 use crate::concerns::retention::MESSAGES_PER_BATCH;
 use crate::{Storage, StorageError, SweepMessages, SweepRules, Swept};
 
-/// Maximum number of messages that a step deletes while the sweep is on time.
+/// Maximum number of messages that a step deletes while the sweep is ahead of its schedule. Chats wait while a step is applied.
+const GENTLE_STEP_MESSAGES: u32 = 32;
+
+/// The same for a sweep that is behind its schedule.
 const STEP_MESSAGES: u32 = MESSAGES_PER_BATCH as u32;
 
 /// The same for a sweep that is late. A commit under load waits for hundreds of new messages, and each has two owners.
@@ -83,7 +86,17 @@ impl Storage {
         while !waiting.is_empty() {
             let began = Instant::now();
             let is_late = pace.deadline.is_some_and(|deadline| began >= deadline);
-            let step = take_step(&mut waiting, if is_late { late_messages } else { STEP_MESSAGES });
+            // The account in progress counts as finished, or the first one would never be paced.
+            let ahead = |waiting: usize| {
+                let progress = (accounts - waiting + 1).min(accounts) as f64 / accounts as f64;
+                pace.period.mul_f64(progress).saturating_sub(start.elapsed())
+            };
+            let messages = match (is_late, ahead(waiting.len()).is_zero()) {
+                (true, _) => late_messages,
+                (false, true) => STEP_MESSAGES,
+                (false, false) => GENTLE_STEP_MESSAGES,
+            };
+            let step = take_step(&mut waiting, messages);
             let results = try_join_all(step.iter().map(|change| self.run(change.clone()))).await?;
             let (mut inbox, mut archive) = (0, 0);
             for (change, swept) in step.into_iter().zip(results) {
@@ -99,10 +112,7 @@ impl Storage {
                 break;
             }
             if !is_late {
-                // The account in progress counts as finished, or the first one would never be paced.
-                let progress = (accounts - waiting.len() + 1).min(accounts) as f64 / accounts as f64;
-                let ahead = pace.period.mul_f64(progress).saturating_sub(start.elapsed());
-                sleep(pace.pause(began.elapsed(), inbox + archive, ahead)).await;
+                sleep(pace.pause(began.elapsed(), inbox + archive, ahead(waiting.len()))).await;
             }
         }
         Ok(())
@@ -125,6 +135,9 @@ impl Storage {
 /// Takes the first changes whose limits add up to at most `messages`.
 fn take_step(waiting: &mut VecDeque<SweepMessages>, mut messages: u32) -> Vec<SweepMessages> {
     let mut step = Vec::new();
+    if let Some(first) = waiting.front_mut() {
+        first.limit = first.limit.min(messages);
+    }
     while let Some(left) = waiting.front().and_then(|change| messages.checked_sub(change.limit)) {
         messages = left;
         step.extend(waiting.pop_front());
@@ -180,6 +193,12 @@ mod tests {
     async fn steps_are_small_until_the_sweep_is_late() {
         assert_eq!(steps(10, 300, None).await.into_iter().max(), Some(STEP_MESSAGES));
         assert_eq!(steps(10, 300, Some(Instant::now())).await.into_iter().max(), Some(LATE_STEP_MESSAGES));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sweep_with_time_to_spare_takes_gentle_steps() {
+        let pace = SweepPace { period: Duration::from_secs(45), deadline: None, sweepers: 3 };
+        assert_eq!(paced_steps(10, 300, pace).await.into_iter().max(), Some(GENTLE_STEP_MESSAGES));
     }
 
     #[tokio::test(start_paused = true)]

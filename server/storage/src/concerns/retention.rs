@@ -88,8 +88,8 @@ fn has_expired_messages(
         let after = ARCHIVES.numbered(user, after);
         rows.scan(&ARCHIVES.of(user), Some(&after), limit, |key, value| decode::<ArchiveRow>(&key, &value))
     };
-    let oldest = first(0)?.into_iter().chain(first(FIRST_IMPORTED - 1)?).map(|row| row.stamp).min();
-    Ok(head.is_due(rules, oldest))
+    let is_due = |after| Ok::<_, Fault>(head.is_due(rules, first(after)?.first().map(|row| row.stamp)));
+    Ok(is_due(0)? || is_due(FIRST_IMPORTED - 1)?)
 }
 
 /// The next users of a domain that have ever had a message. Unlike [`FindDue`], it reads a single range.

@@ -23,6 +23,9 @@ use window::{Commit, Window};
 /// A message costs one unit for its rows, and one more for each this many bytes.
 const BYTES_PER_UNIT: usize = 2_048;
 
+/// After a sender has stayed quiet, more such senders are expected for this long.
+const QUIET_SENDER_MEMORY: Duration = Duration::from_secs(2);
+
 /// Whose turn a message needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Sender<'a> {
@@ -57,6 +60,8 @@ struct State {
     busy_cost: u32,
     /// The number of messages of quiet senders that are being stored.
     quiet_messages: u32,
+    /// When a sender last had a message stored without using the window.
+    last_quiet_sender: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -129,14 +134,18 @@ impl Turns {
 impl State {
     /// If quiet senders alone make commits slow, the busy ones still get as much as they do.
     fn has_space(&self) -> bool {
-        self.busy_cost < self.window.size(self.window_senders).max(self.quiet_messages)
+        let has_quiet_senders = self.last_quiet_sender.is_some_and(|at| at.elapsed() < QUIET_SENDER_MEMORY);
+        self.busy_cost < self.window.size(self.window_senders, has_quiet_senders).max(self.quiet_messages)
     }
 
     fn remove_message(&mut self, sender: u64) {
         if let Some(busy) = self.senders.get_mut(&sender) {
             busy.messages -= 1;
             if busy.messages == 0 {
-                self.window_senders -= usize::from(busy.uses_window);
+                match busy.uses_window {
+                    true => self.window_senders -= 1,
+                    false => self.last_quiet_sender = Some(Instant::now()),
+                }
                 self.senders.remove(&sender);
             }
         }

@@ -6,7 +6,7 @@
 //!
 //! Under load, a commit also waits for its batch to fill and for the processors of all replicas, so even a minimal window can miss that target.
 //! Shrinking it then mostly costs throughput. The window therefore has a floor, which grows with the number of busy senders: a few flooding
-//! accounts get a short queue, and many busy ones get full batches.
+//! accounts get a short queue, and many busy ones get full batches. While no quiet sender is there to notice the queue, the floor is higher.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) const INITIAL_WINDOW: u32 = 64;
 const MAX_WINDOW: u32 = 768;
 
 /// A commit may always take this long. Nobody would notice a shorter queue.
-const MIN_TARGET: Duration = Duration::from_millis(10);
+const MIN_TARGET: Duration = Duration::from_millis(6);
 
 /// The target, as a multiple of the fastest commit. It is above 2, since a message usually waits for the commit before its own.
 const TARGET_FACTOR: f64 = 2.5;
@@ -85,8 +85,12 @@ impl Default for Window {
 
 impl Window {
     /// The size while this many busy senders share the window.
-    pub(super) fn size(&self, senders: usize) -> u32 {
-        let floor = MIN_WINDOW * senders.min(MAX_FLOOR_SENDERS) as u32;
+    pub(super) fn size(&self, senders: usize, has_quiet_senders: bool) -> u32 {
+        let senders = senders.min(MAX_FLOOR_SENDERS) as u32;
+        let mut floor = MIN_WINDOW * senders;
+        if has_quiet_senders {
+            floor = floor * senders / MAX_FLOOR_SENDERS as u32;
+        }
         if self.is_probing { MIN_WINDOW } else { self.size.max(floor) }
     }
 
@@ -134,7 +138,7 @@ mod tests {
         let mut windows: Vec<_> = (0..nodes).map(|_| Window::default()).collect();
         let (start, mut elapsed) = (Instant::now(), Duration::from_millis(1_500));
         loop {
-            let messages: u32 = windows.iter().map(|window| window.size(1)).sum();
+            let messages: u32 = windows.iter().map(|window| window.size(1, true)).sum();
             let (submitted, duration) = (start + elapsed, fixed + each * messages);
             elapsed += duration;
             if elapsed > Duration::from_millis(end_ms) {
@@ -168,7 +172,7 @@ mod tests {
         for number in 0..100 {
             window.record(Commit { submitted: start + duration * number, duration });
         }
-        assert_eq!(window.size(1), INITIAL_WINDOW);
+        assert_eq!(window.size(1, true), INITIAL_WINDOW);
     }
 
     /// Records consecutive commits of `millis` each.
@@ -188,7 +192,8 @@ mod tests {
         let (mut window, mut now) = (Window::default(), Instant::now());
         commit_for(1, &mut window, &mut now, 3, false);
         commit_for(10, &mut window, &mut now, 15, true);
-        assert_eq!([1, 4, 17, 1_000].map(|senders| window.size(senders)), [8, 32, 128, 128]);
+        assert_eq!([1, 4, 17, 1_000].map(|senders| window.size(senders, false)), [8, 32, 128, 128]);
+        assert_eq!([1, 4, 8, 17].map(|senders| window.size(senders, true)), [8, 8, 32, 128]);
     }
 
     #[test]
@@ -201,7 +206,7 @@ mod tests {
             (60, true, MAX_WINDOW),
         ] {
             commit_for(60, &mut window, &mut now, millis, is_full);
-            assert_eq!(window.size(1), size);
+            assert_eq!(window.size(1, true), size);
         }
     }
 }

@@ -78,7 +78,7 @@ pub struct ApiCall {
 pub struct RequestError {
     /// The name of an error type of the API, or `network`.
     pub kind: &'static str,
-    /// What is wrong.
+    /// The description of the problem.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! What a node remembers about a plug-in for its operator: the last lines of its log, and its recent problems.
+//! A node's diagnostics for a plug-in: the last lines of its log, and its recent problems.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const PROBLEM_LIFETIME: Duration = Duration::from_secs(120);
 const MIN_EXCEPTIONS: u64 = 3;
 /// A shorter secret would mask innocent text.
 const MIN_MASKED_BYTES: usize = 6;
-/// What `encodeURIComponent` escapes.
+/// The characters that `encodeURIComponent` escapes.
 const URI_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')

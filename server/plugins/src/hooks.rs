@@ -46,7 +46,7 @@ impl Plugin {
     }
 }
 
-/// What a stanza asks of a room or an upload service, if it is addressed to one.
+/// The action that a stanza requests from a room or an upload service, if it is addressed to one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Join,

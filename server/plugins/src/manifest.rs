@@ -30,7 +30,7 @@ pub(crate) struct Manifest {
     settings: Option<BTreeMap<String, Setting>>,
 }
 
-/// What happens to a stanza or an action whose hook has failed.
+/// The policy for a stanza or an action whose hook has failed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[doc(hidden)]
@@ -155,7 +155,7 @@ pub(crate) fn origin_of(url: &Uri) -> Option<String> {
     })
 }
 
-/// What a version of a plug-in declares and registers. It is stored as JSON, so fields are never renamed or removed.
+/// The declarations and handlers of a plug-in's version. It is stored as JSON, so fields are never renamed or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Description {
@@ -165,7 +165,7 @@ pub struct Description {
 }
 
 impl Description {
-    /// What the plug-in says about itself.
+    /// The plug-in's own description.
     #[must_use]
     #[doc(hidden)]
     pub fn summary(&self) -> Option<&str> {
@@ -186,7 +186,7 @@ impl Description {
         &self.manifest.http
     }
 
-    /// What happens if a hook fails.
+    /// The policy for a hook that fails.
     #[must_use]
     #[doc(hidden)]
     pub fn outage(&self) -> Outage {

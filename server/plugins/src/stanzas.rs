@@ -147,7 +147,7 @@ pub(crate) fn revise(config: &Config, original: &Stanza, edited: &Element) -> Re
     let mut element = before.clone();
     drop(element.take_nodes());
     for child in edited.children() {
-        // What the plug-in has written itself stays.
+        // The plug-in's own changes stay.
         if !has_new_body || Some(child) == first || is_new(&child) || !repeats_body(child) {
             element.append_child(child.clone());
         }

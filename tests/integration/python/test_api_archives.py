@@ -1,14 +1,13 @@
 """Archives and conversations through the HTTP API, with messages that real clients have sent."""
 
-import contextlib
 import secrets
 
 import pytest
 
 from harness.api import API, Api, create_key
 from harness.client import Client, register
-from harness.node import Cluster, Node, free_address
-from harness.postgres import Postgres, is_installed
+from harness.node import Cluster, Node
+from harness.postgres import both_stores, store_config
 from harness.released import OlderNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING, outcome
@@ -22,16 +21,10 @@ MUC = "http://jabber.org/protocol/muc"
 STORE = "<store xmlns='urn:xmpp:hints'/>"
 
 
-@pytest.fixture(scope="module", params=["embedded", "postgres"])
+@pytest.fixture(scope="module", params=both_stores())
 def api(request, tmp_path_factory):
-    with contextlib.ExitStack() as stack:
-        config = CONFIG
-        if request.param == "postgres":
-            if not is_installed():
-                pytest.skip("PostgreSQL is not installed: apt install postgresql")
-            postgres = stack.enter_context(Postgres(free_address(), "fsync = off"))
-            config += f'storage = {{ backend = "postgres", url = "{postgres.url("postgres")}" }}\n'
-        yield Api(stack.enter_context(Node(tmp_path_factory.mktemp("archives"), config)))
+    with store_config(request.param) as store, Node(tmp_path_factory.mktemp("archives"), CONFIG + store) as started:
+        yield Api(started)
 
 
 class User:

@@ -45,7 +45,7 @@ class User(Client):
         self.sync()
 
     def take(self, is_wanted):
-        """The first such stanza. Others stay for later calls: a push and a presence come from different nodes, in any order."""
+        """The first such stanza. Others stay for later calls, because a push and a presence arrive in any order."""
         while not (found := [stanza for stanza in self.passed_over if is_wanted(stanza)]):
             self.passed_over.append(self.receive())
         self.passed_over.remove(found[0])

@@ -14,7 +14,7 @@ from harness.client import Client
 from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import WEB_PORT, Cluster, Node, free_address
-from harness.postgres import Postgres, is_installed
+from harness.postgres import both_stores, store_config
 from harness.released import OlderNode, needs_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
@@ -79,16 +79,10 @@ class Server:
         return json.loads(response.text)
 
 
-@pytest.fixture(scope="module", params=["embedded", "postgres"])
+@pytest.fixture(scope="module", params=both_stores())
 def node(request, tmp_path_factory):
-    with contextlib.ExitStack() as stack:
-        config = CONFIG
-        if request.param == "postgres":
-            if not is_installed():
-                pytest.skip("PostgreSQL is not installed: apt install postgresql")
-            postgres = stack.enter_context(Postgres(free_address(), "fsync = off"))
-            config += f'storage = {{ backend = "postgres", url = "{postgres.url("postgres")}" }}\n'
-        yield stack.enter_context(Node(tmp_path_factory.mktemp("plugins"), config))
+    with store_config(request.param) as store, Node(tmp_path_factory.mktemp("plugins"), CONFIG + store) as started:
+        yield started
 
 
 @pytest.fixture

@@ -211,7 +211,7 @@ def test_r4_who_does_not_come_back_in_time_binds_anew(node, run_async):
         await cut(alice)
         # Delivered to a session without a connection.
         bob.send_message(mto=alice.boundjid, mbody="for you", mtype="chat")
-        # The tablet has passed over the first message when it gets the second. Only a late message is sure to carry its time.
+        # Once the tablet has this one, the first is late for it. Only a late message is sure to carry its time.
         bob.send_message(mto=tablet.boundjid, mbody="for the tablet", mtype="chat")
         assert (await tablet.message())["body"] == "for the tablet"
         # Another client takes the address, and is not available: the one that waits to be resumed ends.

@@ -7,6 +7,8 @@ import subprocess
 from collections.abc import Iterator
 from typing import Self
 
+import pytest
+
 from .node import ROOT, free_address
 
 LAUNCHER = ROOT / "tests/support/postgres"
@@ -17,6 +19,12 @@ STORE = os.environ.get("ALTHING_TEST_STORE", "embedded")
 
 def is_installed() -> bool:
     return subprocess.run([LAUNCHER, "programs"], capture_output=True).returncode == 0
+
+
+def both_stores() -> list[object]:
+    """The parameters of a fixture that runs on both stores."""
+    missing = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
+    return ["embedded", pytest.param("postgres", marks=missing)]
 
 
 class Postgres:

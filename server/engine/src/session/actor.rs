@@ -105,7 +105,7 @@ pub struct Session {
 
 type Shutdown = Shared<BoxFuture<'static, ()>>;
 
-/// What the session does with the result of a future.
+/// The session's handler for the result of a future.
 type Continuation = Box<dyn FnOnce(&mut Session)>;
 
 /// A request to the actor's context.

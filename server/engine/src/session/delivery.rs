@@ -56,7 +56,7 @@ pub struct IncomingStanza {
     pub share: OtherReceivers,
 }
 
-/// What the decisions depend on, at the moment of each.
+/// The current facts that the decisions depend on.
 pub(crate) trait Surroundings {
     /// The session's address and bind.
     fn session(&self) -> (&FullJid, BindIndex);

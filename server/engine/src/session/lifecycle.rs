@@ -47,7 +47,7 @@ pub(crate) enum Phase {
     Ended,
 }
 
-/// What the rest of the node is told about the client.
+/// The client's state, as the rest of the node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Whereabouts {
     Present,
@@ -125,7 +125,7 @@ struct Absence {
     is_woken: bool,
 }
 
-/// What a session without a connection waits for.
+/// The event that a session without a connection is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wait {
     Nothing,

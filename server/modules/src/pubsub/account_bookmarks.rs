@@ -18,7 +18,7 @@ use super::items::{Retraction, retract_items};
 use super::profile::PublishError;
 use super::publish::{new_item, private_node, publish_item};
 
-/// What an application sees of a bookmark.
+/// A bookmark as an application sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct BookmarkFields {

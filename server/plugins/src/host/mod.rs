@@ -28,7 +28,7 @@ const CONCURRENT_OPERATIONS: usize = 32;
 
 type Response = BoxFuture<'static, Result<String, RequestError>>;
 
-/// What the calls of a plug-in share.
+/// The state that the calls of a plug-in share.
 pub(crate) struct Limits {
     operations: Arc<Semaphore>,
     updates: store::UpdateLocks,

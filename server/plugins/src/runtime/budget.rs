@@ -21,7 +21,7 @@ pub(super) struct Budget {
     interrupts: Cell<u32>,
 }
 
-/// What one run of JavaScript has cost.
+/// The cost of one run of JavaScript.
 pub(super) struct Spent {
     pub(super) cpu: Duration,
     pub(super) is_interrupted: bool,

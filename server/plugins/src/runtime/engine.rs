@@ -36,7 +36,7 @@ pub(super) struct Request {
     pub(super) input: String,
 }
 
-/// What one run of JavaScript has produced.
+/// The output of one run of JavaScript.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) requests: Vec<Request>,
@@ -55,7 +55,7 @@ pub(super) struct Allowance {
     pub(super) refusal: &'static str,
 }
 
-/// What the functions of `host` write to.
+/// The state that the functions of `host` write to.
 #[derive(Default)]
 struct Exchange {
     output: Output,

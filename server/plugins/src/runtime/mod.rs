@@ -48,7 +48,7 @@ pub(crate) struct Program {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) domains: Vec<String>,
     pub(crate) catalog: &'static Catalog,
-    /// What it has registered at its installation. `None` before that.
+    /// The handlers that it has registered at its installation. `None` before that.
     pub(crate) expected: Option<Description>,
 }
 
@@ -117,7 +117,7 @@ enum Input {
     },
 }
 
-/// What the thread tells its callers.
+/// The state that the thread reports to its callers.
 struct Status {
     /// The result of the last attempt to load the plug-in, or [`Failure::Stuck`].
     loaded: watch::Sender<Option<Result<Arc<Description>, Failure>>>,

@@ -126,7 +126,7 @@ impl Reporter {
         node.routes.barrier().await?;
         let routes: Vec<_> = users.iter().map(|user| node.routes.locate_account(user)).collect();
         let (sleeping, is_complete) = find_sleeping(node, &routes).await;
-        // What has changed meanwhile may be the beginning of a resumption.
+        // A change in the meantime may be the beginning of a resumption.
         let changed = node.sessions.take_changed(true);
         if changed.len() >= SessionRegistry::MAX_CHANGED {
             self.swept = None;

@@ -33,7 +33,7 @@ const PASSWORD: &str = "althing-test";
 /// Timeout for one request of a test.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What `testing.js` of the crate `althing-plugins` asks for.
+/// A request from `testing.js` of the crate `althing-plugins`.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum TestRequest {

@@ -117,7 +117,7 @@ pub enum ViolationKind {
 /// A violation on one stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
-    /// What is wrong.
+    /// The description of the problem.
     pub kind: ViolationKind,
     /// The device that has the stream.
     pub device: usize,
@@ -234,7 +234,7 @@ fn streams_of(device: usize, log: &[(u64, Event)]) -> Vec<Stream> {
     streams
 }
 
-/// What is known about one account.
+/// The known facts about one account.
 struct Account<'a> {
     archive: &'a [Number],
     /// The position of each chat in the archive.

@@ -49,7 +49,7 @@ pub struct PluginStatus {
     pub scopes: Vec<String>,
     /// The origins in its manifest.
     pub http: Vec<String>,
-    /// What happens if one of its hooks fails: `pass` or `refuse`.
+    /// The policy for a hook that fails: `pass` or `refuse`.
     pub outage: String,
     /// Its handlers, such as `before message`.
     pub handlers: Vec<String>,
@@ -75,7 +75,7 @@ pub struct PluginNode {
     pub current: bool,
     /// Whether the plug-in is enabled but cannot run there at all.
     pub broken: bool,
-    /// What is wrong. Null if nothing is.
+    /// The current problem. Null if there is none.
     pub problem: Option<String>,
     /// The number of handler calls since the last change or restart.
     pub calls: u64,

@@ -13,7 +13,7 @@ use crate::session::delivery::{Page, Read, ReadResult};
 const PAGE_MESSAGES: usize = 4;
 const GAP_MESSAGES: u64 = 12;
 
-/// Who a message is for.
+/// The recipient of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Address {
     Account,

@@ -22,7 +22,7 @@ use crate::session::lifecycle::{self, Event, Lifecycle, Phase};
 /// The outbox takes no more messages while this many are unacknowledged.
 const OUTBOX_MESSAGES: usize = 6;
 
-/// What stays the same in all sessions of a device.
+/// The properties that all sessions of a device share.
 pub(super) struct Profile {
     pub(super) device: usize,
     pub(super) jid: FullJid,

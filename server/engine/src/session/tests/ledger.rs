@@ -1,4 +1,4 @@
-//! What one stream is owed, and what its client has received: the promises as checks.
+//! The messages that one stream is owed, and those that its client has received: the promises as checks.
 
 use std::collections::VecDeque;
 

@@ -27,7 +27,7 @@ const MAILBOX_INPUTS: usize = 80;
 const TICKET: Ticket = Ticket { hash: [7; 32], seconds: 60 };
 const CLAIM: Claim = Claim { hash: TICKET.hash, handled: Count(0) };
 
-/// What all runs share, because it is slow to make.
+/// The data that all runs share, because it is slow to create.
 pub(super) struct Fixtures {
     config: Config,
     account: BareJid,

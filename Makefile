@@ -236,69 +236,64 @@ bench: ## run the benchmarks
 	$(CARGO) build --release -p althing-server
 	$(CARGO) bench -p althing-tests --bench scaling
 
-bench-federation: $(VENV)/.installed ## compare the CPU time of a federated message with that of Prosody (root)
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/servers/bench.py
+# Benchmarks measure the build that packages have. PROFILE=release compiles much faster.
+PROFILE ?= dist
+BENCH_BIN = ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/$(PROFILE)/althing}
 
-bench-logins: $(VENV)/.installed ## compare the round trips and the CPU time of logins by token and by password
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/logins.py
+.PHONY: bench-binary
+bench-binary:
+	test -n "$$ALTHING_BIN" || $(CARGO) build --profile $(PROFILE) -p althing-server --bin althing
 
-bench-postgres: $(VENV)/.installed ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
+bench-federation: bench-binary $(VENV)/.installed ## compare the CPU time of a federated message with that of Prosody (root)
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/servers/bench.py
+
+bench-logins: bench-binary $(VENV)/.installed ## compare the round trips and the CPU time of logins by token and by password
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/logins.py
+
+bench-postgres: bench-binary $(VENV)/.installed ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
 
 .PHONY: bench-conversations
-bench-conversations: $(VENV)/.installed ## time the first page of 50 and of 5,000 conversations
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/conversations.py
+bench-conversations: bench-binary $(VENV)/.installed ## time the first page of 50 and of 5,000 conversations
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/conversations.py
 
-bench-api: $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/api.py $(OPTIONS)
+bench-api: bench-binary $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/api.py $(OPTIONS)
 
 # The flag $(1) with the variable $(2), if the user has set it. The defaults are in the scripts.
 option = $(if $(and $(filter command environment,$(origin $(2))),$($(2))),--$(1) $($(2)))
 
-bench-peers: $(VENV)/.installed ## compare CPU time, latency and memory with Prosody, ejabberd and BASELINE=FILE (root); ONLY, SERVERS, SECONDS
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/peers.py \
+bench-peers: bench-binary $(VENV)/.installed ## compare CPU time, latency and memory with Prosody, ejabberd and BASELINE=FILE (root); ONLY, SERVERS, SECONDS
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/peers.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, CACHE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
+bench-day: bench-binary $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, CACHE
+	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
-bench-pods: $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, PHONES, QUOTA, SECONDS, USERS, CACHE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/pods.py \
+bench-pods: bench-binary $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, PHONES, QUOTA, SECONDS, USERS, CACHE
+	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/pods.py \
 		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,quota,QUOTA) \
 		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
-bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, and with a webhook, filters or a plug-in (root); SECONDS, BASELINE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/events.py \
+bench-events: bench-binary $(VENV)/.installed ## compare the CPU time of a message without events, and with a webhook, filters or a plug-in (root); SECONDS, BASELINE
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/events.py \
 		$(call option,baseline,BASELINE) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-floods: $(VENV)/.installed ## measure the latency of quiet users beside accounts that flood (root); ONLY, NODES, SECONDS, BASELINE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/floods.py \
+bench-floods: bench-binary $(VENV)/.installed ## measure the latency of quiet users beside accounts that flood (root); ONLY, NODES, SECONDS, BASELINE
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/floods.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,nodes,NODES) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-sleepers: $(VENV)/.installed ## measure sessions without a connection, and chat beside them (root); SESSIONS, NODES, SECONDS
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/sleepers.py \
+bench-sleepers: bench-binary $(VENV)/.installed ## measure sessions without a connection, and chat beside them (root); SESSIONS, NODES, SECONDS
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/sleepers.py \
 		$(call option,sessions,SESSIONS) $(call option,nodes,NODES) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-age: $(VENV)/.installed ## measure throughput, written bytes and latency while the store grows (root); MESSAGES, NODES, BASELINE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/age.py \
+bench-age: bench-binary $(VENV)/.installed ## measure throughput, written bytes and latency while the store grows (root); MESSAGES, NODES, BASELINE
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/age.py \
 		$(call option,baseline,BASELINE) $(call option,messages,MESSAGES) $(call option,nodes,NODES) $(OPTIONS)
 
-bench-soak: $(VENV)/.installed ## check that memory, descriptors and latency do not grow under a steady load (root); MINUTES, NODES, RATE
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/soak.py \
+bench-soak: bench-binary $(VENV)/.installed ## check that memory, descriptors and latency do not grow under a steady load (root); MINUTES, NODES, RATE
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/soak.py \
 		$(call option,minutes,MINUTES) $(call option,nodes,NODES) $(call option,rate,RATE) $(OPTIONS)
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
@@ -348,9 +343,8 @@ groups-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test a share
 	ALTHING_GROUP_MEMBERS=5000 $(VENV)/bin/python -m pytest tests/integration/python/test_groups.py -q -rP -k size
 
 .PHONY: bench-import
-bench-import: $(VENV)/.installed ## measure the import of 100,000 and 1,000,000 archived messages from PostgreSQL; MESSAGES
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/moving/bench.py $(MESSAGES) $(OPTIONS)
+bench-import: bench-binary $(VENV)/.installed ## measure the import of 100,000 and 1,000,000 archived messages from PostgreSQL; MESSAGES
+	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/moving/bench.py $(MESSAGES) $(OPTIONS)
 
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/deploy/ops -q -n 2 --dist loadfile

@@ -7,6 +7,8 @@
 
 pub mod recent_ids;
 pub mod reorder_buffer;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -317,7 +319,11 @@ impl Delivery {
             return Ok(());
         };
         let late = self.buffer.insert(number, Queued { entry, since: now });
-        if let Some(late) = late.filter(|late| is_assigned(&late.entry, around)) {
+        let Some(late) = late.filter(|late| is_assigned(&late.entry, around)) else { return Ok(()) };
+        if late.entry.is_pending && number <= self.swept_to && around.takes_pending() {
+            // A pass has looked for it. Either the client has it, or another device has claimed it and newer messages were sent.
+            self.require_pass();
+        } else {
             self.late.insert(number, late);
             self.last_late_notification = self.last_late_notification.max(number);
             self.collects_until.get_or_insert(now + REORDER_TIME);

@@ -138,7 +138,8 @@ where
     C: RaftTypeConfig<NodeId = NodeId, Node = Member>,
 {
     match error {
-        ClientWriteError::ForwardToLeader(forward) => {
+        // A discarded change may still be committed, but repeating a change is harmless.
+        ClientWriteError::ForwardToLeader(forward) | ClientWriteError::LogEntryDiscarded(forward) => {
             let leader = forward.leader_id.zip(forward.leader_node);
             GroupError::NotLeader(leader.map(|(node, Member { name, address })| NodeAddress {
                 node,
@@ -148,6 +149,9 @@ where
         }
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             GroupError::Busy("another membership change is in progress".to_owned())
+        }
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => {
+            GroupError::Busy("the new leader has not committed an entry yet".to_owned())
         }
         other => GroupError::Failed(other.to_string()),
     }

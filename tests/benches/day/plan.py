@@ -29,7 +29,7 @@ class Action(enum.Enum):
     PUBLISH_AVATAR = enum.auto()
 
 
-# For each user. docs/contributors/testing.md has the same table.
+# For each user.
 PER_HOUR = {
     Action.TEXT: 10,
     Action.ROOM_TEXT: 1,

@@ -1,6 +1,6 @@
 """Installs the chart, and scales, restarts, damages and restores it while clients chat.
 
-`make kubernetes-test` runs it. docs/contributors/testing.md explains the steps and the environment variables.
+`make kubernetes-test` runs it. docs/contributors/testing.md explains the checks and the environment variables.
 """
 
 import argparse

@@ -60,6 +60,7 @@ COMMANDS = [
     (f"announce --domain localhost {SECRET}", "announce ok localhost"),
     ("backup all.backup", "backup ok", "finish_backup ok"),
     ("restore all.backup", "restore conflict"),
+    ("health test", "test_health ok"),
     ("log-level",),
     ("log-level info", "set_log_filter ok"),
     ("clock confirm 2001-01-01", "confirm_clock conflict 2001-01-01"),

@@ -30,3 +30,15 @@ def until_condition(node: Node, name: str, severity: str | None) -> Table:
 def until_level(node: Node, name: str, severity: str | None) -> None:
     """Waits until the node's metric shows `severity`."""
     node.until_metric(f'althing_health_condition{{condition="{name}"}}', lambda level: LEVELS[int(level)] == severity)
+
+
+def queue_notifications(node: Node, *texts: str) -> None:
+    """Gives a stopped node undelivered critical changes for its URL, each with one text as both summary and fix."""
+    entry = {"step": "raised", "generation": 1, "since": 0, "changed": 0, "is_flapping": False, "pending": ["url"]}
+    ledger = {}
+    for number, text in enumerate(texts):
+        condition = {"name": "job", "severity": "critical", "subject": str(number), "summary": text, "fix": text}
+        ledger[f"job//{number}"] = entry | {"condition": condition}
+    directory = node.directory / node.settings["node"]["data_dir"]
+    directory.mkdir(mode=0o700, exist_ok=True)
+    (directory / "notifications.json").write_text(json.dumps(ledger))

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use futures_util::future::join_all;
-use hyper::Request;
-use hyper::header::CONTENT_TYPE;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use althing_base::config::{Config, Hidden};
-use althing_base::runtime::http_client::{HttpError, empty, full};
+use althing_base::config::Hidden;
 use althing_cluster::backoff::Backoff;
 use althing_cluster::routes::BindIndex;
 use althing_engine::core::context::NodeContext;
@@ -29,24 +27,26 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 use althing_services::conditions::{self, Condition, SENDER_RESOURCE, Severity, Topic};
-use althing_services::values::Time;
-use althing_services::webhooks::endpoint::new_client;
 use althing_storage::{GetAccountStatus, SendKey, StorageError};
 
+use super::endpoint::request;
 use super::exchange::state;
-use super::ledger::{Notification, Recipient, Step};
+use super::format::{Format, Message};
+use super::ledger::{Notification, Recipient};
 
 /// Interval between two checks for pending notifications.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
 /// After this time without a commit, a chat message bypasses the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between two checks that a notification would reach anybody.
 const RECIPIENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Limits the recipients if a directory's `admin_group` is huge.
 const MAX_DIRECTORY_ADMINS: usize = 50;
+const NOTIFY_KEY: &str = "health.notify_url";
+const HEARTBEAT_KEY: &str = "health.heartbeat_url";
+const TEST_TEXT: &str = "TEST: Health notifications will arrive here. No action is needed.";
 
 /// The sessions of one administrator that already have the pending notification, each with its id.
 type Reached = BTreeSet<(BindIndex, StanzaId)>;
@@ -140,18 +140,39 @@ pub(super) async fn send_chats(node: &Arc<NodeContext>) {
     }
 }
 
-/// Sends a stored message, which also reaches absent devices. If that fails, the current sessions get it directly.
+/// Sends the pending notification of `admin`, if there is one.
 async fn send_chat(node: &Arc<NodeContext>, admin: &str, reached: &mut Reached) -> anyhow::Result<()> {
     let Some(notification) = pending(node, Recipient::Admin(admin.to_owned())) else { return Ok(()) };
-    if !node.lease.holds() {
-        bail!("this node has no lease");
+    if let Err(error) = send_text(node, admin, notification.id(), &notification.text(), reached).await {
+        if !matches!(
+            error.downcast_ref::<SendError>(),
+            Some(SendError::NoAccount(_) | SendError::Disabled(_))
+        ) {
+            return Err(error);
+        }
+        warn!(%error, "an administrator cannot receive health notifications");
     }
-    let (account, id) = (BareJid::new(admin)?, notification.id());
+    state(node).ledger.confirm(&notification);
+    Ok(())
+}
+
+/// Sends a stored message, which also reaches absent devices. If that fails, the current sessions get it directly.
+async fn send_text(
+    node: &Arc<NodeContext>,
+    admin: &str,
+    id: StanzaId,
+    text: &str,
+    reached: &mut Reached,
+) -> anyhow::Result<()> {
+    if !node.lease.holds() {
+        bail!("this node is not serving clients; see `althing health`");
+    }
+    let account = BareJid::new(admin)?;
     let from = jid::parse(&format!("{}/{SENDER_RESOURCE}", account.domain().as_str()))?;
     let mut message = Element::bare("message", ns::CLIENT);
     message.set(name!("id"), id.to_string());
     message.set(name!("type"), MessageType::Chat.name());
-    message.append_child(Element::builder("body", ns::CLIENT).append(notification.text()).build());
+    message.append_child(Element::builder("body", ns::CLIENT).append(text.to_owned()).build());
     let stanza = Stanza::from_parts(
         Kind::Message(MessageType::Chat),
         Some(from),
@@ -162,18 +183,13 @@ async fn send_chat(node: &Arc<NodeContext>, admin: &str, reached: &mut Reached) 
     let submission = Submission { stanza: stanza.clone(), id, application: 0, key, is_delivered: false };
     let stored = timeout(STORE_TIMEOUT, Box::pin(submit(node, submission))).await;
     match stored.unwrap_or(Err(SendError::Unavailable("the store is not responding"))) {
-        Ok(_) => {}
-        Err(error @ (SendError::NoAccount(_) | SendError::Disabled(_))) => {
-            warn!(%error, "an administrator cannot receive health notifications");
-        }
+        Ok(_) => Ok(()),
+        Err(error @ (SendError::NoAccount(_) | SendError::Disabled(_))) => Err(error.into()),
         Err(error) => {
-            if !Box::pin(send_directly(node, &account, &stanza, id, reached)).await {
-                return Err(error.into());
-            }
+            let is_received = Box::pin(send_directly(node, &account, &stanza, id, reached)).await;
+            if is_received { Ok(()) } else { Err(error.into()) }
         }
     }
-    state(node).ledger.confirm(&notification);
-    Ok(())
 }
 
 /// Sends the notification `id` to each session that lacks it, without the store. Returns whether a connected session has it: a
@@ -200,6 +216,8 @@ async fn send_directly(
 struct Target {
     /// The configuration key.
     key: &'static str,
+    /// The URL of the last failure. A corrected one does not inherit its delay.
+    failed_url: Option<Hidden>,
     due: Instant,
     backoff: Backoff,
     failure: Option<Condition>,
@@ -207,40 +225,46 @@ struct Target {
 
 impl Target {
     fn new(key: &'static str) -> Self {
-        Target { key, due: Instant::now(), backoff: RETRY_DELAYS, failure: None }
+        Target { key, failed_url: None, due: Instant::now(), backoff: RETRY_DELAYS, failure: None }
     }
 
     /// Sends a request if one is due, and returns whether it was accepted.
-    async fn attempt(&mut self, node: &NodeContext, url: &Hidden, body: Option<Value>) -> bool {
+    async fn attempt(&mut self, node: &NodeContext, url: &Hidden, message: Option<&Message<'_>>) -> bool {
+        if self.failed_url.as_ref().is_some_and(|failed| failed != url) {
+            *self = Target::new(self.key);
+        }
         if Instant::now() < self.due {
             return false;
         }
-        let Err(error) = Box::pin(request(node, url, body)).await else {
+        let Err(error) = Box::pin(request(node, url, message)).await else {
             *self = Target::new(self.key);
             return true;
         };
-        let summary = format!("Requests to {} are failing: {error:#}", self.key);
+        let summary = format!("Requests to {} are failing: {error}", self.key);
         if self.failure.is_none() {
             warn!(reason = summary.as_str(), "a health request failed; it will be retried");
         }
         let fix = "Check the endpoint, or correct the URL and run `althing reload`.";
         self.failure =
             Some(Condition::new(Topic::Notification, Severity::Warning, summary, fix).about(self.key));
-        self.due = Instant::now() + self.backoff.next_delay();
+        self.failed_url = Some(url.clone());
+        self.due = Instant::now() + self.backoff.next_delay().max(error.delay());
         false
     }
 }
 
 /// Posts the notifications and sends the heartbeat. Never returns.
 pub(super) async fn send_requests(node: &NodeContext) {
-    let (mut notify, mut heartbeat) = (Target::new("health.notify_url"), Target::new("health.heartbeat_url"));
+    let (mut notify, mut heartbeat) = (Target::new(NOTIFY_KEY), Target::new(HEARTBEAT_KEY));
     loop {
         althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let config = Arc::clone(&node.config());
         if let Some((url, notification)) =
             config.health.notify_url.as_ref().zip(pending(node, Recipient::Url))
         {
-            if notify.attempt(node, url, Some(payload(&config, &notification))).await {
+            let message =
+                Message::new(&config, notification.id(), &notification.text(), &notification.entries);
+            if notify.attempt(node, url, Some(&message)).await {
                 state(node).ledger.confirm(&notification);
             }
         } else {
@@ -267,32 +291,59 @@ fn has_heartbeat(node: &NodeContext) -> bool {
     own.is_notifier && own.is_serving
 }
 
-/// PURE: the body for `health.notify_url`. Incoming webhooks of chat services display its `text`.
-fn payload(config: &Config, notification: &Notification) -> Value {
-    let server = config.xmpp.domains.first().map_or("", String::as_str);
-    let mut changes = Vec::new();
-    for entry in &notification.entries {
-        let resolved = (entry.step == Step::Resolved).then_some(Time(entry.changed));
-        changes
-            .push(json!({ "condition": entry.condition, "since": Time(entry.since), "resolved": resolved }));
-    }
-    let text = format!("{server}: {}", notification.text());
-    json!({ "id": notification.id().to_string(), "server": server, "text": text, "changes": changes })
+/// The result of a test notification for one destination.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[doc(hidden)]
+pub struct HealthTestResult {
+    /// An administrator's address, `health.notify_url` or `health.heartbeat_url`.
+    pub destination: String,
+    /// The format for `health.notify_url`, such as `json` or `discord`. Null for other destinations.
+    pub format: Option<String>,
+    /// Whether the destination has accepted the test.
+    pub accepted: bool,
+    /// The response or the error, as text for an operator.
+    pub response: String,
 }
 
-/// Sends a POST request with `body`, or else a GET request. No error contains the URL's path, which is often a secret.
-async fn request(node: &NodeContext, url: &Hidden, body: Option<Value>) -> anyhow::Result<()> {
-    let request = match body {
-        Some(body) => Request::post(url.expose())
-            .header(CONTENT_TYPE, "application/json")
-            .body(full(body.to_string().into()))?,
-        None => Request::get(url.expose()).body(empty())?,
-    };
-    let client = new_client(node).await.context("events.webhook_ca cannot be read")?;
-    match client.send(request, REQUEST_TIMEOUT).await {
-        Ok(response) if response.status().is_success() => Ok(()),
-        Ok(response) => bail!("the response is {}", response.status()),
-        Err(HttpError::Url(_)) => bail!("the URL cannot be used"),
-        Err(error) => bail!("{error}"),
+/// Sends a test to all destinations concurrently, in the same way as a real notification, but without the ledger.
+pub(crate) async fn send_test(node: &Arc<NodeContext>) -> Vec<HealthTestResult> {
+    let config = Arc::clone(&node.config());
+    let message = Message::new(&config, test_id(node, NOTIFY_KEY), TEST_TEXT, &[]);
+    let (chats, notify, heartbeat) = tokio::join!(
+        join_all(administrators(node).into_iter().map(|admin| test_chat(node, admin))),
+        test_url(node, NOTIFY_KEY, config.health.notify_url.as_ref(), Some(&message)),
+        test_url(node, HEARTBEAT_KEY, config.health.heartbeat_url.as_ref(), None),
+    );
+    chats.into_iter().chain(notify).chain(heartbeat).collect()
+}
+
+fn test_id(node: &NodeContext, destination: &str) -> StanzaId {
+    let text = format!("{destination} {}", node.now().as_millis());
+    StanzaId::derived(b"health test", &[text.as_bytes()])
+}
+
+async fn test_chat(node: &Arc<NodeContext>, admin: String) -> HealthTestResult {
+    let result = send_text(node, &admin, test_id(node, &admin), TEST_TEXT, &mut Reached::new()).await;
+    HealthTestResult {
+        destination: admin,
+        format: None,
+        accepted: result.is_ok(),
+        response: result.map_or_else(|error| error.to_string(), |()| "chat message sent".to_owned()),
     }
+}
+
+async fn test_url(
+    node: &NodeContext,
+    key: &str,
+    url: Option<&Hidden>,
+    message: Option<&Message<'_>>,
+) -> Option<HealthTestResult> {
+    let url = url?;
+    let result = Box::pin(request(node, url, message)).await;
+    Some(HealthTestResult {
+        destination: key.to_owned(),
+        format: message.map(|_| Format::of(url.expose()).name().to_owned()),
+        accepted: result.is_ok(),
+        response: result.map_or_else(|error| error.to_string(), |status| status.to_string()),
+    })
 }

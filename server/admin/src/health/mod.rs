@@ -12,16 +12,23 @@
 //! | `ledger`   | announced conditions and their pending recipients   |
 //! | `notifier` | the background task                                 |
 //! | `delivery` | chat messages, the URL and the heartbeat            |
+//! | `format`   | the request that each chat service expects          |
+//! | `endpoint` | one request to a URL, and its errors                |
 
 mod debounce;
 mod delivery;
+mod endpoint;
 mod exchange;
+mod format;
 mod incidents;
 mod ledger;
 mod local;
+mod machines;
 mod notifier;
 mod report;
 
+pub use delivery::HealthTestResult;
+pub(crate) use delivery::send_test;
 pub use exchange::respond;
 pub(crate) use exchange::{SharedState, read};
 pub use notifier::run;

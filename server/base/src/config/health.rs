@@ -9,7 +9,8 @@ section! {
     /// Notifications about the conditions that `althing health` lists. Administrators always get them as chat messages. Any node may
     /// send for the cluster, so all nodes should use the same values. The URLs are treated as secrets, and `events.webhook_ca` applies.
     Health = "health" {
-        /// URL that gets a POST request with JSON when a condition appears, changes its severity or clears.
+        /// URL that gets a POST request when a condition appears, changes its severity or clears. Slack, Discord, Google Chat, Teams and
+        /// ntfy get their own formats, and other URLs get JSON. A fragment such as `#ntfy` or `#json` overrides the detected format.
         notify_url: Option<Hidden> = None, like "\"https://hooks.example.org/TOKEN\"";
         /// URL that gets a GET request every minute while the server is up, for a monitor that alerts when the requests stop.
         heartbeat_url: Option<Hidden> = None, like "\"https://monitor.example.org/ping/TOKEN\"";

@@ -4,6 +4,8 @@ pub mod endpoint;
 mod pace;
 mod sender;
 
+pub use pace::MAX_RETRY_AFTER;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;

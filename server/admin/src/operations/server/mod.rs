@@ -16,6 +16,7 @@ mod remove_node;
 mod set_replicas;
 mod start_backup;
 mod statistics;
+mod test_health;
 mod top_accounts;
 
 use althing_cluster::node_id::NodeId;
@@ -40,10 +41,12 @@ pub use remove_node::RemoveNode;
 pub use set_replicas::SetReplicas;
 pub use start_backup::{RequestedBackup, StartBackup};
 pub use statistics::{GetStatistics, NodeStatistics, StatisticsReport};
+pub use test_health::{HealthTest, TestHealth};
 pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetHealth>(),
+    Entry::of::<TestHealth>(),
     Entry::of::<GetStatistics>(),
     Entry::of::<ListTopAccounts>(),
     Entry::of::<ListServers>(),

@@ -46,6 +46,8 @@ pub mod stanza;
 pub mod stanza_id;
 pub mod stream;
 pub mod stun;
+#[doc(hidden)]
+pub mod text;
 pub mod time;
 pub mod vcard;
 pub mod xml;

@@ -5,7 +5,8 @@
 
 use std::io::{self, BufRead, ErrorKind};
 
-use super::{BOM, DEPTH, Damage, RECORD_BYTES, RECORD_VALUES, too_large};
+use super::{DEPTH, Damage, RECORD_BYTES, RECORD_VALUES, too_large};
+use crate::text::BOM;
 use crate::xml::{Element, own};
 
 /// Maximum size of the start tag of an element that is entered. It is parsed again with each of its children.

@@ -46,6 +46,3 @@ fn too_large() -> Problem {
 fn utf8(bytes: &[u8]) -> Result<&str, Problem> {
     std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8".to_owned())
 }
-
-/// The byte order mark, which some editors put before UTF-8.
-const BOM: &[u8] = b"\xEF\xBB\xBF";

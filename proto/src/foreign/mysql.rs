@@ -7,7 +7,8 @@ mod tests;
 
 use std::io::{self, BufRead, ErrorKind};
 
-use super::{BOM, Damage, RECORD_BYTES};
+use super::{Damage, RECORD_BYTES};
+use crate::text::BOM;
 
 /// Maximum size of a row, or of a statement without rows. A row can have several large values.
 const ROW_BYTES: usize = 4 * RECORD_BYTES;

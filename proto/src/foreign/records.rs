@@ -4,7 +4,8 @@
 
 use std::io::{BufRead, Read};
 
-use super::{BOM, Damage, RECORD_BYTES, too_large};
+use super::{Damage, RECORD_BYTES, too_large};
+use crate::text::BOM;
 
 /// How much of a line is read at once.
 const PIECE_BYTES: u64 = 64 * 1024;

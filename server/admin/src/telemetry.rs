@@ -97,6 +97,14 @@ pub fn init(log: &Log) -> Result<LogFilter, TelemetryError> {
     Ok(LogFilter { replace, text: Arc::new(Mutex::new(parsed.text)) })
 }
 
+/// Runs `work`, and writes the warnings that it logs on this thread to standard error. For commands, which have no log.
+#[doc(hidden)]
+pub fn show_warnings<T>(work: impl FnOnce() -> T) -> T {
+    let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
+    let log = log.fmt_fields(EscapedFields).with_ansi(false).with_target(false).without_time();
+    tracing::subscriber::with_default(log.finish(), work)
+}
+
 /// Whether a character could let a user's text control a terminal, begin a new line, or reorder the text around it.
 fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

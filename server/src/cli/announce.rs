@@ -62,5 +62,5 @@ fn read_text() -> anyhow::Result<String> {
     let most = u64::try_from(REQUEST_BYTES).unwrap_or(u64::MAX);
     let read = std::io::stdin().lock().take(most).read_to_end(&mut text);
     let text = read.and_then(|_| decode_text(text)).context("the message cannot be read")?;
-    Ok(text.trim_end().to_owned())
+    Ok(text.trim_end().replace("\r\n", "\n"))
 }

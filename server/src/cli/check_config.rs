@@ -7,6 +7,7 @@ use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::telemetry::show_warnings;
 use althing_base::config::{Config, ConfigError, Problem};
 use althing_base::tls::TlsContext;
 use althing_engine::assembly::component_config;
@@ -44,7 +45,7 @@ struct Report {
 /// Returns an error if the configuration cannot be used. With `--json`, the problems are in the output instead.
 pub(super) fn check_config(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     let file = args.config.path.display().to_string();
-    let (problems, warnings) = match check(&args.config.path) {
+    let (problems, warnings) = match show_warnings(|| check(&args.config.path)) {
         Ok(mut warnings) => {
             // Only a warning, since root may run the node.
             warnings.extend(check_as_node_user(&args.config.path).err().map(|error| format!("{error:#}")));

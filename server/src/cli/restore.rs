@@ -13,7 +13,7 @@ use serde::Serialize;
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::keys::ListKeys;
-use althing_base::config::Config;
+use althing_base::config::{Config, read_text};
 use althing_proto::jid::BareJid;
 use althing_services::backup::destination::{Input, newest_backup, open_backup};
 use althing_services::backup::encryption::{self, Keys};
@@ -104,7 +104,7 @@ pub(super) fn verify(args: &RestoreArgs) -> anyhow::Result<Verified> {
 fn read_identity(file: Option<&Path>) -> anyhow::Result<Keys> {
     let Some(file) = file else { return Ok(Keys::default()) };
     // The argument is not quoted, because it may be the key itself.
-    let text = fs::read_to_string(file).context("the --identity file cannot be read")?;
+    let text = read_text(file).context("the --identity file cannot be read")?;
     Keys::parse(&text)
         .context("the --identity file must contain a private key from age-keygen (AGE-SECRET-KEY-...)")
 }

@@ -192,7 +192,7 @@ def test_a_service_that_fails_for_every_text_has_an_outage(node, service, status
 @pytest.mark.parametrize("is_sts", [True, False], ids=["web identity", "pod identity"])
 def test_a_bucket_is_read_with_the_credentials_of_a_role(node, service, monkeypatch, is_sts):
     token, arn = node.directory / "token", "arn:aws:iam::1:role/a+b"
-    token.write_text("pod.token\n")
+    token.write_text("\ufeffpod.token\r\n")
     fields = {"AccessKeyId": "ROLEKEY", "SecretAccessKey": "hidden", "SessionToken" if is_sts else "Token": "a+/="}
     if is_sts:
         variables = {"WEB_IDENTITY_TOKEN_FILE": token, "ROLE_ARN": arn, "ENDPOINT_URL_STS": f"{service.url}/role"}

@@ -31,6 +31,12 @@ impl Hidden {
             (None, Some(file)) => {
                 let text = read_text(file);
                 let text = text.with_context(|| format!("{} cannot be read", file.display()))?;
+                if text.trim().contains(['\r', '\n']) {
+                    tracing::warn!(
+                        path = %file.display(),
+                        "secret file has several lines, and all are part of the secret: remove any comments"
+                    );
+                }
                 Ok(Some(Hidden(text.trim().to_owned())))
             }
             (None, None) => Ok(None),

@@ -36,6 +36,7 @@ pub mod origin;
 mod proxy65;
 mod pubsub;
 pub mod reference;
+mod restore;
 mod rooms;
 pub mod section;
 mod services;
@@ -81,12 +82,12 @@ pub use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
 pub use proxy65::Proxy65;
 pub use pubsub::{Creators, Pubsub};
+#[doc(hidden)]
+pub use restore::Restore;
 pub use rooms::Rooms;
 pub use services::{ExternalService, Services};
 pub use sources::ENV_PREFIX;
-pub use text::decode_text;
-pub use text::read_text;
-pub(crate) use text::without_mark;
+pub use text::{decode_text, read_pem, read_text};
 pub use upload::Upload;
 pub use validate::Finding;
 pub use web::Web;
@@ -170,7 +171,7 @@ pub struct Config {
     /// Section `[runtime]`.
     pub runtime: Runtime,
     /// The domains that come from the store. See [`Config::with_added`].
-    #[serde(skip)]
+    #[serde(rename = "restore", with = "restore", default)]
     pub added: AddedDomains,
 }
 
@@ -223,6 +224,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Limits>(),
     info::<Storage>(),
     info::<Backup>(),
+    info::<Restore>(),
     info::<Health>(),
     info::<Log>(),
     info::<Http>(),

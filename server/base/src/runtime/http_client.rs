@@ -33,6 +33,7 @@ use althing_proto::time::Timestamp;
 use althing_storage::x509::{self, Authorities, Verifier};
 
 use super::http_proxy::ProxySetting;
+use crate::config::read_pem;
 
 /// How long an unused connection is kept. A request is resent if the server closes the connection at the same moment, so this is
 /// less than the time for which servers commonly keep one: 2 s or more.
@@ -318,8 +319,17 @@ impl HttpClient {
     fn build(authority: Option<&Path>, offers_http2: bool) -> io::Result<Self> {
         let mut roots = Authorities::of_system();
         if let Some(file) = authority {
-            for certificate in CertificateDer::pem_file_iter(file).map_err(io::Error::other)? {
-                roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
+            let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect();
+            // The text of the error would quote a line, and the file may have a key too.
+            let certificates = certificates.map_err(|_| io::Error::other("it has a damaged PEM block"))?;
+            if certificates.is_empty() {
+                tracing::warn!(
+                    path = %file.display(),
+                    "ignoring a CA file without PEM certificates: convert it with `openssl x509`"
+                );
+            }
+            for certificate in certificates {
+                roots.add(certificate).map_err(io::Error::other)?;
             }
         }
         let authorities = Arc::new(roots);

@@ -59,8 +59,8 @@ impl SigningKey {
     /// # Errors
     /// [`JwtError::NotPem`] or [`JwtError::UnsupportedKey`].
     pub fn from_pem(pem: &str) -> Result<Self, JwtError> {
-        let pem = pem.trim_start_matches('\u{feff}').trim();
-        let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| JwtError::NotPem)?;
+        let pem = althing_proto::text::decode_pem(pem.into()).map_err(|_| JwtError::NotPem)?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|_| JwtError::NotPem)?;
         Self::from_der(key.secret_pkcs8_der())
     }
 

@@ -15,7 +15,7 @@ use althing_proto::time::Timestamp;
 use althing_storage::x509::SUPPORTED_KEYS;
 
 use super::a_label;
-use crate::config::without_mark;
+use crate::config::read_pem;
 
 /// RFC 4985 §2: `id-on-dnsSRV`.
 const SRV_NAME: &str = "1.3.6.1.5.5.7.8.7";
@@ -189,9 +189,9 @@ fn parse_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, TlsError
 /// Reads a PEM file, which can also contain comments.
 pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
-    let pem = std::fs::read(path).and_then(without_mark).map_err(unreadable)?;
+    let pem = read_pem(path).map_err(unreadable)?;
     // This byte begins an ASN.1 sequence, and so every file in DER or PKCS #12.
-    if pem.first() == Some(&0x30) {
+    if pem.first() == Some(&0x30) && !pem.is_ascii() {
         let what =
             "is a binary file (DER or PKCS #12), not PEM: convert it with `openssl x509`, `pkey` or `pkcs12`";
         return Err(TlsError::Content { path: path.to_owned(), what: what.to_owned() });

@@ -108,7 +108,7 @@ fn explain(start: &[u8]) -> String {
         || start.get(257..262) == Some(b"ustar")
     {
         "is compressed or archived. Unpack it first".to_owned()
-    } else if begins(&[b"\xFF\xFE", b"\xFE\xFF", b"<\0", b"\0<"]) {
+    } else if althing_proto::text::is_utf16(start) {
         "is in UTF-16. Convert it first: iconv -f UTF-16 -t UTF-8".to_owned()
     } else if begins(&[b"\x01\x02\x03\x04"]) {
         "is a binary ejabberd file. Give the file that `ejabberdctl dump FILE` writes".to_owned()

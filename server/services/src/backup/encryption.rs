@@ -26,7 +26,7 @@ impl Keys {
     /// It has no private key, or an invalid line, which is not quoted.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         // A key that was pasted from a password manager often has surrounding spaces, or a byte order mark from the editor.
-        let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
+        let lines: Vec<&str> = althing_proto::text::lines(text).collect();
         let file = IdentityFile::from_buffer(lines.join("\n").as_bytes())?;
         let keys = file.into_identities().map_err(|error| anyhow!("{error:?}"))?;
         ensure!(!keys.is_empty(), "it contains no key");

@@ -8,8 +8,10 @@ use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde_json::Value;
 
+use althing_base::config::read_text;
 use althing_base::runtime::http_client::{HttpClient, RequestBody, empty, full};
 use althing_base::runtime::s3::{self, Signer};
+use althing_proto::text::lines;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
@@ -20,8 +22,19 @@ pub(super) struct Variables(Option<String>);
 impl Variables {
     pub(super) fn read(file: Option<&Path>) -> anyhow::Result<Self> {
         let Some(file) = file else { return Ok(Variables(None)) };
-        let text = std::fs::read_to_string(file)
+        let text = read_text(file)
             .with_context(|| format!("backup.credentials_file: {} cannot be read", file.display()))?;
+        for (index, line) in lines(&text).enumerate().filter(|(_, line)| !line.is_empty()) {
+            let reason = match assignment(line) {
+                None => "it is ignored: write NAME=value, in UTF-8",
+                Some((_, value)) if without_comment(value) != value && line.ends_with(value) => {
+                    "the text after # is part of the secret: put the secret in quotes"
+                }
+                Some(_) => continue,
+            };
+            let path = format!("{}:{}", file.display(), index + 1);
+            tracing::warn!(%path, reason, "suspicious line in backup.credentials_file");
+        }
         Ok(Variables(Some(text)))
     }
 
@@ -29,14 +42,35 @@ impl Variables {
     pub(super) fn get(&self, name: &str) -> Option<String> {
         let value = match &self.0 {
             Some(text) => {
-                let mut pairs = text.lines().filter_map(|line| line.split_once('='));
-                let (_, value) = pairs.rfind(|(key, _)| key.trim().trim_start_matches("export ") == name)?;
-                value.trim().trim_matches(['"', '\'']).to_owned()
+                let (_, value) = lines(text).filter_map(assignment).filter(|(key, _)| *key == name).last()?;
+                value.to_owned()
             }
             None => std::env::var(name).ok()?.trim().to_owned(),
         };
         Some(value).filter(|value| !value.is_empty())
     }
+}
+
+/// PURE: the name and the value in a line that is written for a shell or for systemd.
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    const QUOTES: [char; 2] = ['"', '\''];
+    let (name, value) = line.split_once('=')?;
+    let name = name.trim_start_matches("export ").trim();
+    let quoted = QUOTES.into_iter().find_map(|quote| value.trim().strip_prefix(quote)?.split_once(quote));
+    let value = match quoted {
+        Some((inside, rest)) if without_comment(rest).is_empty() => inside,
+        // A self-hosted service accepts any secret, and systemd has no comments after a value.
+        _ if name == "AWS_SECRET_ACCESS_KEY" => value.trim(),
+        _ => without_comment(value).trim(),
+    };
+    let is_name = name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    is_name.then(|| (name, value.trim_matches(QUOTES)))
+}
+
+/// PURE: as in a shell, `#` begins a comment only after whitespace.
+fn without_comment(value: &str) -> &str {
+    let mut starts = value.match_indices('#').filter_map(|(index, _)| value.get(..index));
+    starts.find(|start| start.ends_with(char::is_whitespace)).map_or(value, str::trim_end)
 }
 
 /// A service that exchanges the pod's token for credentials.
@@ -65,7 +99,7 @@ impl Role {
 
     /// Reads the token each time, because Kubernetes rotates it.
     fn request(&self) -> anyhow::Result<Request<RequestBody>> {
-        let token = std::fs::read_to_string(&self.token_file).context(self.token_file.clone())?;
+        let token = read_text(Path::new(&self.token_file)).context(self.token_file.clone())?;
         let Some(arn) = &self.arn else {
             return Ok(Request::get(&self.url).header(AUTHORIZATION, token.trim()).body(empty())?);
         };
@@ -82,8 +116,7 @@ impl Role {
     pub(super) async fn renew(&self, http: &HttpClient, signer: &mut Signer) -> anyhow::Result<()> {
         let response = http.fetch(self.request()?, TIMEOUT, MAX_RESPONSE_BYTES).await?;
         let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
-        let code = s3::error_code(&text).unwrap_or("no error code");
-        ensure!(status.is_success(), "the response is {status} ({code}): check the role's trust policy");
+        ensure!(status.is_success(), "the response is {}", s3::ErrorResponse::parse(status, response.body()));
         // STS responds with XML, and the agent with JSON.
         let json: Value = serde_json::from_str(&text).unwrap_or_default();
         let field = |name: &str| {
@@ -100,6 +133,16 @@ impl Role {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_comment_never_shortens_a_secret() {
+        assert_eq!(assignment("AWS_REGION=auto # R2"), Some(("AWS_REGION", "auto")));
+        for (typed, secret) in
+            [("#a", "#a"), ("a #b", "a #b"), ("'a #b' # it's new", "a #b"), ("'a'#b'", "a'#b")]
+        {
+            assert_eq!(assignment(&format!("AWS_SECRET_ACCESS_KEY={typed}")).unwrap().1, secret);
+        }
+    }
 
     #[test]
     fn a_file_may_be_written_for_a_shell_or_for_systemd() {

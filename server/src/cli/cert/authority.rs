@@ -1,7 +1,7 @@
 //! A certificate authority for development servers and clusters: its files, and the certificates that it signs.
 
 use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,8 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use althing_base::config::read_pem;
 
 use crate::cli::node_user::share;
 
@@ -54,11 +56,18 @@ impl Authority {
         Authority { certificate: dir.join("ca.pem"), key: dir.join("ca.key"), common_name }
     }
 
-    /// Loads the CA. Returns `None` if a file cannot be read, the key does not belong to the certificate, or the CA expires soon.
-    pub(super) fn load(&self, now: OffsetDateTime) -> Option<Signer> {
-        let pem = fs::read_to_string(&self.certificate).ok()?;
-        let key = KeyPair::from_pem(&fs::read_to_string(&self.key).ok()?).ok()?;
-        let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    /// Loads the CA. Returns `None` if a file is missing or damaged, the key does not belong to the certificate, or the CA expires soon.
+    pub(super) fn load(&self, now: OffsetDateTime) -> anyhow::Result<Option<Signer>> {
+        let read = |path: &Path| match read_pem(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            result => result.with_context(|| format!("{} cannot be read", path.display())),
+        };
+        Ok(self.parse(&read(&self.certificate)?, &read(&self.key)?, now))
+    }
+
+    fn parse(&self, certificate: &[u8], key: &[u8], now: OffsetDateTime) -> Option<Signer> {
+        let key = KeyPair::from_pem(std::str::from_utf8(key).ok()?).ok()?;
+        let der = CertificateDer::from_pem_slice(certificate).ok()?;
         let (_, parsed) = X509Certificate::from_der(&der).ok()?;
         let fits = parsed.public_key().raw == rcgen::PublicKeyData::subject_public_key_info(&key);
         (fits && lasts(&parsed, now)).then(|| Issuer::new(self.params(now), key))
@@ -106,7 +115,8 @@ pub(super) fn issue(
 
 /// Whether the certificate in `path` is valid for long enough and covers all names.
 pub(super) fn is_good(path: &Path, names: &[SanType], now: OffsetDateTime) -> bool {
-    let Ok(der) = CertificateDer::from_pem_file(path) else { return false };
+    let Ok(pem) = read_pem(path) else { return false };
+    let Ok(der) = CertificateDer::from_pem_slice(&pem) else { return false };
     let Ok((_, parsed)) = X509Certificate::from_der(&der) else { return false };
     lasts(&parsed, now) && covers(&parsed, names)
 }

@@ -81,7 +81,7 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
     create_shared_dir(dir).with_context(|| format!("{} cannot be created", dir.display()))?;
     let now = OffsetDateTime::now_utc();
     let authority = Authority::in_dir(dir, "Althing cluster CA");
-    let (signer, renewed) = match authority.load(now) {
+    let (signer, renewed) = match authority.load(now)? {
         Some(signer) => (signer, false),
         None if authority.certificate.exists() => bail!(
             "{} exists, but cannot sign: {} is missing or belongs to another CA, or the CA expires within {} \

@@ -59,7 +59,7 @@ pub(in crate::cli) fn ensure(dir: &Path, domains: &[String]) -> anyhow::Result<D
         server_key: dir.join("server.key"),
     };
     let now = OffsetDateTime::now_utc();
-    let kept = authority.load(now);
+    let kept = authority.load(now)?;
     let renewed = kept.is_none();
     let signer = match kept {
         Some(signer) => signer,
@@ -163,8 +163,8 @@ mod tests {
         assert!(is_good(&files.server, &names, now));
         assert!(!is_good(&files.server, &names, now + DAY * (SERVER_DAYS - RENEW_DAYS + 1)));
         let authority = authority(dir.path());
-        assert!(authority.load(now).is_some());
-        assert!(authority.load(now + DAY * (CA_DAYS - RENEW_DAYS + 1)).is_none());
+        assert!(authority.load(now).unwrap().is_some());
+        assert!(authority.load(now + DAY * (CA_DAYS - RENEW_DAYS + 1)).unwrap().is_none());
     }
 
     #[test]

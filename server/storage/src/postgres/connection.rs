@@ -21,6 +21,8 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 use tokio_postgres::{Client, Config, Row, Statement};
 
+use althing_proto::text::decode_text;
+
 use super::error::{DatabaseError, Failure, optional};
 use super::options::PostgresOptions;
 use super::tls::{Handshake, TlsMode};
@@ -148,13 +150,20 @@ impl Connector {
     fn config(&self) -> Result<Config, DatabaseError> {
         let mut config = self.target.config.clone();
         if let Some(path) = &self.target.password_file {
-            let password = std::fs::read_to_string(path).map_err(|error| {
+            let password = std::fs::read(path).and_then(decode_text).map_err(|error| {
                 DatabaseError::Settings(format!(
                     "cannot read storage.password_file {}: {error}",
                     path.display()
                 ))
             })?;
-            config.password(password.trim_end_matches(['\r', '\n']));
+            let password = password.trim_end_matches(['\r', '\n']);
+            if password.contains(['\r', '\n']) {
+                tracing::warn!(
+                    path = %path.display(),
+                    "password file has several lines, and all are part of the password: remove any comments"
+                );
+            }
+            config.password(password);
         }
         config.application_name(LOGIN_NAME);
         if config.get_connect_timeout().is_none() {

@@ -9,6 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use althing_proto::text::decode_pem;
+
 use super::error::DatabaseError;
 use crate::x509::{self, Authorities, SUPPORTED_KEYS, Verifier};
 
@@ -118,7 +120,7 @@ impl Tls {
 /// The certificate with which the node logs in. rustls would refuse one of version 1, which only the server has to accept.
 fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, SetupError> {
     let unusable = |source| SetupError::Key { path: key.to_owned(), source };
-    let content = std::fs::read(key).map_err(|error| unusable(FileError::Unreadable(error)))?;
+    let content = read(key).map_err(unusable)?;
     if content.windows(b"ENCRYPTED".len()).any(|word| word == b"ENCRYPTED") {
         return Err(unusable(FileError::Encrypted));
     }
@@ -134,9 +136,13 @@ fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, SetupError> 
     Ok(CertifiedKey::new(chain, signing))
 }
 
+fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    std::fs::read(path).and_then(decode_pem).map_err(FileError::Unreadable)
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
     let unreadable = |source| SetupError::Certificate { path: path.to_owned(), source };
-    let content = std::fs::read(path).map_err(|error| unreadable(FileError::Unreadable(error)))?;
+    let content = read(path).map_err(unreadable)?;
     // The text of the error would quote a line, and the file may have the key too.
     let found = CertificateDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>().unwrap_or_default();
     if found.is_empty() { Err(unreadable(FileError::NotPem)) } else { Ok(found) }

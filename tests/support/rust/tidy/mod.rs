@@ -8,6 +8,7 @@ pub mod layers;
 pub mod modules;
 pub mod queues;
 pub mod races;
+pub mod reads;
 pub mod references;
 pub mod table;
 pub mod tasks;
@@ -50,6 +51,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     modules::registered(tree, &mut findings);
     queues::queues(tree, table::NOT_QUEUES, &mut findings);
     races::unawaited_reads(tree, &mut findings);
+    reads::direct_reads(tree, table::DIRECT_READS, &mut findings);
     tasks::supervised(tree, table::UNSUPERVISED, &mut findings);
     versions::raw_comparisons(tree, table::VERSION_PLACES, &mut findings);
     references::log_fields(tree, &mut findings);

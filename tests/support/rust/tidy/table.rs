@@ -166,6 +166,36 @@ pub const VERSION_PLACES: &[(&str, &str)] = &[
     ("server/admin/src/control/moving.rs", "checks the changes and queries that an import or export sends"),
 ];
 
+/// Reads that need not use the reader for operators' files: path prefix, part of the line (or any line), reason.
+pub const DIRECT_READS: &[(&str, &str, &str)] = &[
+    ("cluster/src/", "", "the node's own state"),
+    ("server/admin/src/control/operator.rs", "", "files of the operating system"),
+    ("server/admin/src/control/recovery.rs", "", "the node's own state"),
+    ("server/base/src/tls/certificate.rs", "unwrap_or_default", "a hash that detects changes"),
+    ("server/modules/src/upload/files.rs", "", "uploads"),
+    ("server/moving/src/readers/", "File::open", "dumps of any size, streamed through `proto::foreign`"),
+    ("server/node/src/memory_limit.rs", "", "files of the operating system"),
+    ("server/node/src/rejoin.rs", "SEEDS", "the node's own state"),
+    ("server/services/src/acme/copies.rs", "", "the node's own state"),
+    ("server/services/src/backup/", "File::open", "backups"),
+    ("server/services/src/backup/partial.rs", "", "backups"),
+    ("server/services/src/clock/saved.rs", "", "the node's own state"),
+    ("server/services/src/database/claim.rs", "", "the node's own state"),
+    ("server/services/src/identity.rs", "", "the node's own state"),
+    ("server/services/src/state_file.rs", "", "the node's own state"),
+    ("server/src/cli/announce.rs", "stdin()", "decoded in the next line"),
+    ("server/src/cli/dev/layout.rs", "made_with", "the node's own state"),
+    ("server/src/cli/init/mod.rs", "ANSWER_BYTES", "yes or no, from a terminal"),
+    ("server/src/cli/moving/loader/files.rs", "", "uploads"),
+    ("server/src/cli/node_user.rs", "/etc/", "files of the operating system"),
+    ("server/src/cli/restore.rs", "create_new", "backups"),
+    ("server/src/cli/restore.rs", "spool", "backups"),
+    ("server/src/cli/signals.rs", "sink", "waits for the end of the input"),
+    ("server/src/cli/user.rs", "first_line", "decoded by that function"),
+    ("server/storage/src/embedded/", "", "the node's own state"),
+    ("server/storage/src/postgres/position.rs", "", "the node's own state"),
+];
+
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
     (

@@ -100,7 +100,7 @@ impl PutPlugin {
     fn source<'a>(&'a self, current: Option<&'a Content>) -> Result<&'a str, Error> {
         match (&self.source, &self.bundled, current) {
             (Some(_), Some(_), _) => Err(Error::invalid("give either source or bundled")),
-            (Some(source), None, _) => Ok(source.strip_prefix('\u{feff}').unwrap_or(source)),
+            (Some(source), None, _) => Ok(althing_proto::text::strip_mark(source)),
             (None, Some(name), _) => {
                 let found = bundled::ALL.iter().find(|(own, _)| own == name).map(|(_, source)| *source);
                 found.ok_or_else(|| {

@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use althing_base::config::JwtSource;
+use althing_base::config::{JwtSource, read_pem};
 use althing_base::runtime::http_client::{HttpClient, empty};
+use althing_proto::text::decode_pem;
 
 use super::steps::{Step, quote};
 use super::{pem, web};
@@ -89,7 +90,10 @@ fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
         let set: Value = serde_json::from_slice(text).context("the keys are not JSON")?;
         set.get("keys").and_then(Value::as_array).cloned().unwrap_or_else(|| vec![set.clone()])
     } else {
-        pem::read_keys(text)
+        let found = pem::read_keys(text);
+        let has_jwk = text.windows(5).any(|word| word == b"\"kty\"");
+        ensure!(!found.is_empty() || !has_jwk, "JSON keys must begin with a brace: remove any comments");
+        found
     };
     let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
     ensure!(
@@ -184,7 +188,7 @@ impl KeySet {
         let location = match &config.keys_file {
             Some(file) => {
                 let key = || format!("keys_file: {}", file.display());
-                let keys = parse(&std::fs::read(file).with_context(key)?, true).with_context(key)?;
+                let keys = parse(&read_pem(file).with_context(key)?, true).with_context(key)?;
                 cache.keys = Some((keys, Instant::now()));
                 KeyLocation::File(file.clone())
             }
@@ -290,7 +294,9 @@ impl KeySet {
 
     async fn read(&self, time_limit: Duration) -> anyhow::Result<Arc<[Key]>> {
         match &self.location {
-            KeyLocation::File(file) => parse(&timeout(time_limit, tokio::fs::read(file)).await??, true),
+            KeyLocation::File(file) => {
+                parse(&decode_pem(timeout(time_limit, tokio::fs::read(file)).await??)?, true)
+            }
             KeyLocation::Url(url, client) => parse(&Box::pin(url.fetch(client, time_limit)).await?, false),
         }
     }

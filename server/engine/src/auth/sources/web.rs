@@ -10,7 +10,7 @@ use hyper::{Request, StatusCode};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
-use althing_base::config::Hidden;
+use althing_base::config::{Hidden, read_pem};
 use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody};
 
 /// Maximum size of an answer. Sets of keys with their certificates are the largest.
@@ -20,7 +20,8 @@ const MAX_ANSWER_BYTES: usize = 256 * 1024;
 pub(super) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
     let Some(file) = ca else { return Ok(HttpClient::new(None)?) };
     let client = HttpClient::new(ca).with_context(|| format!("ca: {} cannot be read", file.display()))?;
-    ensure!(CertificateDer::from_pem_file(file).is_ok(), "ca: {} has no PEM certificate", file.display());
+    let pem = read_pem(file)?;
+    ensure!(CertificateDer::from_pem_slice(&pem).is_ok(), "ca: {} has no PEM certificate", file.display());
     Ok(client)
 }
 

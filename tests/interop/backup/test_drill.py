@@ -3,11 +3,9 @@
 The test runs the page's code blocks. It replaces only paths, ports, keys, the certificate and systemd.
 """
 
-import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import tomllib
 
@@ -18,8 +16,9 @@ from harness.backups import fetch, runs, soon, until_backed_up, upload
 from harness.endpoint import DOMAIN, Account
 from harness.health import until_condition
 from harness.node import ROOT, Node, binary, free_address, to_toml
+from harness.s3 import seaweedfs
 from harness.sources import available
-from harness.wait import TIMEOUT_S, until
+from harness.wait import TIMEOUT_S
 
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (ROOT / "docs/operators/recovery.md").read_text(), re.DOTALL | re.MULTILINE)
 ADMIN, ROOM = Account(f"admin@{DOMAIN}", "a long password"), f"team@conference.{DOMAIN}"
@@ -36,25 +35,8 @@ PORTS = {
 
 @pytest.fixture
 def s3_url(tmp_path_factory):
-    folder, address = tmp_path_factory.mktemp("s3"), free_address()
-    credentials = [{"accessKey": "YOUR_KEY_ID", "secretKey": "YOUR_SECRET"}]
-    identity = {"name": "althing", "credentials": credentials, "actions": ["Read", "Write", "List"]}
-    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    options = [f"-ip={address}", f"-dir={folder}", f"-s3.config={folder}/s3.json", "-master.telemetry=false"]
-    options += ["-master.volumeSizeLimitMB=64", "-volume.max=32"]
-
-    def is_listening():
-        with socket.socket() as probe:
-            return probe.connect_ex((address, 8333)) == 0
-
-    with subprocess.Popen(["weed", "server", "-s3", *options], cwd=folder) as server:
-        try:
-            until(is_listening, "the S3 server starts")
-            command = ["weed", "shell", f"-master={address}:9333", f"-filer={address}:8888"]
-            subprocess.run(command, input=b"s3.bucket.create -name backups\n", check=True, timeout=TIMEOUT_S)
-            yield f"http://{address}:8333"
-        finally:
-            server.kill()
+    with seaweedfs(tmp_path_factory.mktemp("s3"), "chat") as variables:
+        yield variables["AWS_ENDPOINT_URL"]
 
 
 def empty_machine(directory, address):

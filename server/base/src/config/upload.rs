@@ -34,7 +34,7 @@ section! {
         /// Directory for the files. Defaults to `uploads` in `node.data_dir`.
         directory: Option<PathBuf> = None, like "\"/srv/althing/uploads\"";
         /// URL of an S3-compatible bucket to store new files in instead. Clients upload to it and download from it directly. The
-        /// bucket must be used for nothing else.
+        /// URL may end with a prefix. The bucket or prefix must be used for nothing else.
         bucket_url: Option<String> = None, like "\"https://example-uploads.s3.eu-central-1.amazonaws.com\"";
         /// Region of the bucket.
         bucket_region: String = "us-east-1".to_owned();

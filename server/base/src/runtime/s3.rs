@@ -1,14 +1,15 @@
-//! What all requests to a bucket with the interface of Amazon S3 share: its URL, signatures, and the codes of errors.
+//! What all requests to a bucket with the interface of Amazon S3 share: its URL, signatures, and error responses.
 //!
 //! The signatures are those of AWS Signature Version 4 in query parameters. Only few operations are needed, and ring has the
 //! hash functions already.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper::{Method, Response};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use hyper::{Method, Response, StatusCode};
+use minidom::Element;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::{digest, hmac};
 use tokio::time::timeout;
 
@@ -24,6 +25,12 @@ pub const REQUEST_VALIDITY: Duration = Duration::from_secs(300);
 /// Maximum size of the answer that describes an error.
 const MAX_ERROR_BYTES: usize = 16 * 1024;
 
+/// Maximum length of a provider's message. Amazon's can name a role, an action, a resource and a policy.
+const MAX_MESSAGE_CHARS: usize = 600;
+
+/// A longer word in a message is probably a token.
+const MAX_WORD_BYTES: usize = 256;
+
 /// A signed URL escapes all but the unreserved characters (RFC 3986 §2.3).
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -32,9 +39,101 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// # Errors
 /// The description has not arrived within `deadline`.
 pub async fn error_code_of(answer: Response<Incoming>, deadline: Duration) -> Result<String, HttpError> {
-    let body = timeout(deadline, read_body(answer.into_body(), MAX_ERROR_BYTES)).await;
-    let body = body.map_err(|_| HttpError::Timeout(deadline))?.unwrap_or_default();
-    Ok(error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().to_owned())
+    Ok(ErrorResponse::read(answer, deadline).await?.code)
+}
+
+/// An error from a storage provider, or from a proxy in front of it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ErrorResponse {
+    /// The HTTP status, which can be 200.
+    pub status: StatusCode,
+    /// The S3 error code, or empty.
+    pub code: String,
+    /// The provider's explanation as one line that is safe to log, or empty.
+    pub message: String,
+}
+
+impl ErrorResponse {
+    /// Reads a response. A body that is broken or too large counts as empty.
+    ///
+    /// # Errors
+    /// The body has not arrived within `deadline`.
+    pub async fn read(response: Response<Incoming>, deadline: Duration) -> Result<Self, HttpError> {
+        let status = response.status();
+        let body = timeout(deadline, read_body(response.into_body(), MAX_ERROR_BYTES)).await;
+        Ok(Self::parse(status, &body.map_err(|_| HttpError::Timeout(deadline))?.unwrap_or_default()))
+    }
+
+    /// PURE: extracts the explanation from S3's XML, an HTML page or plain text.
+    #[must_use]
+    pub fn parse(status: StatusCode, body: &[u8]) -> Self {
+        let body = String::from_utf8_lossy(body);
+        // Google puts the reason into `Details`. Elements that are not listed here can contain the session token.
+        let labels = [
+            ("Message", ""),
+            ("Details", ""),
+            ("Region", "Region: "),
+            ("Endpoint", "Endpoint: "),
+            ("title", ""),
+        ];
+        let texts = labels.into_iter().filter_map(|(name, label)| {
+            let raw = element_text(&body, name).filter(|raw| !raw.is_empty())?;
+            let decoded = parse_xml(format!("<text>{raw}</text>").as_bytes()).map(|element| element.text());
+            Some(format!("{label}{}", decoded.as_deref().unwrap_or(raw)))
+        });
+        let message =
+            if body.contains('<') { loggable(&Vec::from_iter(texts).join(" ")) } else { loggable(&body) };
+        ErrorResponse { status, code: error_code(&body).unwrap_or_default().to_owned(), message }
+    }
+
+    /// The response as text, followed by `advice` if there is any.
+    #[must_use]
+    pub fn with_advice(&self, advice: &str) -> String {
+        if advice.is_empty() { self.to_string() } else { format!("{self}; {advice}") }
+    }
+}
+
+impl fmt::Display for ErrorResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.status)?;
+        if !self.code.is_empty() {
+            write!(f, " ({})", self.code)?;
+        }
+        if !self.message.is_empty() {
+            write!(f, ": \"{}\"", self.message)?;
+        }
+        Ok(())
+    }
+}
+
+/// PURE: remote text as one bounded line, without the signed URL or token that it may quote.
+fn loggable(text: &str) -> String {
+    let is_secret =
+        |word: &str| word.len() > MAX_WORD_BYTES || (word.contains("X-Amz-") && word.contains(['=', '%']));
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+    let mut line =
+        Vec::from_iter(words.map(|word| if is_secret(word) { "[hidden]" } else { word })).join(" ");
+    if let Some((end, _)) = line.char_indices().nth(MAX_MESSAGE_CHARS) {
+        line.replace_range(end.., "...");
+    }
+    line
+}
+
+/// PURE: parses a response. Servers pad slow responses with white space, and differ in their XML declarations and namespaces.
+#[doc(hidden)]
+#[must_use]
+pub fn parse_xml(body: &[u8]) -> Option<Element> {
+    let text = std::str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_start();
+    let root = if text.starts_with("<?xml") { text.split_once("?>")?.1.trim_start() } else { text };
+    Element::from_reader_with_prefixes(root.as_bytes(), String::new()).ok()
+}
+
+/// PURE: the text of the first child called `name`, in any namespace.
+#[doc(hidden)]
+#[must_use]
+pub fn child_text(parent: &Element, name: &str) -> Option<String> {
+    parent.children().find(|child| child.name() == name).map(Element::text)
 }
 
 /// PURE: the code in the XML that describes an error.
@@ -122,7 +221,54 @@ pub struct Signer {
     pub session_token: Option<Hidden>,
 }
 
+/// A request that lists a single key.
+#[doc(hidden)]
+pub struct KeyListing {
+    /// The signed URL.
+    pub url: String,
+    /// The name of the bucket, if the request assumes that it is in the path.
+    bucket: Option<String>,
+}
+
+impl KeyListing {
+    /// PURE: whether the response lists the key. `None` unless it is a complete listing of the expected bucket.
+    #[must_use]
+    pub fn has_key(&self, body: &[u8]) -> Option<bool> {
+        let page = parse_xml(body).filter(|page| page.name() == "ListBucketResult")?;
+        let is_same_bucket = self.bucket.is_none() || child_text(&page, "Name") == self.bucket;
+        let is_complete = child_text(&page, "IsTruncated").as_deref() != Some("true");
+        (is_same_bucket && is_complete).then(|| child_text(&page, "Contents").is_some())
+    }
+}
+
 impl Signer {
+    /// The requests that may list `key`. A location does not show whether its path begins with the bucket's name or is only a
+    /// prefix, so there is one request for each reading.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_listings(&self, key: &str, now: Timestamp) -> Vec<KeyListing> {
+        let path = format!("{}/{key}", percent_decode_str(&self.location.path).decode_utf8_lossy());
+        let path = path.trim_start_matches('/');
+        let listing = |bucket: Option<&str>, prefix: &str| {
+            let root = bucket.map_or_else(|| "/".to_owned(), |name| format!("/{}/", escape(name)));
+            let query = vec![
+                ("delimiter", "/".to_owned()),
+                ("list-type", "2".to_owned()),
+                ("prefix", prefix.to_owned()),
+            ];
+            let url = self.sign_path(
+                &Method::GET,
+                &root,
+                &Signed { headers: Vec::new(), query },
+                now,
+                REQUEST_VALIDITY,
+            );
+            KeyListing { url, bucket: bucket.map(str::to_owned) }
+        };
+        let path_style = path.split_once('/').map(|(bucket, prefix)| listing(Some(bucket), prefix));
+        path_style.into_iter().chain([listing(None, path)]).collect()
+    }
+
     /// A URL with which everybody can do `method` with the object `key`, or with the bucket if `key` is empty.
     #[must_use]
     pub fn sign(
@@ -133,9 +279,19 @@ impl Signer {
         now: Timestamp,
         valid: Duration,
     ) -> String {
-        let Location { scheme, host, path } = &self.location;
         let key: Vec<String> = key.split('/').map(escape).collect();
-        let (host, path) = (host.as_str(), format!("{path}/{}", key.join("/")));
+        self.sign_path(method, &format!("{}/{}", self.location.path, key.join("/")), signed, now, valid)
+    }
+
+    fn sign_path(
+        &self,
+        method: &Method,
+        path: &str,
+        signed: &Signed<'_>,
+        now: Timestamp,
+        valid: Duration,
+    ) -> String {
+        let (scheme, host) = (&self.location.scheme, self.location.host.as_str());
         let time: String =
             now.to_xep0082().chars().take(19).filter(|c| !"-:".contains(*c)).collect::<String>() + "Z";
         let day = &time[..8];

@@ -11,8 +11,7 @@ use tracing::warn;
 
 use althing_base::config::{Hidden, Upload as Settings};
 use althing_base::runtime::http_client::{HttpClient, HttpError, empty};
-use althing_base::runtime::s3;
-use althing_base::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
+use althing_base::runtime::s3::{ErrorResponse, Location, REQUEST_VALIDITY, Signed, Signer};
 use althing_proto::time::Timestamp;
 use althing_storage::{Upload, UploadId};
 
@@ -25,21 +24,24 @@ const DOWNLOAD_VALIDITY: Duration = Duration::from_secs(300);
 /// The timeout for a request of the server to the bucket.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Maximum size of a listing with one key.
+const MAX_LISTING_BYTES: usize = 64 << 10;
+
 /// Why a request to the bucket has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BucketError {
     /// There is no answer.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// The answer is an error. `code` is its name in the interface of S3, and empty if it has none.
-    #[error("the response is {status} ({code}): {}", advice(.code))]
-    Refused { status: StatusCode, code: String },
+    /// The response is an error.
+    #[error("the response is {}", .0.with_advice(advice(.0)))]
+    Refused(ErrorResponse),
 }
 
-/// PURE: the usual cause of an error.
-fn advice(code: &str) -> &'static str {
-    match code {
-        "" => "upload.bucket_url may not point to a bucket",
+/// PURE: the settings that an error concerns, if that is known.
+fn advice(response: &ErrorResponse) -> &'static str {
+    match response.code.as_str() {
+        "" if matches!(response.status.as_u16(), 300..=399 | 404 | 405) => "check upload.bucket_url",
         "NoSuchBucket" => "create the bucket, or correct upload.bucket_url",
         "AccessDenied" => "the key needs the permissions PutObject, GetObject, DeleteObject and ListBucket",
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" => {
@@ -48,7 +50,7 @@ fn advice(code: &str) -> &'static str {
         "AuthorizationQueryParametersError" | "PermanentRedirect" => {
             "check upload.bucket_region and upload.bucket_url"
         }
-        _ => "see the storage provider's documentation",
+        _ => "",
     }
 }
 
@@ -134,7 +136,23 @@ impl Bucket {
         // The answer to `HEAD` has no body, so it would not say whether the file or the bucket is missing.
         let url =
             self.signer.sign(&Method::GET, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
-        self.send(Request::get(url).header(RANGE, "bytes=0-0")).await
+        let result = self.send(Request::get(url).header(RANGE, "bytes=0-0")).await;
+        // Some providers report a missing file only to a key that may list the whole bucket.
+        let is_denied =
+            matches!(&result, Err(BucketError::Refused(response)) if response.code == "AccessDenied");
+        if is_denied && self.is_unlisted(id, now).await? { Ok(false) } else { result }
+    }
+
+    /// Whether a listing proves that the file is missing. A denial alone does not: the key may have lost its permissions.
+    async fn is_unlisted(&self, id: UploadId, now: Timestamp) -> Result<bool, HttpError> {
+        for listing in self.signer.key_listings(&slot::id_text(&id), now) {
+            let request = Request::get(&listing.url).body(empty())?;
+            let response = self.client.fetch(request, TIMEOUT, MAX_LISTING_BYTES).await?;
+            if let Some(has_key) = listing.has_key(response.body()) {
+                return Ok(!has_key);
+            }
+        }
+        Ok(false)
     }
 
     /// Sends a request for a file. Returns `false` if the bucket says that it has no such file. The status 404 alone does not say
@@ -145,9 +163,10 @@ impl Bucket {
         if status.is_success() {
             return Ok(true);
         }
-        match s3::error_code_of(answer, TIMEOUT).await?.as_str() {
+        let response = ErrorResponse::read(answer, TIMEOUT).await?;
+        match response.code.as_str() {
             "NoSuchKey" if status == StatusCode::NOT_FOUND => Ok(false),
-            code => Err(BucketError::Refused { status, code: code.to_owned() }),
+            _ => Err(BucketError::Refused(response)),
         }
     }
 }
@@ -210,6 +229,19 @@ pub(super) mod tests {
         assert!(
             signed("https://s3.example/tenant:files").starts_with("https://s3.example/tenant%3Afiles/a?")
         );
+    }
+
+    #[test]
+    fn a_prefix_is_listed_in_path_style_and_virtual_hosted_style() {
+        let listings = bucket("https://s3.example/a/b").signer.key_listings("c", Timestamp::from_millis(0));
+        let (path_style, hosted) = (&listings[0], &listings[1]);
+        assert!(
+            path_style.url.starts_with("https://s3.example/a/?") && path_style.url.contains("&prefix=b%2Fc&")
+        );
+        assert!(hosted.url.starts_with("https://s3.example/?") && hosted.url.contains("&prefix=a%2Fb%2Fc&"));
+        let empty = b"<ListBucketResult><Name>s3</Name></ListBucketResult>";
+        assert_eq!((path_style.has_key(empty), hosted.has_key(empty)), (None, Some(false)));
+        assert_eq!(hosted.has_key(b"<ListAllMyBucketsResult/>"), None);
     }
 
     #[test]

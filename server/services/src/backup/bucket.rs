@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 
-use super::s3_client::{Client, Download, Object};
+use super::s3_client::{Client, Download, Object, PartSize, is_denied};
 use super::s3_role::Variables;
 
 /// The parts of `s3://BUCKET/PATH`.
@@ -74,9 +74,11 @@ impl Bucket {
 
     /// Opens the object whose key is the prefix itself, if there is one.
     pub(super) fn open_object(&self) -> anyhow::Result<Option<Download>> {
-        let path = self.address.path.as_str();
-        let found = self.client.list(path)?.into_iter().find(|object| object.key == path);
-        Ok(found.map(|object| self.client.download(object)))
+        match self.client.find(&self.address.path) {
+            // A key that is limited to `chat/` may not look for an object called `chat`.
+            Err(error) if is_denied(&error) => self.list().map(|_| None),
+            found => Ok(found?.map(|object| self.client.download(object))),
+        }
     }
 
     pub(super) fn download(&self, name: &str, size: u64) -> Download {
@@ -87,13 +89,16 @@ impl Bucket {
     pub(super) fn upload<T>(
         &self,
         name: &str,
+        part_size: PartSize,
         write: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>,
     ) -> anyhow::Result<(T, u64)> {
-        let mut upload = self.client.upload(self.key(name))?;
+        let mut upload = self.client.upload(self.key(name), part_size)?;
         let result = write(&mut upload).and_then(|value| Ok((value, upload.finish()?)));
         result.map_err(|error| match upload.abort() {
             Ok(()) => error,
-            Err(_) => error.context(format!("the parts of {} may stay in the bucket", self.url(name))),
+            Err(abort) => {
+                anyhow!("{error:#}; the parts of {} may stay in the bucket: {abort:#}", self.url(name))
+            }
         })
     }
 

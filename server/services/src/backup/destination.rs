@@ -14,6 +14,7 @@ use althing_proto::time::Timestamp;
 
 use super::bucket::Bucket;
 use super::partial::PartialFile;
+use super::s3_client::{PartSize, is_denied};
 use super::s3_role::Variables;
 
 /// The form of the names: each `0` stands for a digit of the time in UTC.
@@ -102,7 +103,7 @@ impl Destination {
         Ok(entries)
     }
 
-    fn backups(&self) -> anyhow::Result<Vec<Entry>> {
+    pub(super) fn backups(&self) -> anyhow::Result<Vec<Entry>> {
         Ok(self.list()?.into_iter().filter(|entry| is_dated(&entry.name)).collect())
     }
 
@@ -144,7 +145,9 @@ impl Destination {
                 partial.file.write_all(bytes)?;
                 partial.finish()
             }
-            Destination::Bucket(bucket) => bucket.upload(name, |out| Ok(out.write_all(bytes)?)).map(drop),
+            Destination::Bucket(bucket) => bucket
+                .upload(name, PartSize::for_object(bytes.len() as u64), |out| Ok(out.write_all(bytes)?))
+                .map(drop),
         }
     }
 
@@ -192,7 +195,11 @@ pub fn open_backup(path: &Path) -> anyhow::Result<Box<dyn Input>> {
         },
     };
     for place in [destination, parent] {
-        let backups = place.backups()?;
+        let backups = match place.backups() {
+            // The key may be limited to the other place.
+            Err(error) if is_denied(&error) => continue,
+            backups => backups?,
+        };
         ensure!(backups.is_empty(), "{problem}. {}", place.choices(&backups));
     }
     bail!("{problem}, and there is no backup in this location")
@@ -204,7 +211,13 @@ pub fn open_backup(path: &Path) -> anyhow::Result<Box<dyn Input>> {
 /// The backups cannot be listed, or the operator has to choose one.
 pub fn newest_backup(path: &Path) -> anyhow::Result<PathBuf> {
     let destination = Destination::new(path, None)?;
-    let backups = destination.backups()?;
+    let backups = match (destination.backups(), &destination) {
+        // A policy that allows exactly one prefix denies a listing below an object.
+        (Err(error), Destination::Bucket(bucket)) if is_denied(&error) && bucket.open_object()?.is_some() => {
+            Vec::new()
+        }
+        (backups, _) => backups?,
+    };
     let Some(newest) = backups.last() else { return Ok(path.to_owned()) };
     let choices = destination.choices(&backups);
     let has_shrunk = backups.iter().any(|older| older.size / 2 > newest.size);

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, ETAG, RANGE};
 use hyper::{Method, Request, StatusCode};
@@ -16,15 +18,24 @@ use tokio::time::Instant;
 use althing_base::runtime::clock;
 use althing_base::runtime::http_client::{HttpClient, HttpError, full, retry_after};
 use althing_base::runtime::s3;
-use althing_base::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
+use althing_base::runtime::s3::{ErrorResponse, Location, REQUEST_VALIDITY, Signed, Signer, child_text};
 
 use super::s3_role::{Role, Variables};
 
-/// The size of the first parts of an upload, and of the ranges of a download.
-const PART_BYTES: usize = 8 << 20;
+/// The size of the ranges of a download, and the limit for any response.
+const RANGE_BYTES: usize = 8 << 20;
 
 /// The size of the first range of a download, because the rotation often needs only the header.
 const FIRST_RANGE_BYTES: usize = 16 << 10;
+
+/// The smallest part size. S3 requires 5 MiB.
+const MIN_PART_BYTES: usize = 8 << 20;
+
+/// The largest part size. One part is in memory, and the chart's backup job has 512 MiB.
+const MAX_PART_BYTES: usize = 128 << 20;
+
+/// Scaleway accepts no more parts for one object.
+const PORTABLE_PARTS: usize = 1_000;
 
 /// S3 accepts no more parts for one object.
 const MAX_PARTS: usize = 10_000;
@@ -34,6 +45,27 @@ const MAX_PAGES: usize = 1_000;
 
 /// The timeout for one attempt of a request, with its answer.
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A request gets additional time to send its body at this rate.
+const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
+
+/// The additional time that a provider gets to assemble an object, for each part up to [`PORTABLE_PARTS`].
+const ASSEMBLY_TIME_PER_PART: Duration = Duration::from_secs(1);
+
+/// How often to look for an object whose completion was not confirmed.
+const ASSEMBLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Errors that a retry can fix, whatever their status. Some providers briefly report `NoSuchUpload` for an upload that exists.
+const TEMPORARY_CODES: [&str; 8] = [
+    "BadDigest",
+    "IncompleteBody",
+    "InternalError",
+    "NoSuchUpload",
+    "OperationAborted",
+    "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
+];
 
 /// The delays before the repetitions of a request that has failed for a reason that may pass.
 const RETRY_DELAYS: [Duration; 3] =
@@ -49,35 +81,41 @@ enum RequestError {
     Http(#[from] HttpError),
     #[error("cannot get credentials for the role: {0:#}")]
     Role(anyhow::Error),
-    #[error("the bucket returned {status} ({code}): {}", advice(.code))]
-    Refused { status: StatusCode, code: String, retry_after: Option<Duration> },
+    #[error("the bucket's response is incomplete")]
+    Incomplete,
+    #[error("{action} failed: the bucket returned {}", .response.with_advice(advice(.response)))]
+    Refused { action: &'static str, response: ErrorResponse, retry_after: Option<Duration> },
 }
 
 impl RequestError {
     fn is_temporary(&self) -> bool {
         match self {
-            RequestError::Refused { status, code, .. } => {
-                status.is_server_error()
-                    || *status == StatusCode::TOO_MANY_REQUESTS
-                    || ["InternalError", "SlowDown", "RequestTimeout"].contains(&code.as_str())
+            RequestError::Refused { response, .. } => {
+                matches!(response.status.as_u16(), 408 | 429 | 500..)
+                    || TEMPORARY_CODES.contains(&response.code.as_str())
             }
-            RequestError::Http(_) | RequestError::Role(_) => true,
+            RequestError::Http(_) | RequestError::Role(_) | RequestError::Incomplete => true,
         }
     }
 }
 
-/// PURE: the usual cause of an error.
-fn advice(code: &str) -> &'static str {
-    match code {
-        "" => "AWS_ENDPOINT_URL may not point to an S3 server",
-        "NoSuchBucket" => "create the bucket, or correct its name",
-        "AccessDenied" => {
-            "check the clock, and that the key has the permissions ListBucket, GetObject, PutObject, AbortMultipartUpload and DeleteObject"
+/// Whether the bucket has denied access, as it does outside the prefix that a key is limited to.
+pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(RequestError::Refused { response, .. }) if response.status == StatusCode::FORBIDDEN)
+}
+
+/// PURE: the settings that an error concerns, if that is known.
+fn advice(response: &ErrorResponse) -> &'static str {
+    match response.code.as_str() {
+        "" if response.status == StatusCode::PAYLOAD_TOO_LARGE => {
+            "raise the request size limit of the proxy in front of the bucket"
         }
+        "" if matches!(response.status.as_u16(), 300..=399 | 404 | 405) => "check AWS_ENDPOINT_URL",
+        "NoSuchBucket" => "create the bucket, or correct its name",
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         "ExpiredToken" | "InvalidToken" => "check AWS_SESSION_TOKEN",
         "AuthorizationQueryParametersError" | "PermanentRedirect" => "check AWS_REGION and AWS_ENDPOINT_URL",
-        _ => "see the storage provider's documentation",
+        _ => "",
     }
 }
 
@@ -100,9 +138,22 @@ fn bucket_url(bucket: &str, region: &str, endpoint: Option<&str>) -> anyhow::Res
     Ok(format!("{}/{bucket}", endpoint.trim_end_matches('/')))
 }
 
-/// PURE: the size of the part that follows `earlier` parts. It grows to 80 MiB, so that an object can have 429 GiB.
-fn part_bytes(earlier: usize) -> usize {
-    PART_BYTES * (1 + earlier / 1_000)
+/// The size in bytes of all parts of an upload but the last. Cloudflare R2 requires them to be equal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PartSize(usize);
+
+impl PartSize {
+    /// PURE: the size for an object of about `bytes`, with room for a quarter more.
+    pub(super) fn for_object(bytes: u64) -> Self {
+        let part = (bytes / PORTABLE_PARTS as u64 * 5 / 4).next_multiple_of(1 << 20);
+        PartSize(usize::try_from(part).unwrap_or(usize::MAX).clamp(MIN_PART_BYTES, MAX_PART_BYTES))
+    }
+
+    /// PURE: the largest object for this size, in bytes. It exceeds [`PORTABLE_PARTS`] only if the parts cannot be larger.
+    pub(super) fn capacity(self) -> u64 {
+        let parts = if self.0 < MAX_PART_BYTES { PORTABLE_PARTS } else { MAX_PARTS };
+        self.0 as u64 * parts as u64
+    }
 }
 
 /// An object in a bucket.
@@ -121,6 +172,38 @@ struct Call<'a> {
     query: Vec<(&'a str, String)>,
     range: Option<String>,
     body: Bytes,
+    /// The Base64 MD5 digest of the body, which buckets with Object Lock require for parts.
+    checksum: Option<String>,
+    /// Added to [`TIMEOUT`].
+    extra_time: Duration,
+}
+
+impl Call<'_> {
+    /// The name of the permission that the request needs.
+    fn action(&self) -> &'static str {
+        match self.method {
+            Method::GET if self.key.is_empty() => "ListBucket",
+            Method::GET => "GetObject",
+            Method::DELETE if self.query.is_empty() => "DeleteObject",
+            Method::DELETE => "AbortMultipartUpload",
+            _ => "PutObject",
+        }
+    }
+
+    /// PURE: the error in a response, if there is one.
+    fn error_in(&self, status: StatusCode, body: &[u8]) -> Option<ErrorResponse> {
+        // A request can fail after its status 200 was sent. The content of an object may look like an error.
+        if status.is_success()
+            && (self.range.is_some() || s3::error_code(&String::from_utf8_lossy(body)).is_none())
+        {
+            return None;
+        }
+        let response = ErrorResponse::parse(status, body);
+        // An earlier attempt may have succeeded, although its response was lost.
+        let is_gone =
+            self.method == Method::DELETE && ["NoSuchKey", "NoSuchUpload"].contains(&response.code.as_str());
+        (!is_gone).then_some(response)
+    }
 }
 
 /// The answer to a request that has succeeded.
@@ -131,15 +214,23 @@ struct Reply {
 
 impl Reply {
     fn xml(&self, name: &str) -> anyhow::Result<Element> {
-        // Not all servers declare a namespace.
-        let root = Element::from_reader_with_prefixes(self.body.trim_ascii_start(), String::new()).ok();
-        root.filter(|root| root.name() == name)
-            .with_context(|| format!("the response is not a {name}: {}", advice("")))
+        s3::parse_xml(&self.body).filter(|root| root.name() == name)
+            .with_context(|| format!("the response is not a {name}: AWS_ENDPOINT_URL must be an S3 server's URL, without the bucket"))
     }
 }
 
-fn child_text(parent: &Element, name: &str) -> Option<String> {
-    parent.children().find(|child| child.name() == name).map(Element::text)
+/// PURE: the query parameter that requests the page after this one, or `None` after the last page.
+fn next_page(page: &Element, last: Option<&Object>) -> Option<(&'static str, String)> {
+    let text = |name: &str| child_text(page, name).filter(|text| !text.is_empty());
+    match (text("IsTruncated").as_deref(), text("NextContinuationToken")) {
+        (Some("false"), _) | (None, None) => None,
+        (_, Some(token)) => Some(("continuation-token", token)),
+        // The server only knows the first version of ListObjects.
+        (Some(_), None) => {
+            let marker = text("NextMarker").or_else(|| last.map(|object| object.key.clone()));
+            Some(("marker", marker.unwrap_or_default()))
+        }
+    }
 }
 
 struct Credentials {
@@ -187,14 +278,15 @@ impl Client {
 
     /// The objects whose keys are `prefix` followed by a text without a slash, sorted by key.
     pub(super) fn list(&self, prefix: &str) -> anyhow::Result<Vec<Object>> {
-        let (mut objects, mut token) = (Vec::new(), None);
+        let (mut objects, mut cursor) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
-            let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
+            let mut query = Vec::from_iter(cursor.clone());
             query.extend([
                 ("delimiter", "/".to_owned()),
                 ("list-type", "2".to_owned()),
                 ("prefix", prefix.to_owned()),
             ]);
+            query.sort_unstable();
             let page = self.call(&Call { query, ..Call::default() })?.xml("ListBucketResult")?;
             for entry in page.children().filter(|child| child.name() == "Contents") {
                 let size = child_text(entry, "Size").and_then(|size| size.parse().ok());
@@ -203,13 +295,30 @@ impl Client {
                     .context("the bucket lists an object without key or size")?;
                 objects.push(Object { key, size });
             }
-            token = child_text(&page, "NextContinuationToken").filter(|token| !token.is_empty());
-            if token.is_none() {
+            let next = next_page(&page, objects.last());
+            if next.is_none() {
                 objects.sort_unstable();
+                // Rotation must not count a backup twice if pages overlap.
+                objects.dedup();
                 return Ok(objects);
             }
+            ensure!(
+                next != cursor,
+                "the bucket lists only some objects of {prefix}: use a prefix for backups only"
+            );
+            cursor = next;
         }
         bail!("too many objects begin with {prefix}: use a prefix for backups only")
+    }
+
+    /// Looks an object up in a listing, because a direct request for a missing one can return 403 instead of 404.
+    pub(super) fn find(&self, key: &str) -> anyhow::Result<Option<Object>> {
+        let objects = match self.list(key) {
+            // A policy may allow exactly one prefix.
+            Err(error) if is_denied(&error) => self.list(key.trim_end_matches(|c| c != '/'))?,
+            objects => objects?,
+        };
+        Ok(objects.into_iter().find(|object| object.key == key))
     }
 
     pub(super) fn delete(&self, key: &str) -> anyhow::Result<()> {
@@ -222,7 +331,7 @@ impl Client {
     }
 
     /// Begins a multipart upload.
-    pub(super) fn upload(&self, key: String) -> anyhow::Result<Upload<'_>> {
+    pub(super) fn upload(&self, key: String, part_size: PartSize) -> anyhow::Result<Upload<'_>> {
         let call = Call {
             method: Method::POST,
             key: &key,
@@ -231,7 +340,14 @@ impl Client {
         };
         let begun = self.call(&call)?.xml("InitiateMultipartUploadResult")?;
         let id = child_text(&begun, "UploadId").context("the bucket has sent no UploadId")?;
-        Ok(Upload { client: self, object: Object { key, size: 0 }, id, part: Vec::new(), etags: Vec::new() })
+        Ok(Upload {
+            client: self,
+            object: Object { key, size: 0 },
+            id,
+            part_size,
+            part: Vec::new(),
+            etags: Vec::new(),
+        })
     }
 
     /// Sends a request on a thread of its own. Backups are written and read through `Write` and `Read` inside a runtime, which
@@ -271,20 +387,26 @@ impl Client {
             role.renew(&self.http, &mut credentials.signer).await.map_err(RequestError::Role)?;
             credentials.renew_at = Instant::now() + RENEWAL_INTERVAL;
         }
-        let signed = Signed { headers: Vec::new(), query: call.query.clone() };
+        let headers = Vec::from_iter(call.checksum.clone().map(|checksum| ("content-md5", checksum)));
+        let signed = Signed { headers, query: call.query.clone() };
         let url = credentials.signer.sign(&call.method, call.key, &signed, clock::now(), REQUEST_VALIDITY);
         let mut request =
             Request::builder().method(&call.method).uri(url).header(CONTENT_LENGTH, call.body.len());
+        for (name, value) in signed.headers {
+            request = request.header(name, value);
+        }
         if let Some(range) = &call.range {
             request = request.header(RANGE, range);
         }
         let request = request.body(full(call.body.clone())).map_err(HttpError::Request)?;
-        let (head, body) = self.http.fetch(request, TIMEOUT, PART_BYTES).await?.into_parts();
-        let code = || s3::error_code(&String::from_utf8_lossy(&body)).map(str::to_owned);
-        // The completion of an upload can fail after its status 200 was sent.
-        if !head.status.is_success() || call.method == Method::POST && code().is_some() {
-            let (code, retry_after) = (code().unwrap_or_default(), retry_after(&head.headers, clock::now()));
-            return Err(RequestError::Refused { status: head.status, code, retry_after });
+        let (head, body) =
+            self.http.fetch(request, TIMEOUT + call.extra_time, RANGE_BYTES).await?.into_parts();
+        if let Some(response) = call.error_in(head.status, &body) {
+            let retry_after = retry_after(&head.headers, clock::now());
+            return Err(RequestError::Refused { action: call.action(), response, retry_after });
+        }
+        if call.method == Method::POST && s3::parse_xml(&body).is_none() {
+            return Err(RequestError::Incomplete);
         }
         let etag = head.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).map(str::to_owned);
         Ok(Reply { etag, body })
@@ -296,6 +418,7 @@ pub(super) struct Upload<'a> {
     client: &'a Client,
     object: Object,
     id: String,
+    part_size: PartSize,
     part: Vec<u8>,
     /// The entity tags of the parts that were sent.
     etags: Vec<String>,
@@ -303,17 +426,21 @@ pub(super) struct Upload<'a> {
 
 impl Upload<'_> {
     fn request(&self, method: Method, body: Bytes) -> Call<'_> {
-        Call { method, key: &self.object.key, query: vec![("uploadId", self.id.clone())], range: None, body }
+        Call {
+            method,
+            key: &self.object.key,
+            query: vec![("uploadId", self.id.clone())],
+            body,
+            ..Call::default()
+        }
     }
 
     fn send_part(&mut self) -> anyhow::Result<()> {
-        ensure!(
-            self.etags.len() < MAX_PARTS,
-            "it is too large for one object: use --no-files, or write it to a file"
-        );
         let part = Bytes::from(std::mem::take(&mut self.part));
         self.object.size += part.len() as u64;
         let mut call = self.request(Method::PUT, part);
+        call.checksum = Some(STANDARD.encode(md5::compute(&call.body).0));
+        call.extra_time = Duration::from_secs(call.body.len() as u64 / MIN_BYTES_PER_SECOND);
         call.query.insert(0, ("partNumber", (self.etags.len() + 1).to_string()));
         let etag = self.client.call(&call)?.etag.context("the bucket has sent no ETag for a part")?;
         self.etags.push(etag);
@@ -329,8 +456,32 @@ impl Upload<'_> {
             element("Part").append(number).append(element("ETag").append(etag.as_str()).build()).build()
         });
         let list = String::from(&element("CompleteMultipartUpload").append_all(parts).build());
-        self.client.call(&self.request(Method::POST, list.into()))?.xml("CompleteMultipartUploadResult")?;
-        Ok(self.object.size)
+        let extra_time = ASSEMBLY_TIME_PER_PART * u32::try_from(self.etags.len().min(PORTABLE_PARTS))?;
+        let reply = self.client.call(&Call { extra_time, ..self.request(Method::POST, list.into()) });
+        let Err(error) = reply.and_then(|reply| reply.xml("CompleteMultipartUploadResult")) else {
+            return Ok(self.object.size);
+        };
+        // If a response was lost, the error may be that of a retry, while the first request has succeeded or is still running.
+        let may_be_running = error.downcast_ref().is_some_and(RequestError::is_temporary);
+        match self.wait_for_object(if may_be_running { extra_time } else { Duration::ZERO }) {
+            Ok(true) => Ok(self.object.size),
+            Ok(false) => Err(error),
+            Err(lookup) => {
+                Err(error.context(format!("cannot tell whether {} was stored ({lookup:#})", self.object.key)))
+            }
+        }
+    }
+
+    /// Whether the object appears with its full size within `timeout`.
+    fn wait_for_object(&self, timeout: Duration) -> anyhow::Result<bool> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let found = self.client.find(&self.object.key).map(|found| found.as_ref() == Some(&self.object));
+            if matches!(found, Ok(true)) || Instant::now() >= deadline {
+                return found;
+            }
+            std::thread::sleep(ASSEMBLY_POLL_INTERVAL);
+        }
     }
 
     /// Deletes the parts that were sent.
@@ -341,10 +492,10 @@ impl Upload<'_> {
 
 impl Write for Upload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.part.len() == part_bytes(self.etags.len()) {
+        if self.part.len() == self.part_size.0 {
             self.send_part().map_err(io::Error::other)?;
         }
-        let room = part_bytes(self.etags.len()) - self.part.len();
+        let room = self.part_size.0 - self.part.len();
         self.part.reserve_exact(room);
         self.part.write(&bytes[..bytes.len().min(room)])
     }
@@ -367,7 +518,7 @@ pub(super) struct Download {
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.ahead.is_empty() && self.position < self.object.size {
-            let step = if self.position == 0 { FIRST_RANGE_BYTES } else { PART_BYTES };
+            let step = if self.position == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
             let length = (self.object.size - self.position).min(step as u64);
             let range = Some(format!("bytes={}-{}", self.position, self.position + length - 1));
             let call = Call { key: &self.object.key, range, ..Call::default() };
@@ -413,7 +564,13 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_hold_the_size_that_the_manual_names() {
-        assert_eq!((0..MAX_PARTS).map(|earlier| part_bytes(earlier) as u64).sum::<u64>() >> 30, 429);
+    fn the_parts_hold_the_sizes_that_the_manual_names() {
+        for bytes in (0..=125_u64).map(|gib| gib << 30) {
+            let size = PartSize::for_object(bytes);
+            assert!(size.capacity() >= bytes && bytes.div_ceil(size.0 as u64) <= 1_000, "{bytes}");
+        }
+        assert_eq!(PartSize::for_object(0), PartSize(8 << 20));
+        assert_eq!(PartSize::for_object(u64::MAX), PartSize(128 << 20));
+        assert_eq!(PartSize::for_object(u64::MAX).capacity() >> 30, 1_250);
     }
 }

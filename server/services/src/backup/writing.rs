@@ -13,11 +13,13 @@ use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupRun, DiskFile, UploadId, UploadList};
 
+use super::bucket::Bucket;
 use super::destination::{Destination, ENCRYPTED_SUFFIX, MANIFEST_SUFFIX};
 use super::encryption::{self, Keys};
 use super::file::{BackupError, FilePiece, Head, Reader, Totals, Writer};
 use super::partial::PartialFile;
 use super::rotation::{Manifest, Rotation};
+use super::s3_client::PartSize;
 use super::space::{DataDisk, GuardedFile};
 
 const NOT_WRITTEN: &str = "the backup cannot be written";
@@ -25,6 +27,18 @@ const NOT_VERIFIED: &str = "the backup failed verification";
 const BUFFER_BYTES: usize = 256 << 10;
 /// Maximum number of unreadable files that an error names.
 const MAX_NAMED_FILES: usize = 5;
+/// An upper bound for the framing of one batch of rows or one small file.
+const FRAMING_BYTES: u64 = 128;
+
+/// A backup of up to this many bytes does not fit into its upload.
+#[derive(Debug, thiserror::Error)]
+#[error("the backup needs about {} GiB, which is too large for this upload: use --no-files, or write it to a file", .0 >> 30)]
+struct TooLarge(u64);
+
+/// PURE: an upper bound for the stored size of a large backup, with its header, the framing of file pieces, and encryption.
+fn stored_bytes(content_bytes: u64) -> u64 {
+    content_bytes.saturating_add(content_bytes / 1_000)
+}
 
 /// The stage of a backup.
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +53,7 @@ pub enum Stage {
 
 /// The node that is backed up. Any error ends the backup.
 pub trait Source {
-    /// Opens a snapshot of the store.
+    /// Opens a snapshot of the store. It may be called again after the last rows, to start over.
     fn begin(&mut self) -> anyhow::Result<Head>;
     /// The next rows, or `None` after the last.
     fn rows(&mut self) -> anyhow::Result<Option<Bytes>>;
@@ -163,7 +177,7 @@ impl Options {
     pub fn write_stream(&self, source: &mut dyn Source, file: &File) -> anyhow::Result<Written> {
         let guarded = GuardedFile::new(file, self.data_disk.as_ref());
         let is_on_data_disk = guarded.disk.is_some();
-        let written = self.encode(source, &mut BufWriter::with_capacity(BUFFER_BYTES, guarded))?;
+        let written = self.encode(source, &mut BufWriter::with_capacity(BUFFER_BYTES, guarded), u64::MAX)?;
         Ok(Written { is_on_data_disk, ..written })
     }
 
@@ -211,7 +225,9 @@ impl Options {
         let (mut written, unverified) = match destination {
             Destination::Folder(folder) => (self.write_file(source, &folder.join(&name), false)?, None),
             Destination::Bucket(bucket) => {
-                let (written, size) = bucket.upload(&name, |out| self.encode(source, out))?;
+                let largest =
+                    destination.backups().context(NOT_WRITTEN)?.iter().map(|entry| entry.size).max();
+                let (written, size) = self.upload(source, bucket, &name, largest.unwrap_or(0))?;
                 (written, Some(bucket.download(&name, size)))
             }
         };
@@ -239,30 +255,59 @@ impl Options {
         Ok(written)
     }
 
+    /// Uploads a backup, and returns it with its stored size. The part size must be chosen first, but the size of a backup is
+    /// known only after its last row. If `expected_bytes` turns out too low, the upload starts over before it copies any file.
+    fn upload(
+        &self,
+        source: &mut dyn Source,
+        bucket: &Bucket,
+        name: &str,
+        expected_bytes: u64,
+    ) -> anyhow::Result<(Written, u64)> {
+        let mut attempt =
+            |size: PartSize| bucket.upload(name, size, |out| self.encode(source, out, size.capacity()));
+        attempt(PartSize::for_object(expected_bytes)).or_else(|error| match error.downcast_ref() {
+            Some(&TooLarge(bytes)) if bytes <= PartSize::for_object(bytes).capacity() => {
+                attempt(PartSize::for_object(bytes))
+            }
+            _ => Err(error),
+        })
+    }
+
     fn manifest(&self, written: &Written) -> Manifest {
         Manifest::new(&written.head, self.has_files, written.totals, written.lost_files)
     }
 
-    fn encode(&self, source: &mut dyn Source, out: &mut dyn Write) -> anyhow::Result<Written> {
+    fn encode(
+        &self,
+        source: &mut dyn Source,
+        out: &mut dyn Write,
+        max_bytes: u64,
+    ) -> anyhow::Result<Written> {
         if self.recipients.keys.is_empty() {
-            return self.copy(source, out);
+            return self.copy(source, out, max_bytes);
         }
         let (mut encrypted, keys) = encryption::encrypt(out, &self.recipients).context(NOT_WRITTEN)?;
-        let written = self.copy(source, &mut encrypted)?;
+        let written = self.copy(source, &mut encrypted, max_bytes)?;
         // `finish` does not flush the last chunk, and a dropped buffer would hide the error.
         encrypted.finish().and_then(|out| out.flush()).context(NOT_WRITTEN)?;
         Ok(Written { keys, ..written })
     }
 
-    /// Copies all rows, and then the uploaded files that they describe.
-    fn copy(&self, source: &mut dyn Source, out: &mut dyn Write) -> anyhow::Result<Written> {
+    /// Copies all rows, and then the uploaded files that they describe. Fails with [`TooLarge`] instead of exceeding `max_bytes`.
+    fn copy(&self, source: &mut dyn Source, out: &mut dyn Write, max_bytes: u64) -> anyhow::Result<Written> {
         let head = source.begin()?;
         let writer =
             if self.has_files { Writer::begin_with_files(out, &head) } else { Writer::begin(out, &head) };
         let (mut writer, mut written) =
             (writer.context(NOT_WRITTEN)?, Written { head, ..Written::default() });
+        let mut row_bytes = 0;
         while let Some(rows) = source.rows()? {
-            writer.rows(&rows).context(NOT_WRITTEN)?;
+            row_bytes += rows.len() as u64 + FRAMING_BYTES;
+            // Rows beyond the limit are only measured.
+            if stored_bytes(row_bytes) <= max_bytes {
+                writer.rows(&rows).context(NOT_WRITTEN)?;
+            }
             // Expired files count until they are deleted, so that a wrong clock cannot exclude any.
             written
                 .uploads
@@ -270,6 +315,9 @@ impl Options {
                 .map_err(|why| anyhow!("{NOT_WRITTEN}: {why}"))?;
             source.advance(Stage::Rows(writer.totals()))?;
         }
+        let file_bytes: u64 = written.uploads.files.iter().map(|file| file.size + FRAMING_BYTES).sum();
+        let bytes = stored_bytes(row_bytes + if self.has_files { file_bytes } else { 0 });
+        ensure!(bytes <= max_bytes, TooLarge(bytes));
         if self.has_files {
             copy_files(source, &mut writer, &mut written)?;
         }

@@ -15,6 +15,7 @@ use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, CheckedSlot, Request, UploadCheck};
 use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty, full, read_body};
+use althing_base::runtime::s3::ErrorResponse;
 
 use super::checklist::Context;
 use super::finding::{Finding, Verdict};
@@ -145,12 +146,38 @@ async fn test(client: &HttpClient, check: UploadCheck) -> Report {
     Report { domain, url, steps }
 }
 
-fn problem_of(result: Result<(), HttpError>) -> Option<String> {
-    let error = result.err()?;
+/// Why a step has failed.
+enum StepError {
+    Http(HttpError),
+    Bucket(ErrorResponse),
+}
+
+impl From<HttpError> for StepError {
+    fn from(error: HttpError) -> Self {
+        StepError::Http(error)
+    }
+}
+
+impl StepError {
+    /// A bucket explains its errors, so the advice about proxies does not apply to it.
+    async fn from_response(response: Response<Incoming>) -> Self {
+        let status = response.status();
+        match ErrorResponse::read(response, REFUSAL_TIMEOUT).await {
+            Ok(response) if !response.code.is_empty() => StepError::Bucket(response),
+            _ => HttpError::Status(status).into(),
+        }
+    }
+}
+
+fn problem_of(result: Result<(), StepError>) -> Option<String> {
+    let error = match result.err()? {
+        StepError::Http(error) => error,
+        StepError::Bucket(response) => return Some(format!("the bucket returned {response}")),
+    };
     let advice = match &error {
         HttpError::Status(status) => advice(*status),
         HttpError::Connect { .. } => {
-            "the name or the port of upload.url is wrong, or a firewall is blocking it"
+            "the name or the port of upload.url or upload.bucket_url is wrong, or a firewall is blocking it"
         }
         HttpError::Tls { .. } => "clients refuse this certificate, unless they trust its CA (--ca FILE)",
         _ => "",
@@ -192,12 +219,12 @@ fn content(slot: &CheckedSlot) -> Bytes {
     vec![b'a'; usize::try_from(slot.size).unwrap_or(0)].into()
 }
 
-async fn upload(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+async fn upload(client: &HttpClient, slot: &CheckedSlot) -> Result<(), StepError> {
     let answer = client.send(put(slot, full(content(slot)))?, TIMEOUT).await?;
-    if answer.status().is_success() { Ok(()) } else { Err(HttpError::Status(answer.status())) }
+    if answer.status().is_success() { Ok(()) } else { Err(StepError::from_response(answer).await) }
 }
 
-async fn download(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+async fn download(client: &HttpClient, slot: &CheckedSlot) -> Result<(), StepError> {
     let get = async |url: &str| -> Result<Response<Incoming>, HttpError> {
         client.send(HttpRequest::get(url).body(empty())?, TIMEOUT).await
     };
@@ -209,22 +236,22 @@ async fn download(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpErr
         answer = get(url).await?;
     }
     if answer.status() != StatusCode::OK {
-        return Err(HttpError::Status(answer.status()));
+        return Err(StepError::from_response(answer).await);
     }
     let expected = content(slot);
     let body = tokio::time::timeout(TIMEOUT, read_body(answer.into_body(), expected.len())).await;
     // A body that is too long or ends early is an error too.
     let body = body.map_err(|_| HttpError::Timeout(TIMEOUT))?;
-    if body.is_ok_and(|body| body == expected) { Ok(()) } else { Err(HttpError::Changed) }
+    if body.is_ok_and(|body| body == expected) { Ok(()) } else { Err(HttpError::Changed.into()) }
 }
 
 /// Announces the largest file that is allowed, but sends nothing of it. A proxy that refuses it does so at once.
-async fn announce(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+async fn announce(client: &HttpClient, slot: &CheckedSlot) -> Result<(), StepError> {
     let body = StreamBody::new(stream::pending::<std::io::Result<Frame<Bytes>>>()).boxed();
     match client.send(put(slot, body)?, REFUSAL_TIMEOUT).await {
-        Ok(answer) => Err(HttpError::Status(answer.status())),
+        Ok(answer) => Err(StepError::from_response(answer).await),
         Err(HttpError::Timeout(_)) => Ok(()),
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -234,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_problem_comes_with_its_usual_cause() {
-        let problem = problem_of(Err(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE))).unwrap();
+        let problem = problem_of(Err(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE).into())).unwrap();
         assert!(problem.contains("413") && problem.contains("client_max_body_size"), "{problem}");
         assert_eq!(problem_of(Ok(())), None);
         let steps =

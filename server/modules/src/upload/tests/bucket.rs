@@ -23,6 +23,8 @@ struct Objects {
     locked: HashSet<String>,
     /// The status and the code of the answer to all requests.
     error: Option<(u16, &'static str)>,
+    /// Whether a missing file gets 403, as it can with a key that is limited to a prefix.
+    hides_missing: bool,
 }
 
 impl Objects {
@@ -32,8 +34,16 @@ impl Objects {
             "GET" if self.keys.contains(key) => (206, ""),
             "DELETE" if self.locked.contains(key) => (403, "AccessDenied"),
             "DELETE" if self.keys.remove(key) => (200, ""),
+            "GET" if self.hides_missing => (403, "AccessDenied"),
             _ => (404, "NoSuchKey"),
         }
+    }
+
+    /// The response, if `request` asks for a listing.
+    fn listing(&self, request: &str) -> Option<String> {
+        let key = request.split_once("&prefix=")?.1.split_once('&')?.0;
+        let entry = if self.keys.contains(key) { "<Contents/>" } else { "" };
+        self.hides_missing.then(|| format!("<ListBucketResult><Name>files</Name>{entry}</ListBucketResult>"))
     }
 }
 
@@ -61,9 +71,11 @@ impl BucketSite {
             while let Ok((mut socket, _)) = listener.accept() {
                 let (mut head, mut reader) = (String::new(), BufReader::new(&socket));
                 while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head).unwrap() > 0 {}
-                let (method, rest) = head.split_once(" /files/").unwrap();
+                let (method, rest) = head.split_once(" /").unwrap();
+                let rest = rest.trim_start_matches("files/");
                 let (status, code) = served.lock().answer(method, rest.split_once('?').unwrap().0);
                 let body = format!("<Error><Code>{code}</Code></Error>");
+                let (status, body) = served.lock().listing(rest).map_or((status, body), |page| (200, page));
                 write!(socket, "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len())
                     .unwrap();
             }
@@ -188,4 +200,16 @@ async fn a_wrong_bucket_says_nothing_about_a_file() {
     site.objects.lock().error = None;
     site.round_after(CLOSED_AFTER).await.unwrap();
     assert!(site.objects.lock().keys.is_empty());
+}
+
+#[tokio::test]
+async fn a_listing_tells_a_missing_file_from_a_forbidden_one() {
+    let site = BucketSite::new().await;
+    let (used, unused) = (site.upload().await, site.slot().await.unwrap());
+    site.objects.lock().hides_missing = true;
+    site.objects.lock().error = Some((403, "AccessDenied"));
+    site.round_after(CLOSED_AFTER).await.unwrap_err();
+    site.objects.lock().error = None;
+    site.round_after(CLOSED_AFTER).await.unwrap();
+    assert_eq!((site.get(&used).await.status, site.get(&unused).await.status), (302, 404));
 }

@@ -1,0 +1,35 @@
+"""Backups and uploads below one prefix, on real S3 servers: `make test-backup`."""
+
+import os
+import pathlib
+import re
+
+import pytest
+
+from harness import s3
+from harness.backups import UPLOADS, fetch, upload
+from harness.node import Node
+from harness.sources import available
+
+
+@pytest.mark.parametrize("server", ["seaweedfs", "minio"])
+def test_a_key_for_one_prefix_is_enough(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, server: str) -> None:
+    prefix, film = "s3://backups/chat", os.urandom(9 << 20)
+    with getattr(s3, server)(tmp_path) as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        with Node(tmp_path / "old", UPLOADS) as old:
+            assert "AccessDenied" in old.run("backup", "s3://backups/other", fails=True)
+            assert "there is no backup" in old.run("restore", prefix, fails=True)
+            old.run("backup", prefix)
+            url = upload(available(old, *old.add_user()), film)
+            assert "deleted s3://" in old.execute("backup", "--keep", 1, prefix).stderr
+        with Node(tmp_path / "new", UPLOADS, address=old.address) as new:
+            (backup,) = re.findall(r"s3://\S+\.backup", new.run("restore", prefix, fails=True))
+            new.run("restore", backup)
+        new.configure(s3.upload_config(variables["AWS_ENDPOINT_URL"] + "/backups/chat/files", tmp_path))
+        with new:
+            assert fetch(url) == film
+            url = upload(available(new, *new.add_user()), b"photo")
+            assert fetch(url) == b"photo"
+            new.run("file", "delete", url)

@@ -177,6 +177,8 @@ features! {
     TransferVotes since 7,
     /// Push services that the server calls itself, and the key for Web Push.
     DirectPush since 7,
+    /// The query whether a backup has been restored.
+    AwaitedRestore since 7,
 }
 
 impl Feature {

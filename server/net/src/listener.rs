@@ -73,6 +73,22 @@ fn open(address: SocketAddr, is_dual: bool) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
+/// Closes each new connection until `opening` completes.
+#[doc(hidden)]
+pub async fn close_until(listener: &TcpListener, opening: impl Future<Output = ()>) {
+    let mut opening = std::pin::pin!(opening);
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut opening => return,
+            // `accept` reports the error if it lasts until then.
+            accepted = listener.accept() => if accepted.is_err() {
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            },
+        }
+    }
+}
+
 /// Accepts until the task is dropped.
 pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listener, workers: Workers) {
     let permits = Arc::new(Semaphore::new(MAX_WAITING_FOR_ARBITER));

@@ -57,9 +57,10 @@ impl TaskGroup {
         self.running.push(actix_rt::spawn(self.node.restarting(name, start)));
     }
 
-    /// The same for a task that must wait until the node knows which domains are its own, and has checked its clock.
+    /// The same for a task that must wait until the node has its data, knows which domains are its own, and has checked its clock.
     fn with_domains<F: Future<Output = ()> + 'static>(&mut self, name: &'static str, start: fn(Node) -> F) {
         self.restarting(name, move |node| async move {
+            backup::awaited::serving(&node).await;
             domains::known(&node).await;
             althing_services::clock::checked(&node).await;
             start(node).await;

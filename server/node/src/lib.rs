@@ -1,5 +1,6 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
+mod awaited_restore;
 mod background;
 mod builder;
 pub mod cluster;
@@ -43,6 +44,7 @@ use althing_engine::session::stream::records;
 use althing_engine::session::transfer::handoff;
 use althing_engine::session::{bans, last_logins, node_loss};
 use althing_net::listener;
+use althing_services::backup::awaited;
 use althing_services::certificates::renewal;
 use althing_services::clock::{self, Clock};
 use althing_services::{directory, domains};
@@ -242,6 +244,7 @@ impl Node {
         }
         start_domains(&context, &health, &mut tasks);
         start_plugins(&context, &health, &mut tasks);
+        awaited_restore::start(&context, &health, &mut tasks);
         tasks.restarting("bans", bans::follow);
         tasks.restarting("last_logins", last_logins::run);
         let drain = Drain::default();
@@ -275,7 +278,13 @@ impl Node {
                     let cure = if kind == Listener::Acme { acme::LISTEN_CURE } else { "" };
                     format!("{key}: cannot listen on {address}{cure}")
                 })?;
-                listeners.critical(key, |node| listener::accept(node, listener, kind, spread.clone()));
+                let workers = spread.clone();
+                listeners.critical(key, |node| async move {
+                    if kind != Listener::Acme {
+                        listener::close_until(&listener, awaited::serving(&node)).await;
+                    }
+                    listener::accept(node, listener, kind, workers).await;
+                });
             }
         }
         ticks.critical("liveness", |node| ticks::tick(Arc::clone(&health), node));

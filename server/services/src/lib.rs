@@ -6,6 +6,8 @@ pub mod certificates;
 pub mod clock;
 pub mod conditions;
 pub mod database;
+#[doc(hidden)]
+pub mod deployment;
 pub mod directory;
 pub mod domains;
 pub mod erasure;
@@ -30,6 +32,7 @@ use althing_engine::core::context::NodeContext;
 
 /// Adds the runtime state of the services to a node.
 pub fn add_state(context: &mut NodeContext) {
+    context.add_state(backup::awaited::SharedStage::default());
     context.add_state(backup::making::CurrentBackup::default());
     context.add_state(clock::Clock::default());
     context.add_state(conditions::Reported::default());

@@ -334,7 +334,7 @@ concerns! {
     presence since Plugins { 930 ReportPresence } { 930 GetReportedPresence, 931 ListReportedOnline }
     web_push since DirectPush { 940 CreateWebPushKey } { 940 GetWebPushKey }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
-    unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse }
+    unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse, 134 WasRestored since AwaitedRestore }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use althing_engine::auth::sources::explain_login;
 use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::copy_restored;
 use althing_proto::jid::{BareJid, Jid};
+use althing_services::backup::awaited;
 use althing_services::backup::last;
 use althing_services::backup::source::read_piece;
 use althing_services::backup::space::DataDisk;
@@ -150,6 +151,11 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         // Bulk transfers.
         Request::BackupBegin { id } => {
             let admin = gate.audited("backup", Done);
+            // Backups of the empty store would rotate out the one that is to be restored.
+            anyhow::ensure!(
+                awaited::stage(&admin.context) == awaited::Stage::Serving,
+                "this server is waiting for a restore, and has no data to back up yet"
+            );
             let head = admin.backups.begin(&admin.context, id).await?;
             tracing::info!("backup started by an operator");
             Answer::BackupBegun { head }
@@ -166,6 +172,9 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         }
         Request::BackupFinish => {
             last::record(&gate.audited("finish_backup", Done).context).await.map(done)?
+        }
+        Request::AcceptedConnections => {
+            Answer::AcceptedConnections { count: gate.read_only().context.metrics.accepted_connections() }
         }
         Request::BackupDisk => Answer::BackupDisk(DataDisk::for_command(&gate.read_only().context)),
         Request::BackupReport { mut run } => {

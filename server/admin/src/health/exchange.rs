@@ -16,9 +16,11 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{ClusterTask, ExchangeHealth, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
+use althing_services::deployment;
 
 use super::ledger::Ledger;
 use super::local;
+use super::machines::Machines;
 use super::report::{HealthReport, NodeHealth, Survey, combine};
 use crate::operations::Operations;
 
@@ -39,6 +41,8 @@ pub(super) struct State {
     pub(super) is_serving: bool,
     /// Whether this process has ever seen a node serving.
     pub(super) has_served: bool,
+    /// From this node's last survey, or the last poll that it received.
+    pub(super) machines: Machines,
 }
 
 /// The [`State`] in the node's context.
@@ -67,6 +71,8 @@ fn rank(node: &NodeContext) -> Rank {
 struct Poll {
     rank: Rank,
     ledger: Ledger,
+    /// Missing in the polls of older releases.
+    machines: Option<Machines>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,6 +80,7 @@ struct Reply {
     health: NodeHealth,
     /// Only in the reply to a poll, and only if it differs from the poll's.
     ledger: Option<Ledger>,
+    machine: Option<String>,
 }
 
 /// Executes another node's task.
@@ -82,7 +89,8 @@ struct Reply {
 /// The task is malformed, or this node is still starting.
 pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Bytes> {
     let operations = Operations::of(node)?;
-    let mut reply = Reply { health: local::evaluate(&operations), ledger: None };
+    let mut reply =
+        Reply { health: local::evaluate(&operations), ledger: None, machine: deployment::machine() };
     if let Some(poll) = &task.poll {
         let poll: Poll = serde_json::from_slice(poll)?;
         let mut own = state(node);
@@ -90,6 +98,7 @@ pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Byte
             own.outranked_at = Some(Instant::now());
             own.is_notifier = false;
         }
+        own.machines = poll.machines.unwrap_or_default();
         own.ledger.merge(poll.ledger.clone(), node.now());
         reply.ledger = (own.ledger != poll.ledger).then(|| own.ledger.clone());
     }
@@ -104,7 +113,8 @@ pub(crate) async fn read(operations: &Operations) -> HealthReport {
 /// Collects the conditions as a candidate for notifier, and synchronizes the ledgers.
 pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> {
     let ledger = state(&operations.node).ledger.clone();
-    let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger })?;
+    let machines = Some(state(&operations.node).machines.clone());
+    let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger, machines })?;
     Ok(survey(operations, Some(poll.into()), POLL_TIMEOUT).await)
 }
 
@@ -113,12 +123,15 @@ async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration
     let mut peers = node.links.peers();
     peers.retain(|peer| node.links.is_connected(*peer));
     let replies = Box::pin(node.links.ask_each(peers, &task, deadline)).await;
-    let mut nodes = vec![local::evaluate(operations)];
+    let mut nodes = Vec::new();
+    let mut machines =
+        Machines::from_iter(deployment::machine().map(|own| (node.config().node.name.clone(), own)));
     for (peer, reply) in replies {
         // The report names the nodes without a reply.
         let Ok(TaskReply::ExchangeHealth(bytes)) = reply else { continue };
         match serde_json::from_slice::<Reply>(&bytes) {
-            Ok(Reply { health, ledger }) => {
+            Ok(Reply { health, ledger, machine }) => {
+                machines.extend(machine.map(|machine| (health.name.clone(), machine)));
                 nodes.push(health);
                 state(node).ledger.merge(ledger.unwrap_or_default(), node.now());
             }
@@ -131,6 +144,8 @@ async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration
             }
         }
     }
+    state(node).machines = machines;
+    nodes.push(local::evaluate(operations));
     state(node).has_served |= nodes.iter().any(|health| health.is_serving);
     combine(nodes, (operations.status)().members.into_iter().map(|member| member.name).collect())
 }

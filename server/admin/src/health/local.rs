@@ -7,8 +7,8 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs;
 use althing_services::conditions::{self, Condition, Severity, Topic};
 
-use super::incidents;
 use super::report::NodeHealth;
+use super::{exchange, incidents, machines};
 use crate::control::status::{ClusterStatus, MemberState, Role, Standing};
 use crate::operations::Operations;
 
@@ -31,6 +31,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
     // Without a lease, the route table may be outdated.
     if has_lease {
         found.extend(redundancy(&status));
+        found.extend(machines::shared(&status, &exchange::state(node).machines));
     }
     if node.storage.engine.is_restoring() {
         let summary = "A backup is being restored, so users cannot log in.";

@@ -82,6 +82,7 @@ impl Operation for CreateConsoleLink {
         let origin = origin(&call.node.config()).ok_or_else(|| {
             Error::conflict("the console needs the API port: set listen.api = [\"127.0.0.1:5285\"]")
         })?;
+        let origin = althing_services::deployment::console_origin().unwrap_or(origin);
         let (name, key) = match call.caller.role {
             Role::Key { id } => (format!("key:{}", call.caller.name), Some(id)),
             _ => (call.caller.name.clone(), None),

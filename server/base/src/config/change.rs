@@ -6,7 +6,7 @@ use toml::{Table, Value};
 use super::{Config, Finding, SECTIONS};
 
 /// Sections that are read at the start of the node only: addresses, identity, data, members.
-const FIXED_SECTIONS: &[&str] = &["node", "listen", "cluster", "storage", "http", "runtime"];
+const FIXED_SECTIONS: &[&str] = &["node", "listen", "cluster", "storage", "restore", "http", "runtime"];
 
 /// Single keys of the same kind.
 const FIXED_KEYS: &[&str] = &[
@@ -91,6 +91,7 @@ impl Config {
         config.listen = self.listen.clone();
         config.cluster = self.cluster.clone();
         config.storage = self.storage.clone();
+        config.added.restore = self.restore().clone();
         config.http = self.http.clone();
         config.runtime = self.runtime.clone();
         config.xmpp.domains.clone_from(&self.xmpp.domains);

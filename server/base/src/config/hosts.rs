@@ -171,6 +171,14 @@ pub struct AddedDomains {
     pub(super) isolated: Vec<String>,
     /// The stored settings of added and configured domains.
     pub(super) overrides: Overrides,
+    /// Not from the store: `restore.rs` explains why it is here.
+    pub(super) restore: super::Restore,
+}
+
+impl AddedDomains {
+    pub(super) fn empty(restore: super::Restore) -> Self {
+        AddedDomains { restore, ..AddedDomains::default() }
+    }
 }
 
 impl Config {
@@ -256,7 +264,7 @@ impl Config {
     /// This configuration as it is in the file.
     #[must_use]
     pub fn without_added(&self) -> Config {
-        let mut config = Config { added: AddedDomains::default(), ..self.clone() };
+        let mut config = Config { added: AddedDomains::empty(self.restore().clone()), ..self.clone() };
         config.xmpp.domains.truncate(self.configured_domains().len());
         config.federation.block.truncate(self.configured_blocks());
         config

@@ -208,6 +208,13 @@ impl NodeMetrics {
         self.connections.add(listener, 1);
     }
 
+    /// The number of connections that all listeners have accepted so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepted_connections(&self) -> u64 {
+        <Listener as labels::Label>::ALL.iter().map(|listener| self.accepted.get(*listener)).sum()
+    }
+
     /// Counts an accepted connection that was closed.
     pub fn connection_closed(&self, listener: Listener) {
         self.connections.add(listener, -1);

@@ -5,6 +5,7 @@ use althing_admin::operations::server::{
     ListedBackup, StartBackup,
 };
 use althing_services::conditions::Topic;
+use althing_services::deployment::BackupJob;
 
 use super::health;
 use super::parts::{hint, listing, size, time};
@@ -28,13 +29,18 @@ async fn show(visit: Visit) -> Answer {
     // The schedule's card shows the error if the store is unavailable.
     let deleted = deleted.map(|deleted| deleted.backups).unwrap_or_default();
     let problems = health::card(&visit, "Health", &report?, |found| found.is(Topic::Backup));
+    let job = BackupJob::from_environment();
     // The restore instructions matter most while the store is unavailable.
     let (details, schedule) = match &backups {
-        Ok(backups) => (describe(backups), backups.schedule.as_ref()),
+        Ok(backups) => (describe(backups, job.as_ref()), backups.schedule.as_ref()),
         Err(error) => (ui::notice(Tone::Warning, &error.detail), None),
     };
-    let restore = "To restore everything, run `althing init --restore LOCATION` on an empty machine. An encrypted \
-                   backup also needs `--identity KEY_FILE`. See docs/operators/recovery.md in the manual.";
+    let restore = if job.is_some() {
+        "To restore everything, install the chart on empty volumes with `--set restore.from=NAME`. See k8s/README.md in the manual."
+    } else {
+        "To restore everything, run `althing init --restore LOCATION` on an empty machine. An encrypted \
+         backup also needs `--identity KEY_FILE`. See docs/operators/recovery.md in the manual."
+    };
     let undelete = "To bring back one deleted user or room while the server runs, use `althing restore --user USER \
                     LOCATION` or `althing restore --room ROOM LOCATION`. See docs/operators/undelete.md.";
     let body = html! {
@@ -54,7 +60,7 @@ fn start_form(BackupSchedule { destination, keep, .. }: &BackupSchedule) -> Form
     Form::new(PATH, "Back up now").command("althing backup").fields(html! { p { (question) } })
 }
 
-fn describe(backups: &Backups) -> Markup {
+fn describe(backups: &Backups, job: Option<&BackupJob>) -> Markup {
     let mut facts = vec![("Last success", time(backups.last_success))];
     if let Some(schedule) = &backups.schedule {
         facts.extend(schedule.next.map(|next| ("Next backup", time(Some(next)))));
@@ -65,7 +71,15 @@ fn describe(backups: &Backups) -> Markup {
             ("Encrypted", html! { @if schedule.is_encrypted { "yes" } @else { "no" } }),
         ]);
     }
+    if let Some(job) = job {
+        facts.extend([
+            ("Kubernetes CronJob", html! { (job.name) }),
+            ("Cron schedule", html! { code { (job.schedule) } " (UTC)" }),
+            ("Back up now", html! { code { (job.start_command()) } }),
+        ]);
+    }
     let advice = match backups.schedule {
+        None if job.is_some() => "To change the schedule, edit `backup` in the chart's values.",
         Some(_) => "To change the schedule, edit `[backup]` in the configuration file.",
         None => "The server has no backup schedule. Set `backup.destination` to a folder or an S3 bucket.",
     };

@@ -14,6 +14,7 @@ use althing_storage::{
 };
 
 use crate::conditions::{self, Condition, Severity, Topic};
+use crate::deployment::BackupJob;
 
 /// Interval at which a node looks for backups that were made through other nodes.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
@@ -89,7 +90,8 @@ pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
     }
     let seconds = results.last_success.map_or(0, |time| time.as_millis() / 1000);
     node.metrics.upkeep.last_backup.set(i64::try_from(seconds).unwrap_or(i64::MAX));
-    conditions::set(node, Topic::Backup, results.conditions(&node.config(), node.now()));
+    let job = BackupJob::from_environment();
+    conditions::set(node, Topic::Backup, results.conditions(&node.config(), job.as_ref(), node.now()));
     Ok(results)
 }
 
@@ -100,7 +102,8 @@ pub async fn follow(node: Arc<NodeContext>) {
             return Ok(Next::NotReady);
         }
         let is_enabled = refresh(&node).await?.history.enabled_at.is_some();
-        let has_schedule = node.config().backup.destination.is_some();
+        let has_schedule =
+            node.config().backup.destination.is_some() || BackupJob::from_environment().is_some();
         // The node that runs the schedule may lack the setting. The missing backups must raise a warning then too.
         if !is_enabled && has_history(&node) && has_schedule {
             node.storage.run(ChangeBackupHistory::Enable(node.now())).await?;
@@ -112,15 +115,21 @@ pub async fn follow(node: Arc<NodeContext>) {
 
 impl Results {
     /// PURE.
-    fn conditions(&self, config: &Config, now: Timestamp) -> Vec<Condition> {
+    fn conditions(&self, config: &Config, job: Option<&BackupJob>, now: Timestamp) -> Vec<Condition> {
         let mut found = Vec::new();
         let mut add = |subject: &str, severity: Severity, summary: &str, fix: &str| {
             found.push(Condition::new(Topic::Backup, severity, summary, fix).about(subject));
         };
         let destination = config.backup.destination.as_ref();
-        let (start, retry) = match destination {
-            Some(_) => ("Run `althing backup` to make one now.", "Fix the cause, then run `althing backup`."),
-            None => (
+        let by_job = job.map(|job| {
+            format!("The CronJob {} makes the backups. To run it now: `{}`.", job.name, job.start_command())
+        });
+        let (start, retry) = match (destination, by_job.as_deref()) {
+            (Some(_), _) => {
+                ("Run `althing backup` to make one now.", "Fix the cause, then run `althing backup`.")
+            }
+            (None, Some(advice)) => (advice, advice),
+            (None, None) => (
                 "Set backup.destination to schedule backups, or check the timer or CronJob that makes them.",
                 "Fix the cause, then make another backup.",
             ),
@@ -134,7 +143,8 @@ impl Results {
                 warning.as_ref().map(|text| format!("The last backup needs attention: {text}."))
             }
         });
-        let since = self.last_success.or(destination.and(self.history.enabled_at));
+        let since =
+            self.last_success.or(self.history.enabled_at.filter(|_| destination.is_some() || job.is_some()));
         if let Some(summary) = problem {
             add("result", Severity::Warning, &summary, retry);
         } else if since.is_some_and(|time| now.since(time) > MAX_AGE) {
@@ -162,13 +172,25 @@ mod tests {
         let (start, mut config) = (Timestamp::from_millis(0), Config::default());
         config.backup.destination = Some("s3://backups".into());
         let severities = |results: &Results| {
-            [MAX_AGE, MAX_AGE * 2]
-                .map(|age| results.conditions(&config, start.after(age)).first().map(|found| found.severity))
+            [MAX_AGE, MAX_AGE * 2].map(|age| {
+                results.conditions(&config, None, start.after(age)).first().map(|found| found.severity)
+            })
         };
         let mut results = Results::default();
         results.history.enabled_at = Some(start);
         assert_eq!(severities(&results), [Some(Severity::Notice), Some(Severity::Warning)]);
         results.last_success = Some(start);
         assert_eq!(severities(&results), [None, Some(Severity::Warning)]);
+    }
+
+    #[test]
+    fn a_cron_job_that_never_runs_is_a_warning() {
+        let job =
+            BackupJob { namespace: "chat".into(), name: "nightly".into(), schedule: "0 3 * * *".into() };
+        let (start, mut results) = (Timestamp::from_millis(0), Results::default());
+        results.history.enabled_at = Some(start);
+        let found = results.conditions(&Config::default(), Some(&job), start.after(MAX_AGE * 2));
+        assert_eq!(found[0].severity, Severity::Warning);
+        assert!(found[0].fix.contains("--from=cronjob/nightly"), "{found:?}");
     }
 }

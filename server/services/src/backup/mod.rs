@@ -12,12 +12,15 @@
 //! | [`rotation`]    | deletion of older backups                                          |
 //! | [`schedule`]    | the job for `[backup]`                                             |
 //! | `settings`      | PURE: the domain settings that a restore needs                     |
+//! | `awaited`       | a new server that is waiting for its restore                       |
 //! | [`last`]        | results, as history, metric and health conditions                  |
 //!
 //! The rows come from a snapshot of the store ([`Engine`](althing_storage::Engine)), so the node continues to write. They say which
 //! uploaded files belong to the backup. `althing backup FILE` fetches both over the admin socket and writes the file itself.
 //! A backup is restored by commands of the store.
 
+#[doc(hidden)]
+pub mod awaited;
 pub mod bucket;
 pub mod destination;
 pub mod encryption;

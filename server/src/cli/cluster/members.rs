@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
@@ -45,6 +45,9 @@ pub(in crate::cli) struct DrainArgs {
     /// Keep serving for this long first, so that a load balancer can stop sending new clients
     #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_DELAY", default_value_t = 0)]
     delay: u32,
+    /// End the delay early, once no new connection has arrived for this long
+    #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_UNTIL_QUIET")]
+    until_quiet: Option<u32>,
     #[command(flatten)]
     waiting: Waiting,
 }
@@ -135,10 +138,44 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
     })
 }
 
+/// Returns once the node has accepted no connection for `period`.
+async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Result<()> {
+    let mut node = options.connect_to_one().await?;
+    let (mut last_count, mut changed_at) = (None, Instant::now());
+    while changed_at.elapsed() < period {
+        let Answer::AcceptedConnections { count } = node.ask(&Request::AcceptedConnections).await? else {
+            bail!(OTHER_ANSWER)
+        };
+        if last_count.replace(count) != Some(count) {
+            changed_at = Instant::now();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn wait_for_load_balancer(args: &DrainArgs) -> anyhow::Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(args.delay.into());
+    let at_most = if args.until_quiet.is_some() { "at most " } else { "" };
+    print_line(format_args!("waiting {at_most}{} s for the load balancer", args.delay))?;
+    if let Some(seconds) = args.until_quiet {
+        let quiet = wait_until_quiet(&args.waiting.node_options, Duration::from_secs(seconds.into()));
+        match timeout_at(deadline, Box::pin(quiet)).await {
+            Ok(Ok(())) => return Ok(print_line(format_args!("no new connections for {seconds} s"))?),
+            Ok(Err(error)) => print_line(format_args!(
+                "cannot count new connections, so the whole delay applies: {error:#}"
+            ))?,
+            Err(_) => print_line("the delay is over")?,
+        }
+    }
+    sleep_until(deadline).await;
+    Ok(())
+}
+
 pub(in crate::cli) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
+    ensure!(args.delay > 0 || args.until_quiet.is_none(), "--until-quiet needs --delay as its upper limit");
     if args.delay > 0 {
-        print_line(format_args!("waiting {} s for the load balancer", args.delay))?;
-        sleep(Duration::from_secs(args.delay.into())).await;
+        wait_for_load_balancer(args).await?;
     }
     let mut node = args.waiting.node_options.connect_to_one().await?;
     args.waiting.until_done(&mut node, &Request::Drain).await?;

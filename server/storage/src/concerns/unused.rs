@@ -133,6 +133,19 @@ impl Apply for DiscardUnusedAccounts {
     }
 }
 
+/// Whether a restore into this store has ever finished.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WasRestored;
+
+impl Lookup for WasRestored {
+    type Answer = bool;
+
+    fn read(&self, rows: &Rows) -> Result<bool, Fault> {
+        Ok(rows.get(keys::RESTORED)?.is_some())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use althing_proto::time::Timestamp;

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_services::backup::last;
+use althing_services::deployment::BackupJob;
 use althing_storage::ChangeBackupHistory;
 
 use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
@@ -32,9 +33,10 @@ impl Operation for StartBackup {
 
     async fn run(self, call: &Call<'_>) -> Result<RequestedBackup, Error> {
         if call.node.config().backup.destination.is_none() {
-            return Err(Error::conflict(
-                "backup.destination is not set: set it, or run `althing backup FILE`",
-            ));
+            return Err(Error::conflict(match BackupJob::from_environment() {
+                Some(job) => format!("a CronJob makes this server's backups: run `{}`", job.start_command()),
+                None => "backup.destination is not set: set it, or run `althing backup FILE`".to_owned(),
+            }));
         }
         if !last::has_history(call.node) {
             return Err(Error::unavailable("scheduled backups begin once all nodes run this release"));

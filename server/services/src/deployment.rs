@@ -1,0 +1,49 @@
+//! What the Helm chart tells a node about its surroundings.
+//!
+//! These are environment variables instead of configuration keys, because the chart must also run older images, which reject
+//! unknown keys.
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
+}
+
+/// The name of the machine that runs this node.
+#[must_use]
+pub fn machine() -> Option<String> {
+    variable("ALTHING_MACHINE")
+}
+
+/// The scheme, host and port at which browsers reach the console.
+#[must_use]
+pub fn console_origin() -> Option<String> {
+    variable("ALTHING_CONSOLE_ORIGIN").map(|origin| origin.trim_end_matches('/').to_owned())
+}
+
+/// The Kubernetes CronJob that backs up this server.
+#[derive(Debug, Clone)]
+pub struct BackupJob {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its cron expression, in UTC.
+    pub schedule: String,
+}
+
+impl BackupJob {
+    /// `None` if there is no such job.
+    #[must_use]
+    pub fn from_environment() -> Option<Self> {
+        Some(BackupJob {
+            namespace: variable("ALTHING_BACKUP_JOB_NAMESPACE")?,
+            name: variable("ALTHING_BACKUP_JOB")?,
+            schedule: variable("ALTHING_BACKUP_JOB_SCHEDULE")?,
+        })
+    }
+
+    /// The shell command that runs the job now.
+    #[must_use]
+    pub fn start_command(&self) -> String {
+        format!("kubectl -n {} create job backup-$(date +%s) --from=cronjob/{}", self.namespace, self.name)
+    }
+}

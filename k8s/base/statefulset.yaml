@@ -10,8 +10,7 @@ spec:
   # All at once. With OrderedReady a stopped cluster would never start again: the first pod waits for a majority,
   # the others wait for the first. The field cannot be changed later.
   podManagementPolicy: Parallel
-  # A new pod is watched this long before the next one is replaced.
-  minReadySeconds: 20
+  # No minReadySeconds: the next pod's drain waits until the last one has caught up.
   updateStrategy:
     type: RollingUpdate
   # The volume holds the node's Raft log and vote.
@@ -82,6 +81,12 @@ spec:
             # drain of an older image fail.
             - name: ALTHING_DRAIN_DELAY
               value: "30"
+            - name: ALTHING_DRAIN_UNTIL_QUIET
+              value: "10"
+            - name: ALTHING_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -91,9 +96,9 @@ spec:
           # Ten minutes: the log is replayed, a snapshot may have to come.
           startupProbe:
             httpGet: { path: /startupz, port: http }
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 3
-            failureThreshold: 120
+            failureThreshold: 600
             terminationGracePeriodSeconds: 30
           # Checks this process only. A stuck process cannot drain, so it gets a short grace period.
           # 90 s, because the restart of a pod that is only short of CPU adds to the load of all.
@@ -103,12 +108,12 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 9
             terminationGracePeriodSeconds: 30
-          # Steers new clients only; streams that are open stay. 15 s outlast the election of a leader.
+          # Steers new clients only; streams that are open stay. 16 s outlast the election of a leader.
           readinessProbe:
             httpGet: { path: /readyz, port: http }
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 3
-            failureThreshold: 3
+            failureThreshold: 8
           lifecycle:
             # Waits for the load balancer, and until the majority can spare this node. Then it hands its sessions over.
             preStop:
@@ -142,7 +147,10 @@ spec:
             secretName: althing-cluster
             defaultMode: 0400
   volumeClaimTemplates:
-    - metadata:
+    # Kubernetes would add these two fields, which GitOps tools then show as a difference.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

@@ -39,6 +39,14 @@ extraEnv: []
 # Additional volumes and mounts for the servers and jobs.
 extraVolumes: []
 extraVolumeMounts: []
+# Additional containers for the server pods.
+sidecars: []
+initContainers: []
+# Labels for all objects and pods, except the data volumes.
+commonLabels: {}
+# Annotations for all Jobs, and for their pods.
+jobAnnotations: {}
+jobPodAnnotations: {}
 
 # The service account for all pods. It needs no permissions.
 serviceAccount:
@@ -55,6 +63,8 @@ tls:
     # The name of a cert-manager issuer.
     issuer: ""
     kind: ClusterIssuer
+  # The servers order their own certificates, and the Service gets port 80. It needs `config.acme.accept_terms`.
+  acme: false
 
 # Connections to other XMPP servers: docs/operators/federation.md. Adds ports 5269 and 5270 to the Service, adds the
 # names conference.DOMAIN and pubsub.DOMAIN to the certificate, and allows egress to public addresses. Set other keys in `config.federation`.
@@ -110,7 +120,8 @@ podAnnotations: {}
 # For the servers and jobs.
 podLabels: {}
 
-# How long a terminating pod keeps serving while the load balancer takes it out of rotation. `null`: 30, or 2 with `singleNode`.
+# How long a terminating pod keeps serving while the load balancer takes it out of rotation.
+# `null`: until it has had no new connection for 10 s, but at most 30 s; with `singleNode`, 2 s.
 drainDelaySeconds: null
 # How long it then waits until it can stop without breaking quorum. After that, it stops anyway.
 drainTimeoutSeconds: 900
@@ -143,6 +154,8 @@ service:
   # `Local` preserves client IP addresses, if the load balancer does.
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []
+  # Fixed node ports for xmpp-client, xmpps-client, xmpp-web, xmpp-server, xmpps-server and acme. Example: { xmpp-client: 30222 }
+  nodePorts: {}
 
 proxyProtocol:
   # The load balancer's source networks. Every connection from them must start with a PROXY header.
@@ -151,7 +164,7 @@ proxyProtocol:
 # Serve the web chat and its library at /chat/: docs/operators/web-chat.md.
 webChat: false
 
-# WebSocket, BOSH, host-meta, uploads and the web chat on port 443.
+# WebSocket, BOSH, host-meta, uploads, invitations, plug-in routes and the web chat on port 443.
 ingress:
   enabled: false
   className: ""
@@ -164,8 +177,33 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-body-size: 100m
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
-  # The networks of the controller's pods. Their X-Forwarded headers are trusted.
+  # The networks of the controller's or Gateway's pods. Their X-Forwarded headers are trusted.
   trustedProxies: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, "fc00::/7"]
+
+# The same through the Gateway API. The Gateway terminates TLS.
+httpRoute:
+  enabled: false
+  # Example: [{ name: public, namespace: gateways, sectionName: https }]
+  parentRefs: []
+  # The first one appears in links. Empty: `ingress.host` or the domain.
+  hostnames: []
+  annotations: {}
+  # 0s disables the Gateway's timeout, which would cut BOSH and uploads. Empty: for a Gateway that does not support the field.
+  requestTimeout: 0s
+
+console:
+  # Publishes the web console at https://HOST/console, through `ingress` or `httpRoute`. Empty: only `kubectl port-forward` reaches it.
+  host: ""
+
+# Port 5347 of the cluster-internal Service RELEASE-althing-components, for the gateways and bots in `config.components.external`.
+components:
+  enabled: false
+
+# The file transfer proxy: docs/operators/proxy.md. The first pod relays, behind the Service RELEASE-althing-proxy65.
+proxy65:
+  # The DNS name that you point to that Service. Empty: no proxy.
+  host: ""
+  annotations: {}
 
 # The HTTP API for applications: docs/developers/api.md. It is exposed by the cluster-internal Service RELEASE-althing-api.
 api:
@@ -208,7 +246,8 @@ backup:
     limits: { memory: 512Mi }
 
 restore:
-  # The name of a backup in the volume or bucket of `backup`. `helm install` restores it; `helm upgrade` never does.
+  # The name of a backup in the volume or bucket of `backup`. `helm install` restores it, and the pods serve nobody until then;
+  # `helm upgrade` never does.
   from: ""
   # For an encrypted backup: a Secret with the private key as backup.key.
   identitySecret: ""
@@ -221,11 +260,11 @@ networkPolicy:
   enabled: true
   # The namespace that may scrape the metrics.
   monitoringNamespace: monitoring
-  # The namespace of the Ingress controller. Empty: all namespaces.
+  # The namespace of the Ingress controller or Gateway. Empty: all namespaces.
   ingressNamespace: ""
-  # The pods that may call the API, in NetworkPolicy `from` syntax. Empty: all pods in the release's namespace.
+  # The pods that may call the API or connect as components, in NetworkPolicy `from` syntax. Empty: all pods in the release's namespace.
   apiClients: []
-  # Additional rules. The bucket and PostgreSQL ports are already allowed.
+  # Additional rules. The ports of buckets, PostgreSQL and the services in `config` are already allowed.
   extraIngress: []
   extraEgress: []
 

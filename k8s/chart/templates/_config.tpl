@@ -2,6 +2,9 @@
 {{- define "althing.settings" -}}
 {{- $name := include "althing.fullname" . -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6Only -}}
+{{- $hasProxy := include "althing.hasProxy" . -}}
+{{- $api := include "althing.api" . | fromJson -}}
+{{- $hasPlainApi := or (eq (get $api "scheme") "http") (include "althing.consoleHost" .) -}}
 node:
   data_dir: /var/lib/althing
 xmpp:
@@ -9,14 +12,16 @@ xmpp:
 listen:
   web_tls: ["[::]:5281"]
   http: "{{ $any }}:5280"
-  {{- if .Values.ingress.enabled }}
+  {{- if $hasProxy }}
   web: ["[::]:5282"]
   {{- end }}
   {{- if .Values.remoteAdmin }}
   admin: ["{{ $any }}:5276"]
   {{- end }}
-  {{- with include "althing.api" . | fromJson }}
-  {{ ternary "api" "api_tls" (eq .scheme "http") }}: ["[::]:{{ .port }}"]
+  # On loopback, it serves the console to `kubectl port-forward`.
+  api: ["{{ if $hasPlainApi }}[::]{{ else }}127.0.0.1{{ end }}:5285"]
+  {{- if eq (get $api "scheme") "https" }}
+  api_tls: ["[::]:{{ $api.port }}"]
   {{- end }}
   {{- with .Values.proxyProtocol.trustedNetworks }}
   proxy_protocol: {{ toJson . }}
@@ -37,9 +42,32 @@ cluster:
 federation:
   enabled: true
 {{- end }}
-{{- if and (.Values.api).enabled (.Values.api).plaintext }}
+{{- if $hasPlainApi }}
 api:
   allow_plaintext: true
+{{- end }}
+{{- if $hasProxy }}
+invitations:
+  url: https://{{ include "althing.webHost" . }}
+{{- end }}
+{{- if include "althing.awaitsRestore" . }}
+restore:
+  wait: true
+{{- end }}
+{{- if .Values.tls.acme }}
+{{- if not (.Values.config.acme).accept_terms }}{{ fail "tls.acme needs config.acme.accept_terms=true, to accept the CA's terms of service" }}{{ end }}
+acme:
+  enabled: true
+  listen: ["[::]:5288"]
+{{- end }}
+{{- if (.Values.components).enabled }}
+components:
+  listen: ["[::]:5347"]
+{{- end }}
+{{- with (.Values.proxy65).host }}
+proxy65:
+  enabled: true
+  host: {{ quote . }}
 {{- end }}
 log:
   format: json
@@ -55,20 +83,20 @@ storage:
   cache_mib: 512
 {{- end }}
 {{- end }}
-{{- if or .Values.ingress.enabled .Values.webChat }}
+{{- if or $hasProxy .Values.webChat }}
 web:
   {{- if .Values.webChat }}
   chat: true
   {{- end }}
-  {{- if .Values.ingress.enabled }}
+  {{- if $hasProxy }}
   websocket_url: wss://{{ include "althing.webHost" . }}/xmpp-websocket
   bosh_url: https://{{ include "althing.webHost" . }}/http-bind
   trusted_proxies: {{ toJson .Values.ingress.trustedProxies }}
   {{- end }}
 {{- end }}
-{{- if or .Values.ingress.enabled .Values.upload.bucket.url }}
+{{- if or $hasProxy .Values.upload.bucket.url }}
 upload:
-  {{- if .Values.ingress.enabled }}
+  {{- if $hasProxy }}
   url: https://{{ include "althing.webHost" . }}
   {{- end }}
   {{- if .Values.upload.bucket.url }}

@@ -24,11 +24,25 @@ they get nothing for a list, while a cluster answers with an empty one.
 {{/*
 Not empty if the StatefulSet has no `replicas`, so that no upgrade or rollback can change the number of pods. autoscaler.yaml starts them.
 A StatefulSet that has the field keeps it, because Kubernetes would go back to one pod.
+Without a cluster to ask for the present number, the field would undo an autoscaler at each sync.
 */}}
 {{- define "althing.omitsReplicas" -}}
-{{- if and (include "althing.seesCluster" .) (not .Values.autoscaling.external) -}}
+{{- if not (include "althing.seesCluster" .) -}}
+{{- if or .Values.autoscaling.enabled .Values.autoscaling.external }}true{{ end -}}
+{{- else if not .Values.autoscaling.external -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "althing.fullname" .) -}}
 {{- if or (dig "metadata" "annotations" "althing/omits-replicas" "" $running) (and .Release.IsInstall (not $running)) }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+Not empty if the servers must serve nobody until a backup is restored. An upgrade restores nothing, so it never starts this wait.
+Nor does it end the wait, since the restore may have failed.
+*/}}
+{{- define "althing.awaitsRestore" -}}
+{{- if .Values.restore.from -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "althing.fullname" .) -}}
+{{- if or .Release.IsInstall (dig "metadata" "annotations" "althing/awaits-restore" "" $running) }}true{{ end -}}
 {{- end -}}
 {{- end }}
 
@@ -60,10 +74,15 @@ app.kubernetes.io/component: server
 {{- define "althing.podLabels" -}}
 {{- $labels := include "althing.releaseLabels" .root | fromYaml -}}
 {{- $_ := set $labels "app.kubernetes.io/component" .component -}}
-{{- include "althing.textLabels" (merge $labels (.root.Values.podLabels | default dict)) | trim -}}
+{{- include "althing.textLabels" (merge $labels (.root.Values.podLabels | default dict) (.root.Values.commonLabels | default dict)) | trim -}}
 {{- end }}
 
 {{- define "althing.labels" -}}
+{{- $labels := merge (include "althing.ownLabels" . | fromYaml) (.Values.commonLabels | default dict) -}}
+{{- include "althing.textLabels" $labels | trim -}}
+{{- end }}
+
+{{- define "althing.ownLabels" -}}
 {{ include "althing.releaseLabels" . }}
 app.kubernetes.io/part-of: althing
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -75,10 +94,6 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- required "domain is not set: add --set domain=example.org" .Values.domain -}}
 {{- end }}
 
-{{- define "althing.webHost" -}}
-{{- .Values.ingress.host | default .Values.domain -}}
-{{- end }}
-
 {{/* The names in the certificate for clients, with commas between them. */}}
 {{- define "althing.certificateNames" -}}
 {{- $names := prepend .Values.extraDomains (include "althing.domain" .) -}}
@@ -88,7 +103,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.tlsSecret) -}}
-{{- $names = append $names (include "althing.webHost" .) -}}
+{{- range include "althing.webRoutes" . | fromJsonArray }}{{ $names = append $names .host }}{{ end -}}
 {{- end -}}
 {{- $names | uniq | join "," -}}
 {{- end }}
@@ -130,5 +145,19 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{/* The TCP port of a URL. */}}
 {{- define "althing.urlPort" -}}
 {{- $url := urlParse . -}}
-{{- regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary "80" "443" (eq $url.scheme "http")) -}}
+{{- regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (get (dict "http" "80" "ldap" "389" "ldaps" "636") $url.scheme) | default "443" -}}
+{{- end }}
+
+{{/* The ports of the Service for clients and remote servers. */}}
+{{- define "althing.publicPorts" -}}
+- { name: xmpp-client, port: 5222, targetPort: c2s }
+- { name: xmpps-client, port: 5223, targetPort: c2s-tls }
+- { name: xmpp-web, port: 5281, targetPort: web-tls }
+{{- if .Values.federation.enabled }}
+- { name: xmpp-server, port: 5269, targetPort: s2s }
+- { name: xmpps-server, port: 5270, targetPort: s2s-tls }
+{{- end }}
+{{- if .Values.tls.acme }}
+- { name: acme, port: 80, targetPort: acme }
+{{- end }}
 {{- end }}

@@ -161,6 +161,9 @@ containers:
       {{- if $hasVolume }}
       - { name: backups, mountPath: /backups }
       {{- end }}
+      {{- if .backups }}
+      - { name: althing-scratch, mountPath: /var/lib/althing }
+      {{- end }}
       {{- if .pluginFiles }}
       - { name: plugin, mountPath: /plugin, readOnly: true }
       {{- end }}
@@ -169,6 +172,10 @@ containers:
       {{- end }}
 volumes:
   {{- include "althing.volumes" $root | nindent 2 }}
+  {{- if .backups }}
+  # For `althing restore --user`, which unpacks the backup.
+  - { name: althing-scratch, emptyDir: {} }
+  {{- end }}
   {{- with .pluginFiles }}
   - name: plugin
     projected:
@@ -191,6 +198,22 @@ volumes:
 metadata:
   labels:
     {{- include "althing.podLabels" . | nindent 4 }}
+  {{- with .root.Values.jobPodAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   {{- include "althing.jobPod" . | nindent 2 }}
+{{- end }}
+
+{{/* The `annotations` of a Job. Takes the root and a map of the chart's own, which `jobAnnotations` can override. */}}
+{{- define "althing.jobAnnotations" -}}
+{{- with mergeOverwrite (last .) ((first .).Values.jobAnnotations | default dict) -}}
+annotations: {{ toJson . }}
+{{- end -}}
+{{- end }}
+
+{{/* The same for a hook that shows its log if it fails, and is deleted otherwise. */}}
+{{- define "althing.hookAnnotations" -}}
+{{- $policies := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" -}}
+{{- include "althing.jobAnnotations" (list (first .) (merge (last .) $policies)) -}}
 {{- end }}

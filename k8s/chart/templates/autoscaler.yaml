@@ -2,7 +2,7 @@
 {{- fail "set either autoscaling.enabled or autoscaling.external" }}
 {{- else if and .Values.autoscaling.enabled (lt (int .Values.autoscaling.maxPods) (int .Values.autoscaling.minPods)) }}
 {{- fail "autoscaling.maxPods must be at least autoscaling.minPods" }}
-{{- else if or .Values.autoscaling.enabled (include "althing.omitsReplicas" .) }}
+{{- else if or .Values.autoscaling.enabled (and (include "althing.omitsReplicas" .) (not .Values.autoscaling.external)) }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

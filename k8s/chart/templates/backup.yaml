@@ -11,11 +11,16 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
+  {{- include "althing.jobAnnotations" (list . dict) | nindent 2 }}
 spec:
   schedule: {{ quote $backup.schedule }}
   timeZone: Etc/UTC
   concurrencyPolicy: Forbid
   jobTemplate:
+    metadata:
+      labels:
+        {{- include "althing.labels" . | nindent 8 }}
+      {{- include "althing.jobAnnotations" (list . dict) | nindent 6 }}
     spec:
       backoffLimit: 3
       # A job that hangs would prevent all later ones.
@@ -53,6 +58,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
+  {{- include "althing.jobAnnotations" (list . dict) | nindent 2 }}
 spec:
   template:
     {{- $pod | nindent 4 }}

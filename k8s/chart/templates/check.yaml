@@ -29,10 +29,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+  {{- include "althing.hookAnnotations" (list . (dict "helm.sh/hook" "pre-upgrade")) | nindent 2 }}
 spec:
   backoffLimit: 0
   template:
@@ -41,9 +38,17 @@ spec:
         {{- include "althing.podLabels" (dict "root" . "component" "check") | nindent 8 }}
       annotations:
         althing/config: {{ include "althing.toml" . | trim | quote }}
+        {{- with .Values.jobPodAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       restartPolicy: Never
       {{- toYaml $pod | nindent 6 }}
+      {{- with .Values.initContainers }}
+      # They may write files that the configuration names.
+      initContainers:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: check
           {{- include "althing.container" . | nindent 10 }}
@@ -64,6 +69,9 @@ spec:
               - path: althing.toml
                 fieldRef:
                   fieldPath: metadata.annotations['althing/config']
+        {{- if .Values.initContainers }}
+        - { name: data, emptyDir: {} }
+        {{- end }}
         {{- range include "althing.serverVolumes" . | fromYamlArray }}
         {{- if ne .name "config" }}
         - {{ toJson . }}

@@ -1,18 +1,5 @@
 {{- if .Values.ingress.enabled }}
-# This port has no TLS, so it is not part of the Service for clients.
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ include "althing.fullname" . }}-web
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "althing.labels" . | nindent 4 }}
-spec:
-  selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
-  ports:
-    - { name: web, port: 5282, targetPort: web }
----
+{{- $routes := include "althing.webRoutes" . | fromJsonArray }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -29,21 +16,21 @@ spec:
   ingressClassName: {{ . }}
   {{- end }}
   tls:
-    - hosts: [{{ include "althing.webHost" . | quote }}]
+    - hosts: {{ list (include "althing.webHost" .) (include "althing.consoleHost" .) | compact | uniq | toJson }}
       secretName: {{ .Values.ingress.tlsSecret | default (include "althing.tlsSecret" .) }}
   rules:
-    - host: {{ include "althing.webHost" . | quote }}
+    {{- range $route := $routes }}
+    - host: {{ quote .host }}
       http:
         paths:
-          {{- $paths := list "/xmpp-websocket" "/http-bind" "/upload" "/invite" "/.well-known/host-meta" "/.well-known/host-meta.json" }}
-          {{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = append $paths "/chat" }}{{ end }}
-          {{- range $paths }}
+          {{- range .paths }}
           - path: {{ . }}
             {{- /* ingress-nginx refuses a dot in paths of the other types. */}}
             pathType: {{ ternary "ImplementationSpecific" "Prefix" (contains "." .) }}
             backend:
               service:
                 name: {{ include "althing.fullname" $ }}-web
-                port: { name: web }
+                port: { name: {{ $route.name }} }
           {{- end }}
+    {{- end }}
 {{- end }}

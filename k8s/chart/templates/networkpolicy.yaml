@@ -15,12 +15,11 @@ spec:
   policyTypes: [Ingress, Egress]
   ingress:
     - ports:
-        - { protocol: TCP, port: c2s }
-        - { protocol: TCP, port: c2s-tls }
-        - { protocol: TCP, port: web-tls }
-        {{- if .Values.federation.enabled }}
-        - { protocol: TCP, port: s2s }
-        - { protocol: TCP, port: s2s-tls }
+        {{- range include "althing.publicPorts" . | fromYamlArray }}
+        - { protocol: TCP, port: {{ .targetPort }} }
+        {{- end }}
+        {{- if (.Values.proxy65).host }}
+        - { protocol: TCP, port: proxy65 }
         {{- end }}
     - from:
         - podSelector:
@@ -42,7 +41,7 @@ spec:
       ports:
         - { protocol: TCP, port: admin }
     {{- end }}
-    {{- if .Values.ingress.enabled }}
+    {{- if include "althing.hasProxy" . }}
     - from:
         {{- with $policy.ingressNamespace }}
         - namespaceSelector:
@@ -53,11 +52,16 @@ spec:
         {{- end }}
       ports:
         - { protocol: TCP, port: web }
+        {{- if include "althing.consoleHost" . }}
+        - { protocol: TCP, port: 5285 }
+        {{- end }}
     {{- end }}
-    {{- if (.Values.api).enabled }}
+    {{- range $port := list "api" "components" }}
+    {{- if (get $.Values $port | default dict).enabled }}
     - from: {{ $policy.apiClients | default (list (dict "podSelector" dict)) | toJson }}
       ports:
-        - { protocol: TCP, port: api }
+        - { protocol: TCP, port: {{ $port }} }
+    {{- end }}
     {{- end }}
     {{- with $policy.extraIngress }}
     {{- toYaml . | nindent 4 }}
@@ -72,15 +76,28 @@ spec:
     - ports:
         - { protocol: UDP, port: 53 }
         - { protocol: TCP, port: 53 }
-    {{- if .Values.federation.enabled }}
-    # Other servers. Their SRV records can name any port.
+    {{- if or .Values.federation.enabled .Values.webChat (.Values.config.web).chat .Values.tls.acme }}
+    # Remote servers, whose SRV records can name any port. Without them: the browsers' push services and the ACME CA.
     - to:
         - ipBlock:
             cidr: 0.0.0.0/0
             except: [10.0.0.0/8, 100.64.0.0/10, 169.254.0.0/16, 172.16.0.0/12, 192.168.0.0/16]
         - ipBlock: { cidr: "2000::/3" }
       ports:
-        - { protocol: TCP }
+        - { protocol: TCP{{ if not .Values.federation.enabled }}, port: 443{{ end }} }
+    {{- end }}
+    {{- $ports := list }}
+    {{- $called := list .Values.config.sources .Values.config.health .Values.config.acme }}
+    {{- range (.Values.config.filters).rules }}{{ $called = append $called .url }}{{ end }}
+    {{- range regexFindAll `"(https?|ldaps?)://[^/"?\\]+` (toJson $called) -1 }}
+    {{- $ports = append $ports (trimPrefix `"` . | include "althing.urlPort") }}
+    {{- end }}
+    {{- with uniq $ports }}
+    # The services whose URLs are in `config`.
+    - ports:
+        {{- range . }}
+        - { protocol: TCP, port: {{ . }} }
+        {{- end }}
     {{- end }}
     {{- with dig "upload" "bucket_url" .Values.upload.bucket.url .Values.config }}
     # The bucket for uploads. A policy cannot name a host.

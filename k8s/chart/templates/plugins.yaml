@@ -38,13 +38,8 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" $ | nindent 4 }}
-  annotations:
-    althing/plugin: {{ quote $name }}
-    helm.sh/hook: post-install,post-upgrade
-    # Helm first waits for the restore, whose weight is 0.
-    helm.sh/hook-weight: "1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+  # Helm first waits for the restore, whose weight is 0.
+  {{- include "althing.hookAnnotations" (list $ (dict "althing/plugin" $name "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "1")) | nindent 2 }}
 spec:
   # The first attempts can come before the nodes have formed their cluster.
   backoffLimit: 5

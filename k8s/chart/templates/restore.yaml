@@ -10,9 +10,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install
-    helm.sh/hook-delete-policy: before-hook-creation
+  {{- include "althing.hookAnnotations" (list . (dict "helm.sh/hook" "post-install" "helm.sh/hook-delete-policy" "before-hook-creation")) | nindent 2 }}
 spec:
   # The first attempts can come before the nodes have formed their cluster.
   backoffLimit: 5

@@ -44,13 +44,14 @@ spec:
   selector:
     {{- include "althing.selectorLabels" . | nindent 4 }}
   ports:
-    - { name: xmpp-client, port: 5222, targetPort: c2s }
-    - { name: xmpps-client, port: 5223, targetPort: c2s-tls }
-    - { name: xmpp-web, port: 5281, targetPort: web-tls }
-    {{- if .Values.federation.enabled }}
-    - { name: xmpp-server, port: 5269, targetPort: s2s }
-    - { name: xmpps-server, port: 5270, targetPort: s2s-tls }
+    {{- $nodePorts := .Values.service.nodePorts | default dict }}
+    {{- if and $nodePorts (eq $type "ClusterIP") }}{{ fail "service.nodePorts needs service.type=NodePort or LoadBalancer" }}{{ end }}
+    {{- range $port := include "althing.publicPorts" . | fromYamlArray }}
+    {{- with get $nodePorts $port.name }}{{ $_ := set $port "nodePort" . }}{{ end }}
+    {{- $nodePorts = omit $nodePorts $port.name }}
+    - {{ toJson $port }}
     {{- end }}
+    {{- range keys $nodePorts }}{{ fail (printf "service.nodePorts has %s, but the Service has no such port" .) }}{{ end }}
 {{- with include "althing.api" . | fromJson }}
 ---
 # For applications.
@@ -67,4 +68,67 @@ spec:
     {{- include "althing.selectorLabels" $ | nindent 4 }}
   ports:
     - { name: api, port: {{ .port }}, targetPort: api, appProtocol: {{ .scheme }} }
+{{- end }}
+{{- if include "althing.hasProxy" . }}
+---
+# These ports have no TLS, so they are not part of the Service for clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "althing.fullname" . }}-web
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "althing.selectorLabels" . | nindent 4 }}
+  ports:
+    - { name: web, port: 5282, targetPort: web }
+    {{- if include "althing.consoleHost" . }}
+    - { name: console, port: 5285, targetPort: 5285 }
+    {{- end }}
+{{- end }}
+{{- if (.Values.components).enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "althing.fullname" . }}-components
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "althing.selectorLabels" . | nindent 4 }}
+  ports:
+    - { name: components, port: 5347, targetPort: components }
+{{- end }}
+{{- if (.Values.proxy65).host }}
+---
+# Both sides of a file transfer must reach the same pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "althing.fullname" . }}-proxy65
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+  {{- with .Values.proxy65.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  type: {{ $type }}
+  {{- if ne $type "ClusterIP" }}
+  externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
+  {{- end }}
+  {{- range $key := list "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- with get $.Values.service $key }}
+  {{ $key }}: {{ toJson . }}
+  {{- end }}
+  {{- end }}
+  selector:
+    {{- include "althing.selectorLabels" . | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ include "althing.fullname" . }}-0
+  ports:
+    - { name: proxy65, port: 7777, targetPort: proxy65 }
 {{- end }}

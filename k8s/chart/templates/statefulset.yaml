@@ -1,7 +1,9 @@
 {{- $name := include "althing.fullname" . -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- $omitsReplicas := include "althing.omitsReplicas" . -}}
+{{- $awaitsRestore := include "althing.awaitsRestore" . -}}
 {{- $delay := .Values.drainDelaySeconds -}}
+{{- $endsWhenQuiet := and (kindIs "invalid" $delay) (not .Values.singleNode) -}}
 {{- if kindIs "invalid" $delay }}{{ $delay = ternary 2 30 .Values.singleNode }}{{ end -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -10,9 +12,14 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
-  {{- if $omitsReplicas }}
+  {{- if or $omitsReplicas $awaitsRestore }}
   annotations:
+    {{- if $omitsReplicas }}
     althing/omits-replicas: "true"
+    {{- end }}
+    {{- if $awaitsRestore }}
+    althing/awaits-restore: "true"
+    {{- end }}
   {{- end }}
 spec:
   {{- if not $omitsReplicas }}
@@ -22,7 +29,7 @@ spec:
   serviceName: {{ $name }}-headless
   # With OrderedReady, a stopped cluster never starts: the first pod waits for a majority, and the others for the first.
   podManagementPolicy: Parallel
-  minReadySeconds: 20
+  # No minReadySeconds: the next pod's drain waits until the last one has caught up.
   updateStrategy:
     type: RollingUpdate
   # The volume holds the node's Raft log and vote.
@@ -84,6 +91,10 @@ spec:
             matchLabels:
               {{- include "althing.selectorLabels" . | nindent 14 }}
         {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: althing
           {{- include "althing.container" . | nindent 10 }}
@@ -98,6 +109,26 @@ spec:
             # For preStop. As an option, it would make the drain of an older image fail.
             - name: ALTHING_DRAIN_DELAY
               value: "{{ int $delay }}"
+            {{- if $endsWhenQuiet }}
+            - name: ALTHING_DRAIN_UNTIL_QUIET
+              value: "10"
+            {{- end }}
+            {{- if not .Values.singleNode }}
+            - name: ALTHING_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            {{- end }}
+            {{- if include "althing.consoleHost" . }}
+            - { name: ALTHING_CONSOLE_ORIGIN, value: "https://{{ .Values.console.host }}" }
+            {{- else if and (.Values.api).enabled (not (hasKey (.Values.config.listen | default dict) "api")) }}
+            - { name: ALTHING_CONSOLE_ORIGIN, value: "http://localhost:5285" }
+            {{- end }}
+            {{- if .Values.backup.enabled }}
+            - { name: ALTHING_BACKUP_JOB, value: {{ $name }}-backup }
+            - { name: ALTHING_BACKUP_JOB_NAMESPACE, value: {{ .Release.Namespace | quote }} }
+            - { name: ALTHING_BACKUP_JOB_SCHEDULE, value: {{ .Values.backup.schedule | quote }} }
+            {{- end }}
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -108,7 +139,7 @@ spec:
             - { name: s2s, containerPort: 5269 }
             - { name: s2s-tls, containerPort: 5270 }
             {{- end }}
-            {{- if .Values.ingress.enabled }}
+            {{- if include "althing.hasProxy" . }}
             - { name: web, containerPort: 5282 }
             {{- end }}
             {{- if .Values.remoteAdmin }}
@@ -117,12 +148,21 @@ spec:
             {{- with include "althing.api" . | fromJson }}
             - { name: api, containerPort: {{ .port }} }
             {{- end }}
+            {{- if .Values.tls.acme }}
+            - { name: acme, containerPort: 5288 }
+            {{- end }}
+            {{- if (.Values.components).enabled }}
+            - { name: components, containerPort: 5347 }
+            {{- end }}
+            {{- if (.Values.proxy65).host }}
+            - { name: proxy65, containerPort: 7777 }
+            {{- end }}
           # Ten minutes, to replay the log or to receive a snapshot.
           startupProbe:
             httpGet: { path: /startupz, port: http }
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 3
-            failureThreshold: 120
+            failureThreshold: 600
             terminationGracePeriodSeconds: 30
           # Checks this process only. A stuck process cannot drain, so it gets a short grace period.
           # 90 s, because the restart of a pod that is only short of CPU adds to the load of all.
@@ -132,12 +172,12 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 9
             terminationGracePeriodSeconds: 30
-          # Affects new connections only. 15 s are longer than an election.
+          # Affects new connections only. 16 s are longer than an election.
           readinessProbe:
             httpGet: { path: /readyz, port: http }
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 3
-            failureThreshold: 3
+            failureThreshold: 8
           lifecycle:
             # Waits for the load balancer, and until the majority can spare this node. Then it hands its sessions over.
             preStop:
@@ -156,10 +196,16 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/althing }
             {{- include "althing.serverMounts" . | nindent 12 }}
+        {{- with .Values.sidecars }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         {{- include "althing.serverVolumes" . | nindent 8 }}
   volumeClaimTemplates:
-    - metadata:
+    # Kubernetes would add these two fields, which GitOps tools then show as a difference.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

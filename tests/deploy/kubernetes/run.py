@@ -14,17 +14,25 @@ import ssl
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
+import routes
 from chat import USERS, Chat, Series
+from harness.client import Client
+from harness.endpoint import Account
 from monitoring import Prometheus
 from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, failure_of, require, run, wait_until
 from service import DOMAIN, ROOM, Server, end, read_archive, upload
 from sleepers import ACCOUNTS, PHONES, ROOMS, Sleepers
 
 LOGS = CHART.parents[1] / "target/kubernetes-test"
+PLUGIN = Path(__file__).with_name("plugin.js")
+PLUGIN_VALUES = (f"--set-file=plugins.hello.source={PLUGIN}", "--set=plugins.hello.settings.greeting=Welcome")
 FIRST_POD = f"{NAME}-0"
 DATA_VOLUMES = f"app.kubernetes.io/instance={RELEASE},app.kubernetes.io/component=server"
 # While a node is off, the first alert must fire. The second must be pending: it waits longer than this test.
@@ -48,6 +56,14 @@ class Skipped(Exception):
 
 def setting(name: str, default: str = "") -> str:
     return os.environ.get(f"ALTHING_K8S_{name}", default)
+
+
+def image_values(image: str) -> str:
+    repository, _, tag = image.rpartition(":")
+    return f"--set-string=image.repository={repository},image.tag={tag}"
+
+
+IMAGE_VALUES = image_values(setting("IMAGE", "althing:dev"))
 
 
 class Trial:
@@ -100,22 +116,35 @@ class Trial:
     def check_file(self) -> None:
         require(self.server().fetch("GET", self.file_url) == self.file, "the uploaded file has changed")
 
-    def install_chart(self, *arguments: str) -> None:
-        repository, _, tag = setting("IMAGE", "althing:dev").rpartition(":")
-        values = f"domain={DOMAIN},singleNode=true,backup.enabled=true,image.repository={repository}"
+    def check_plugin(self) -> None:
+        greeting = self.server().fetch("GET", f"https://{DOMAIN}/plugins/hello/greeting")
+        require(json.loads(greeting) == "Welcome", f"the plug-in responds with {greeting!r}")
+
+    def install_chart(self, *arguments: str, chart: Path = CHART) -> None:
+        values = f"domain={DOMAIN},singleNode=true,backup.enabled=true"
         # The sleepers have no push service, and must outlast a slow change of scale.
         values += ",config.limits.resume_s=3600"
-        arguments += ("--set", values, "--set-string", f"image.tag={tag}", *shlex.split(setting("HELM_ARGS")))
-        self.release.helm("install", RELEASE, str(CHART), *arguments)
+        arguments = ("--set", values, IMAGE_VALUES, *arguments, *shlex.split(setting("HELM_ARGS")))
+        self.release.helm("install", RELEASE, str(chart), *arguments)
+
+    def upgrade_chart(self, *arguments: str) -> None:
+        """Waits for the rollout, with Helm's default timeout."""
+        began = time.monotonic()
+        self.release.helm("upgrade", RELEASE, str(CHART), "--reuse-values", "--wait", *arguments)
+        print(f"        helm upgrade --wait: {time.monotonic() - began:.0f} s", flush=True)
 
     def install(self) -> None:
         if shutil.which(os.environ.get("PROMETHEUS", "prometheus")):
             self.prometheus = self.cleanup.enter_context(Prometheus(self.release.namespace, RELEASE, LOGS))
-        self.install_chart()
+        self.install_chart(*PLUGIN_VALUES)
         self.release.settle(3)
+        self.populate("first")
+        self.check_plugin()
+
+    def populate(self, chat: str) -> None:
         self.add_users(USERS)
         self.release.althing(FIRST_POD, "room", "create", ROOM, "--owner", f"{USERS[0]}@{DOMAIN}")
-        self.start_chat("first")
+        self.start_chat(chat)
         self.file_url = upload(self.server(), USERS[0], self.file)
         self.check_file()
 
@@ -213,6 +242,42 @@ class Trial:
         self.release.settle(3)
         require(not before & {pod.uid for pod in self.release.pods().values()}, "a pod was not replaced")
 
+    def follow_links(self) -> None:
+        if not shutil.which(routes.TRAEFIK):
+            raise Skipped("no Traefik: set TRAEFIK")
+        has_gateways = "httproutes" in self.release.kubectl("api-resources", "--api-group=gateway.networking.k8s.io")
+        # The chart makes a new certificate for the new hosts, which the clients do not trust yet.
+        self.stop_chat()
+        self.upgrade_chart("--set", routes.INGRESS_VALUES, *(["--set", routes.GATEWAY_VALUES] if has_gateways else []))
+        self.release.settle(3)
+        self.start_chat("proxied")
+        self.add_users(["visitor"])
+        with routes.traefik(self.release, "kubernetesingress", LOGS):
+            routes.check_links(self.release, self.server(), "visitor")
+        if not has_gateways:
+            raise Skipped("the Ingress works, but the cluster lacks the Gateway API")
+        with routes.gateway(self.release), routes.traefik(self.release, "kubernetesgateway", LOGS):
+            routes.check_links(self.release, self.server(), "visitor")
+
+    def upgrade_five_pods(self) -> None:
+        """Upgrades from the last release, then changes the configuration, both with the drain delays of production."""
+        if not setting("OLD_CHART") or not setting("OLD_IMAGE"):
+            raise Skipped("ALTHING_K8S_OLD_CHART and ALTHING_K8S_OLD_IMAGE are not set")
+        self.delete_data()
+        values = (
+            "singleNode=false,initialPods=5,antiAffinity=preferred,resources.requests.cpu=100m,service.type=ClusterIP"
+        )
+        self.install_chart("--set", values, image_values(setting("OLD_IMAGE")), chart=Path(setting("OLD_CHART")))
+        self.release.settle(5)
+        self.populate("old")
+        for arguments in ((IMAGE_VALUES, *PLUGIN_VALUES), ("--set=config.limits.resume_s=3599",)):
+            self.upgrade_chart(*arguments)
+            require(self.release.is_settled(5), "helm has not waited for the rollout")
+        self.check_plugin()
+        self.check_file()
+        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
+        self.release.settle(3)
+
     def received_texts(self) -> dict[str, list[str]]:
         """Some texts that have arrived so far, by the owner of the archive that must have them."""
         texts = {}
@@ -232,8 +297,29 @@ class Trial:
 
     def backup(self) -> None:
         self.saved = self.received_texts()
+        self.add_users(["deleted"])
         self.release.kubectl("create", "job", "backup-now", f"--from=cronjob/{NAME}-backup")
         self.release.finish_job("backup-now")
+
+    def backup_name(self) -> str:
+        if not self.saved:
+            raise Skipped("the step backup has not run")
+        names = re.findall(r"althing-\w+\.backup", self.release.kubectl("logs", "job/backup-now"))
+        require(names, "the log of the job does not name its backup")
+        return names[0]
+
+    def undelete(self) -> None:
+        """Follows "One user or room" in k8s/README.md."""
+        command = ["restore", "--user", f"deleted@{DOMAIN}", f"/backups/{self.backup_name()}"]
+        self.release.althing(FIRST_POD, "user", "delete", f"deleted@{DOMAIN}")
+        patch = json.dumps([{"op": "replace", "path": "/spec/template/spec/containers/0/args", "value": command}])
+        kubectl = self.release.kubectl
+        job = kubectl("create", "job", "undelete", f"--from=cronjob/{NAME}-backup", "--dry-run=client", "-ojson")
+        kubectl(
+            "create", "-f-", stdin=kubectl("patch", "--local", "-f-", "-ojson", "--type=json", "-p", patch, stdin=job)
+        )
+        self.release.finish_job("undelete")
+        end(self.server().authenticate("deleted"))
 
     def lose_volume(self) -> None:
         pod, claim = f"{NAME}-1", f"data-{NAME}-1"
@@ -306,17 +392,40 @@ class Trial:
             raise Skipped("no Prometheus: set PROMETHEUS")
         wait_until("each query has data", lambda: require_none(prometheus.queries_without_data()), 30)
 
-    def restore(self) -> None:
-        """Follows "Restore" in k8s/README.md."""
-        if not self.saved:
-            raise Skipped("the step backup has not run")
-        names = re.findall(r"althing-\w+\.backup", self.release.kubectl("logs", "job/backup-now"))
-        require(names, "the log of the job does not name its backup")
+    def delete_data(self) -> None:
         self.uninstall()
         self.release.kubectl("delete", "pvc", f"--selector={DATA_VOLUMES}")
         claims = [claim["metadata"]["name"] for claim in self.release.get("pvc")["items"]]
         require(not any(name.startswith("data-") for name in claims), f"old volumes are left: {claims}")
-        self.install_chart("--set", f"restore.from={names[0]}", "--wait")
+
+    def reconnect(self, user: str) -> Counter[str]:
+        """Logs in until that succeeds, as a phone of the lost cluster would. Counts the results."""
+        wait_until("the Service exists", self.server)
+        server, results = self.server(), Counter[str]()
+
+        def log_in() -> int:
+            try:
+                client = Client(server)
+                with client.socket:
+                    results[client.open().send_password(Account(user, self.password)).result()] += 1
+            except OSError:
+                results["no connection"] += 1
+            return results["success"]
+
+        wait_until(f"{user} can log in", log_in)
+        return results
+
+    def restore(self) -> None:
+        """Follows "Restore" in k8s/README.md."""
+        name = self.backup_name()
+        self.delete_data()
+        with ThreadPoolExecutor(len(USERS)) as pool:
+            attempts = pool.map(self.reconnect, USERS)
+            self.install_chart("--set", f"restore.from={name}", "--wait", *PLUGIN_VALUES)
+            results = sum(attempts, Counter[str]())
+        print(f"        logins during the restore: {dict(results)}", flush=True)
+        require(set(results) == {"no connection", "success"}, "a login was rejected")
+        self.check_plugin()
         self.release.settle(3)
         self.check_archives(self.saved)
         self.check_file()
@@ -357,12 +466,15 @@ STEPS = [
     Step("scale", Trial.scale),
     Step("rollout", Trial.rollout),
     Step("backup", Trial.backup),
+    Step("undelete", Trial.undelete, only_checks=True),
+    Step("links", Trial.follow_links, only_checks=True),
     Step("dashboard", Trial.check_dashboard, only_checks=True),
     Step("nine-pods", Trial.scale_to_nine, is_overload=True),
     Step("lost-volume", Trial.lose_volume, is_failure=True),
     Step("node-off", Trial.roll_out_without_node, is_failure=True),
     Step("recover", Trial.recover, is_failure=True, stops_service=True),
     Step("restore", Trial.restore, stops_service=True),
+    Step("upgrade", Trial.upgrade_five_pods, stops_service=True),
     Step("uninstall", Trial.uninstall, stops_service=True),
 ]
 

@@ -99,12 +99,12 @@ def read_archive(server: Server, user: str, owner: str) -> list[str]:
         after = page.findtext(".//{*}last", "")
 
 
-def upload(server: Server, user: str, content: bytes) -> str:
+def upload(server: Server, user: str, content: bytes, proxy: Server | None = None) -> str:
     """Uploads a file (XEP-0363), and returns its URL."""
     stream = server.authenticate(user).bind("upload")
     request = f"<request xmlns='{UPLOAD}' filename='test.bin' size='{len(content)}'/>"
     slot = {name(part): part for part in result_of(stream, "get", request, f"upload.{DOMAIN}")}
     end(stream)
     headers = {header.attrib["name"]: header.text or "" for header in slot["put"]}
-    server.fetch("PUT", slot["put"].attrib["url"], content, headers)
+    (proxy or server).fetch("PUT", slot["put"].attrib["url"], content, headers)
     return slot["get"].attrib["url"]

@@ -150,6 +150,12 @@ def test_schemas_hold(to_volume, upgraded, everything, with_components, version)
     [
         ({"domain": ""}, "--set domain="),
         ({"domain": "https://example.org"}, "domain"),
+        ({"httpRoute": {"enabled": True}}, "needs httpRoute.parentRefs"),
+        ({"httpRoute": {"enabled": True, "parentRefs": [{"name": "a"}], "hostnames": ["*.example.org"]}}, "wildcard"),
+        ({"console": {"host": "admin.example.org"}}, "needs ingress.enabled or httpRoute.enabled"),
+        ({"service": {"nodePorts": {"c2s": 30222}}}, "no such port"),
+        ({"singleNode": True, "service": {"nodePorts": {"xmpp-client": 30222}}}, "needs service.type"),
+        ({"tls": {"acme": True}}, "accept_terms"),
         ({"replicas": 5}, "replicas"),
         ({"initialPods": 1}, "initialPods"),
         ({"autoscaling": {"minPods": 2}}, "minPods"),
@@ -260,6 +266,88 @@ def test_the_number_of_pods_is_stated_where_kubernetes_would_go_back_to_one(defa
         assert ("HorizontalPodAutoscaler", NAME) not in objects
 
 
+@pytest.mark.parametrize("autoscaler", ["enabled", "external"])
+def test_a_gitops_sync_leaves_the_autoscaler_alone_and_finds_no_difference(autoscaler):
+    objects = render({"autoscaling": {autoscaler: True}})
+    spec = objects["StatefulSet", NAME]["spec"]
+    assert "replicas" not in spec
+    assert (("HorizontalPodAutoscaler", NAME) in objects) == (autoscaler == "enabled")
+    assert {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}.items() <= spec["volumeClaimTemplates"][0].items()
+
+
+def test_only_an_installation_starts_the_wait_for_a_restore(default, to_volume, upgraded):
+    assert configuration(to_volume)["restore"] == {"wait": True}
+    assert configuration(render_in(to_volume.values(), TO_VOLUME, "--is-upgrade")) == configuration(to_volume)
+    assert "restore" not in configuration(render_in(default.values(), TO_VOLUME, "--is-upgrade"))
+    assert "restore" not in configuration(upgraded)
+
+
+def test_labels_annotations_containers_and_node_ports(to_volume):
+    import kubernetes_validate
+
+    values = TO_VOLUME | {
+        "commonLabels": {"team": 7, "app.kubernetes.io/name": "other"},
+        "jobAnnotations": {"owner": "chat"},
+        "jobPodAnnotations": {"sidecar.istio.io/inject": "false"},
+        "sidecars": [{"name": "logs", "image": "shipper"}],
+        "initContainers": [{"name": "keys", "image": "fetcher"}],
+        "service": {"nodePorts": {"xmpp-client": 30222}},
+        "plugins": {"welcome": {"bundled": "welcome"}},
+    }
+    objects = render_in(to_volume.values(), values, "--is-upgrade")
+    before, after = (one["StatefulSet", NAME]["spec"] for one in (to_volume, objects))
+    for immutable in ("selector", "volumeClaimTemplates"):
+        assert after[immutable] == before[immutable]
+    jobs = [one["spec"].get("jobTemplate", one) for (kind, _), one in objects.items() if kind.endswith("Job")]
+    for one in objects.values():
+        kubernetes_validate.validate(one, KUBERNETES[0], strict=True)
+    for one in [*objects.values(), *jobs, *job_pods(objects).values(), after["template"]]:
+        assert {"team": "7", "app.kubernetes.io/name": "althing"}.items() <= one["metadata"]["labels"].items()
+    assert [job["metadata"]["annotations"]["owner"] for job in jobs] == ["chat"] * 5
+    for pod in job_pods(objects).values():
+        assert pod["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
+        assert len(pod["spec"]["containers"]) == 1, "a sidecar would keep the Job from finishing"
+    assert after["template"]["spec"]["containers"][1:] == values["sidecars"]
+    assert after["template"]["spec"]["initContainers"] == values["initContainers"]
+    assert [port.get("nodePort") for port in objects["Service", NAME]["spec"]["ports"]][:2] == [30222, None]
+
+
+def test_an_ingress_and_a_gateway_publish_the_same():
+    common = {"webChat": True, "console": {"host": "admin.example.org"}}
+    ingress = render(common | {"ingress": {"enabled": True, "host": "chat.example.org"}})
+    route = {"enabled": True, "parentRefs": [{"name": "public"}], "hostnames": ["chat.example.org"]}
+    gateway = render(common | {"httpRoute": route})
+    assert configuration(gateway)["invitations"] == {"url": "https://chat.example.org"}
+    for key in [("StatefulSet", NAME), ("Service", f"{NAME}-web"), ("NetworkPolicy", NAME)]:
+        assert gateway[key] == ingress[key]
+    for rule, name in zip(ingress["Ingress", NAME]["spec"]["rules"], ("web", "console"), strict=True):
+        spec = gateway["HTTPRoute", f"{NAME}-{name}"]["spec"]
+        assert spec["hostnames"] == [rule["host"]]
+        paths = [one["matches"][0]["path"]["value"] for one in spec["rules"]]
+        assert paths == [one["path"] for one in rule["http"]["paths"]]
+        assert {one["timeouts"]["request"] for one in spec["rules"]} == {"0s"}
+
+
+def test_optional_services_are_reachable_in_both_directions():
+    config = {
+        "acme": {"accept_terms": True},
+        "sources": {"ldap": [{"servers": ["ldaps://a", "ldap://b:1389"]}]},
+        "filters": {"rules": [{"url": "http://filter/check"}]},
+    }
+    optional = {"tls": {"acme": True}, "components": {"enabled": True}, "proxy65": {"host": "files.example.org"}}
+    objects = render(optional | {"config": config, "federation": {"enabled": False}})
+    (container,) = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"]
+    policy = objects["NetworkPolicy", NAME]
+    admitted = {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
+    numbers = {port["name"]: port["containerPort"] for port in container["ports"]}
+    for section, service in [("acme", NAME), ("components", f"{NAME}-components"), ("proxy65", f"{NAME}-proxy65")]:
+        target = objects["Service", service]["spec"]["ports"][-1]["targetPort"]
+        assert target in admitted
+        assert configuration(objects)[section].get("listen", ["[::]:7777"]) == [f"[::]:{numbers[target]}"]
+    assert open_ports(policy) == {53, 80, 636, 1389}
+    assert [{"protocol": "TCP", "port": 443}] in [rule["ports"] for rule in policy["spec"]["egress"]]
+
+
 def test_an_upgrade_first_checks_what_the_servers_will_get(to_volume):
     secrets = [secret(name) for name in ("public", "own", "gateway", "uploads", "db-app", "db-ca")]
     objects = render_in([*to_volume.values(), *secrets], EVERYTHING, "--is-upgrade")
@@ -273,7 +361,7 @@ def test_an_upgrade_first_checks_what_the_servers_will_get(to_volume):
     assert (check["args"], check["image"]) == (["check-config"], node["image"])
     assert check["volumeMounts"] == node["volumeMounts"][1:]
     assert [one["name"] for one in check["env"] if one not in node["env"]] == ["POD_NAME"]
-    assert [one["name"] for one in node["env"] if one not in check["env"]] == ["POD_NAME", "ALTHING_DRAIN_DELAY"]
+    assert [one for one in node["env"] if one not in check["env"] and one["name"].startswith("ALTHING__")] == []
 
 
 @pytest.mark.parametrize(
@@ -466,7 +554,8 @@ def test_ports_in_the_options_of_the_database_are_open(url):
 def test_values_that_an_older_release_lacks_change_nothing(default):
     """`helm upgrade --reuse-values` does not add their defaults."""
     missing = dict.fromkeys(["postgresql", "serviceAccount", "podLabels", "affinity", "extraVolumes"])
-    missing["service"] = dict.fromkeys(["labels", "loadBalancerIP"])
+    missing |= dict.fromkeys(["httpRoute", "console", "components", "proxy65", "commonLabels", "jobAnnotations"])
+    missing["service"] = dict.fromkeys(["labels", "loadBalancerIP", "nodePorts"])
     assert render(missing) == default
 
 
@@ -505,7 +594,9 @@ def test_the_web_chat_is_opt_in(default, everything):
 
 
 def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default, everything):
-    assert ("Service", f"{NAME}-api") not in default and not {"api", "api_tls"} & set(configuration(default)["listen"])
+    assert ("Service", f"{NAME}-api") not in default and "api_tls" not in configuration(default)["listen"]
+    console = {"api": ["127.0.0.1:5285"]}
+    assert console.items() <= configuration(default)["listen"].items()
     # `helm upgrade --reuse-values` from a chart without these values.
     assert render({"api": None}) == default
     shop = [{"namespaceSelector": {"matchLabels": {"name": "shop"}}}]
@@ -515,7 +606,8 @@ def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default,
         (plain, "api", 5285, shop),
     ]:
         found = configuration(objects)
-        assert {name: value for name, value in found["listen"].items() if "api" in name} == {key: [f"[::]:{port}"]}
+        listeners = {name: value for name, value in found["listen"].items() if "api" in name}
+        assert listeners == console | {key: [f"[::]:{port}"]}
         assert found.get("api") == ({"allow_plaintext": True} if objects is plain else None)
         service = objects["Service", f"{NAME}-api"]["spec"]
         (served,) = service["ports"]

@@ -11,6 +11,9 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
+    {{- with .Values.jobPodAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   {{- include "althing.jobPod" (dict "root" . "component" "test" "args" $args) | nindent 2 }}
 {{- end }}

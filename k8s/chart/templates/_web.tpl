@@ -1,0 +1,32 @@
+{{/* Not empty if an Ingress or an HTTPRoute is in front of the web endpoints. */}}
+{{- define "althing.hasProxy" -}}
+{{- if or .Values.ingress.enabled (.Values.httpRoute).enabled }}true{{ end -}}
+{{- end }}
+
+{{/* The host in public URLs. While a site has both an Ingress and an HTTPRoute, it is the Ingress's. */}}
+{{- define "althing.webHost" -}}
+{{- $routed := (.Values.httpRoute).hostnames | default list | first -}}
+{{- $host := ternary "" $routed (.Values.ingress.enabled | default false) | default .Values.ingress.host | default .Values.domain -}}
+{{- if and $routed (eq $host $routed) (contains "*" $host) }}{{ fail "the first of httpRoute.hostnames appears in links, so it cannot be a wildcard" }}{{ end -}}
+{{- $host -}}
+{{- end }}
+
+{{/* The host of the console, if it is published. */}}
+{{- define "althing.consoleHost" -}}
+{{- with (.Values.console).host -}}
+{{- if not (include "althing.hasProxy" $) }}{{ fail "console.host needs ingress.enabled or httpRoute.enabled" }}{{ end -}}
+{{- . -}}
+{{- end -}}
+{{- end }}
+
+{{/* What the Ingress and the HTTPRoutes forward, as JSON: the `name` and number of a `port` of the web Service, a `host` and `paths`. */}}
+{{- define "althing.webRoutes" -}}
+{{- $paths := list "/xmpp-websocket" "/http-bind" "/bosh" "/upload" "/invite" "/plugins" "/.well-known/host-meta" "/.well-known/host-meta.json" -}}
+{{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = append $paths "/chat" }}{{ end -}}
+{{- $routes := list (dict "name" "web" "port" 5282 "host" (include "althing.webHost" .) "paths" $paths) -}}
+{{- with include "althing.consoleHost" . -}}
+{{- /* The rest of the API stays inside the cluster. */ -}}
+{{- $routes = append $routes (dict "name" "console" "port" 5285 "host" . "paths" (list "/console" "/v1/openapi.json")) -}}
+{{- end -}}
+{{- toJson $routes -}}
+{{- end }}

@@ -74,12 +74,13 @@ test-life-cycle: $(ALTHING) $(VENV)/.installed ## check all rows of the tables i
 
 .PHONY: test-health
 test-health: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test health notifications with their real delays (root; several minutes)
-	$(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
+	[ -x target/ntfy/bin/ntfy ] || ! command -v micromamba >/dev/null || micromamba create -q -y -p $(CURDIR)/target/ntfy -c conda-forge ntfy=2.21
+	PATH="$(CURDIR)/target/ntfy/bin:$$PATH" $(VENV)/bin/python -m pytest -q -rs -n 3 --dist load tests/faults/health
 
 .PHONY: test-backup
-test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## run the recovery drill and the backup fault tests (needs weed and age 1.3, or micromamba)
+test-backup: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## run the recovery drill and the backup fault tests (needs weed, minio and age 1.3, or micromamba)
 	export PATH="$(CURDIR)/target/backup-tools/bin:$$PATH"; \
-	{ command -v weed && age-keygen -pq; } >/dev/null 2>&1 || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 age=1.3 && \
+	{ command -v weed && command -v minio && age-keygen -pq; } >/dev/null 2>&1 || micromamba create -q -y -p $(CURDIR)/target/backup-tools -c conda-forge seaweedfs=4.18 minio-server=2025.01.20 age=1.3 && \
 	$(VENV)/bin/python -m pytest -q -rs tests/interop/backup tests/faults/backup
 
 .PHONY: test-clocks
@@ -92,7 +93,7 @@ test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, 
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(VENV)/bin/python -m pytest -q -rP tests/faults/stalls
 
-ALL_TESTS := test test-backup test-clocks test-stalls test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test ops
+ALL_TESTS := test test-backup test-clocks test-stalls test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test proxy-test ops
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -123,6 +124,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	$(MYPY) --disallow-untyped-defs tests/support/harness
 	$(MYPY) $(TOOLS)
 	$(MYPY) tests/interop/servers
+	$(MYPY) --disallow-untyped-defs tests/interop/proxies
 	$(MYPY) tests/deploy/package
 	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
 	$(MYPY) tests/benches
@@ -332,6 +334,12 @@ http-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test webhooks 
 	cd tests/interop/receivers && { npm ls >/dev/null 2>&1 || npm ci --silent; }
 	$(VENV)/bin/python -m pytest tests/interop/receivers -q
 
+# One process for each proxy, because the tests mostly wait for timeouts to pass.
+.PHONY: proxy-test
+proxy-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the manual's nginx, Caddy, Traefik and HAProxy configurations (root, micromamba; installs them)
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/proxies/programs.py
+	$(VENV)/bin/python -m pytest tests/interop/proxies -q -n 4 --dist loadgroup
+
 directory-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the synchronization with OpenLDAP and Samba (root; installs them)
 	$(VENV)/bin/python -m pytest tests/interop/directories -q
 
@@ -383,11 +391,11 @@ kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluste
 first-build:
 	@test -x $(ALTHING) || echo "the first build takes 5 to 9 minutes on two cores"
 
-# Cargo knows what has changed, so it is always asked. With the whole workspace and a test, the libraries get the same
-# features as for all tests, and are compiled once.
+# Cargo knows what has changed, so it is always asked. The tests need these features, so with them the libraries are
+# compiled only once.
 .PHONY: $(ALTHING)
 $(ALTHING):
-	$(CARGO) build --workspace --bin althing --test tidy
+	$(CARGO) build -p althing-server --bin althing --features althing-node/testing,tokio/test-util
 
 # Installed again when the pinned versions change.
 $(VENV)/.installed: tests/support/requirements.txt

@@ -1,4 +1,4 @@
-# The gate on each push, and all tests each night.
+# The gate on each push, and all tests and the security advisories each night.
 name: tests
 
 on:
@@ -17,6 +17,22 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  # Not part of the gate: a new advisory must not block unrelated changes.
+  advisories:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check
+      - run: npm audit --package-lock-only
+        if: ${{ !cancelled() }}
+        working-directory: server/web
+
   tests:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
@@ -32,12 +48,11 @@ jobs:
         with:
           node-version: 20
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
-      # `make test-backup` installs its S3 server with it.
+      # It installs actionlint and mdBook for the gate, and servers and proxies for the other tests.
       - uses: mamba-org/setup-micromamba@v2
-        if: ${{ !cancelled() && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') }}
         with:
           init-shell: none
+      - run: .ci/run
       - run: make test-all
         if: ${{ !cancelled() && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') }}
       - uses: actions/upload-artifact@v4

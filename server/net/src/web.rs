@@ -50,6 +50,9 @@ use request::{Answer, Client};
 /// Maximum size of a request head, in bytes.
 const MAX_HEAD: u16 = 8 * 1024;
 
+/// The same from a trusted proxy, where requests carry the cookies of other applications on the host, and single sign-on tokens.
+const MAX_PROXIED_HEAD: u16 = 32 * 1024;
+
 /// Maximum number of bytes that an HTTP/1.1 connection buffers in each direction.
 const MAX_BUFFER: usize = 64 * 1024;
 
@@ -117,6 +120,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
     let progress = Progress::new(accepted.elapsed);
     let tracked = TokioIo::new(Tracked { socket, progress: Rc::clone(&progress) });
     let is_http2 = accepted.is_http2;
+    let max_head = if accepted.proxied { MAX_PROXIED_HEAD } else { MAX_HEAD };
     let exchange = Rc::new(Exchange {
         node: Arc::clone(node),
         accepted,
@@ -151,7 +155,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
         return Ok(None);
     }
     let mut connection = http1::Builder::new()
-        .max_header_size(MAX_HEAD.into())
+        .max_header_size(max_head.into())
         .max_buf_size(MAX_BUFFER)
         .serve_connection(tracked, service);
     let result = exchange
@@ -198,7 +202,7 @@ impl Exchange {
         let mut stopping = self.node.stopping.subscribe();
         let (mut finish, mut is_finishing) = (false, false);
         loop {
-            let deadline = self.progress.deadline(&self.node.config().limits, is_finishing);
+            let deadline = self.progress.next_check(&self.node.config().limits, is_finishing);
             tokio::select! {
                 biased;
                 ended = poll_fn(|cx| poll(cx, std::mem::take(&mut finish))) => {
@@ -233,6 +237,12 @@ impl Exchange {
         let is_first = self.is_first.replace(false);
         let Accepted { peer, proxied, .. } = self.accepted;
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
+        if proxied {
+            self.progress.extend_for_proxy();
+            if client.secured && !request.headers().contains_key(request::X_FORWARDED_FOR) {
+                self.node.state::<ProxyHints>().report(ProxyMisconfiguration::NoAddress, peer);
+            }
+        }
         let is_head = request.method() == Method::HEAD;
         let response = match request.uri().path().split('/').nth(1) {
             _ if self.accepted.is_api => {

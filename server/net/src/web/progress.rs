@@ -18,6 +18,12 @@ use althing_base::runtime::web_body::WebBody;
 use crate::bosh::dispatch::ANSWER_TIMEOUT;
 use crate::socket::LINGER_TIMEOUT;
 
+/// How long a trusted proxy's connection may be idle, or stall in a response.
+///
+/// The proxy must close an idle connection first, or a request that crosses our close fails with 502. Traefik reuses one for 90 s,
+/// and Caddy for 2 minutes. The socket buffers of a proxy also hold megabytes, so a slow download makes no visible progress for minutes.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(620);
+
 /// Measures the progress of one connection.
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -27,6 +33,8 @@ pub(super) struct Progress {
     held: Cell<usize>,
     /// The last progress.
     last: Cell<Instant>,
+    /// The lower bound for the configured timeouts.
+    min_timeout: Cell<Duration>,
 }
 
 impl Progress {
@@ -37,7 +45,13 @@ impl Progress {
             open: Cell::new(0),
             held: Cell::new(0),
             last: Cell::new(now.checked_sub(elapsed).unwrap_or(now)),
+            min_timeout: Cell::new(Duration::ZERO),
         })
+    }
+
+    /// Applies [`PROXY_TIMEOUT`] from now on.
+    pub(super) fn extend_for_proxy(&self) {
+        self.min_timeout.set(PROXY_TIMEOUT);
     }
 
     /// Whether no request is being answered.
@@ -50,11 +64,17 @@ impl Progress {
     pub(super) fn deadline(&self, limits: &Limits, is_finishing: bool) -> Instant {
         let time_limit = match (self.is_idle(), is_finishing) {
             (false, _) if self.held.get() > 0 => Duration::from_secs(limits.outbox_stall_s) + ANSWER_TIMEOUT,
-            (false, _) => Duration::from_secs(limits.outbox_stall_s),
-            (true, false) => Duration::from_secs(limits.login_timeout_s),
+            (false, true) => Duration::from_secs(limits.outbox_stall_s),
+            (false, false) => Duration::from_secs(limits.outbox_stall_s).max(self.min_timeout.get()),
+            (true, false) => Duration::from_secs(limits.login_timeout_s).max(self.min_timeout.get()),
             (true, true) => LINGER_TIMEOUT,
         };
         self.last.get() + time_limit
+    }
+
+    /// When to look at the deadline again. A proxy's next request can bring it forward.
+    pub(super) fn next_check(&self, limits: &Limits, is_finishing: bool) -> Instant {
+        self.deadline(limits, is_finishing).min(Instant::now() + ANSWER_TIMEOUT)
     }
 
     /// Notes a request that has arrived.

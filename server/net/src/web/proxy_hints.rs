@@ -1,4 +1,4 @@
-//! Logs why web clients behind a proxy cannot log in. A browser shows its user no reason.
+//! Logs mistakes in the configuration of a reverse proxy. A browser shows its user no reason.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -22,6 +22,8 @@ pub(super) enum ProxyMisconfiguration {
     NoUpgrade,
     /// A request for BOSH does not count as one with TLS.
     BoshWithoutTls,
+    /// A trusted proxy reports TLS, but not the client's address.
+    NoAddress,
 }
 
 impl ProxyMisconfiguration {
@@ -49,7 +51,7 @@ impl ProxyMisconfiguration {
 
 /// When each mistake was logged last.
 #[derive(Default)]
-pub struct ProxyHints(Mutex<[Option<Instant>; 4]>);
+pub struct ProxyHints(Mutex<[Option<Instant>; 5]>);
 
 impl ProxyHints {
     /// Logs the mistake with its cure, unless that was done a short time ago.
@@ -81,6 +83,13 @@ impl ProxyHints {
                     %peer,
                     "clients cannot log in over bosh without TLS: a proxy that terminates TLS must be in \
                      web.trusted_proxies and send the header x-forwarded-proto: https"
+                );
+            }
+            ProxyMisconfiguration::NoAddress => {
+                warn!(
+                    %peer,
+                    "bans and rate limits cannot tell web clients apart: the proxy must send the header \
+                     x-forwarded-for"
                 );
             }
             ProxyMisconfiguration::NoUpgrade => {

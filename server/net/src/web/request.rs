@@ -1,7 +1,7 @@
 //! PURE. Determines the answer to an HTTP request: the opening handshake of a WebSocket (RFC 6455 §4.2, RFC 7395 §3.1),
 //! host-meta, or an error.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,6 +23,9 @@ pub(crate) const BOSH_PATH: &str = "/http-bind";
 const OTHER_BOSH_PATH: &str = "/bosh";
 const HOST_META: &str = "/.well-known/host-meta";
 const HOST_META_JSON: &str = "/.well-known/host-meta.json";
+
+/// The field in which proxies report the client's address.
+pub(super) const X_FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Maximum number of header fields in a request.
 const MAX_FIELDS: usize = 64;
@@ -128,10 +131,11 @@ impl<'a> Fields<'a> {
     /// received the request over TLS.
     fn forwarded(&self, config: &Config, peer: IpAddr) -> Client {
         let mut address = peer;
-        let list = self.all(&HeaderName::from_static("x-forwarded-for")).rev();
-        for text in list.flat_map(|value| value.rsplit(',')) {
+        // A proxy may append to the client's own line, which need not be text.
+        let lines = self.0.get_all(X_FORWARDED_FOR).iter().rev();
+        for entry in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
             // A trusted proxy writes only valid addresses, so the rest cannot be trusted.
-            let Ok(reported) = text.trim().parse() else { break };
+            let Some(reported) = forwarded_address(entry) else { break };
             address = reported;
             if !config.web.trusts(address) {
                 break;
@@ -160,6 +164,15 @@ impl<'a> Fields<'a> {
         let pairs = last.unwrap_or_default().split(';').filter_map(|pair| pair.trim().split_once('='));
         pairs.filter(|(name, _)| name.eq_ignore_ascii_case("proto")).map(|(_, value)| value.trim_matches('"'))
     }
+}
+
+/// The address in an entry of `X-Forwarded-For`. Azure Application Gateway and IIS add the port, and a proxy with a dual-stack
+/// socket reports IPv4 clients as `::ffff:192.0.2.1`.
+fn forwarded_address(entry: &[u8]) -> Option<IpAddr> {
+    let text = std::str::from_utf8(entry).ok()?.trim();
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let address = bare.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip()));
+    Some(address.ok()?.to_canonical())
 }
 
 /// Checks an opening handshake and returns its key.
@@ -431,6 +444,23 @@ mod tests {
         assert_eq!(told("", true), (PEER.to_string(), false));
         assert_eq!(told("X-Forwarded-For: x, 10.1.1.1\r\n", true), ("10.1.1.1".to_owned(), false));
         assert!(!told("X-Forwarded-Proto: http\r\n", true).1);
+    }
+
+    #[test]
+    fn a_forwarded_address_has_several_forms() {
+        let cases: [(&[u8], &str); 6] = [
+            (b"203.0.113.9:51008", "203.0.113.9"),
+            (b"[2001:db8::1]:51008", "2001:db8::1"),
+            (b"[2001:db8::1]", "2001:db8::1"),
+            (b"::ffff:203.0.113.9", "203.0.113.9"),
+            (b"\xff, 203.0.113.9", "203.0.113.9"),
+            (b"203.0.113.9, unknown", "192.0.2.7"),
+        ];
+        for (line, expected) in cases {
+            let mut headers = HeaderMap::new();
+            headers.insert(X_FORWARDED_FOR, HeaderValue::from_bytes(line).unwrap());
+            assert_eq!(client(&config(), &headers, PEER, true).address.to_string(), expected);
+        }
     }
 
     #[test]

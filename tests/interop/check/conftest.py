@@ -1,150 +1,13 @@
 """Fixtures: a machine without a network, with its own name server, on which a node runs for example.org."""
 
-import ctypes
-import json
-import pathlib
-import re
-import socket
-import subprocess
-import textwrap
-import time
-
 import pytest
 
-from harness.node import ROOT, Node
-from harness.wait import TIMEOUT_S
-
-# The check warns about the addresses for documentation, since they are not public. These exist only in the namespace.
-OWN, OTHER, SILENT = "11.0.0.2", "11.0.0.3", "11.0.1.1"
-PRIVATE = "192.168.1.5"
-NAME_SERVER = "127.0.0.53"
-RECORDS = [
-    f"host-record=example.org,{OWN}",
-    "cname=conference.example.org,example.org",
-    "cname=pubsub.example.org,example.org",
-]
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
-
-
-def shell(command):
-    subprocess.run(command, shell=True, check=True, timeout=TIMEOUT_S)
-
-
-def recipe(page, first_line):
-    """The block of code in a page of the manual that begins with this line."""
-    text = (ROOT / "docs/operators" / page).read_text()
-    found = re.search(rf"^( {{4,}}){re.escape(first_line)}\n(\1.*\n)*", text, re.MULTILINE)
-    return textwrap.dedent(found[0])
+from harness.machine import RECORDS, Machine, isolate
 
 
 @pytest.fixture(scope="session")
 def namespace(tmp_path_factory):
-    """Moves this process into new namespaces. Returns the file that is their /etc/hosts."""
-    if ctypes.CDLL(None).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
-        pytest.exit("these tests need root, for a network namespace", 1)
-    directory = tmp_path_factory.mktemp("etc")
-    (directory / "resolv.conf").write_text(f"nameserver {NAME_SERVER}\n")
-    (directory / "hosts").touch()
-    shell("mount --make-rprivate / && ip link set lo up")
-    shell(f"mount --bind {directory}/resolv.conf /etc/resolv.conf && mount --bind {directory}/hosts /etc/hosts")
-    # Packets for SILENT leave by a cable that leads nowhere.
-    shell("ip link add near type veth peer name far && ip link set near up && ip link set far up")
-    shell(f"ip address add {OWN}/16 dev near && ip address add {OTHER}/32 dev near")
-    shell(f"ip address add {PRIVATE}/32 dev near && ip neighbour add {SILENT} lladdr 02:00:00:00:00:01 dev near")
-    return directory / "hosts"
-
-
-class Machine:
-    """A node, and the programs around it."""
-
-    def __init__(self, directory, hosts):
-        self.directory, self.hosts, self.programs = directory, hosts, {}
-        hosts.write_text("127.0.0.1 localhost\n")
-        self.node = Node(directory, domain="example.org", address="127.0.0.1")
-        self.file = self.node.config_file
-
-    def start(self, listen='web_tls = ["[::]:443"]', more="federation.enabled = true"):
-        """Starts the node with further keys of `[listen]`, and further keys before that section."""
-        self.node.end()
-        self.file.write_text(
-            f"""
-            xmpp.domains = ["example.org"]
-            node.data_dir = "data"
-            limits.connections = 100
-            tls = {{ certificate = "certs/server.pem", key = "certs/server.key" }}
-            {more}
-            [listen]
-            http = "127.0.0.1:5280"
-            {listen}
-            """
-        )
-        self.node.start()
-
-    def spawn(self, name, address, *arguments):
-        """Starts a program instead of an earlier one with this name, and waits for its TCP port."""
-        self.end(name)
-        with open(self.directory / f"{name}.log", "ab") as log:
-            self.programs[name] = subprocess.Popen([name, *arguments], stdout=log, stderr=log)
-        deadline = time.monotonic() + TIMEOUT_S
-        while True:
-            with socket.socket() as probe:
-                if probe.connect_ex(address) == 0:
-                    return
-            is_alive = self.programs[name].poll() is None
-            assert is_alive and time.monotonic() < deadline, (self.directory / f"{name}.log").read_text()
-            time.sleep(0.05)
-
-    def end(self, name):
-        if program := self.programs.pop(name, None):
-            program.terminate()
-            program.wait(TIMEOUT_S)
-
-    def dns(self, *records):
-        """Serves these lines of dnsmasq as all that exists."""
-        options = ["keep-in-foreground", "conf-file=/dev/null", "pid-file=", "no-resolv", "no-hosts", "local=/#/"]
-        options += ["bind-interfaces", f"listen-address={NAME_SERVER}", *records]
-        self.spawn("dnsmasq", (NAME_SERVER, 53), *(f"--{option}" for option in options))
-
-    def nginx(self, locations):
-        """Ends TLS on port 443."""
-        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        (self.directory / "nginx.conf").write_text(
-            f"""
-            daemon off; master_process off; user root; pid {self.directory}/nginx.pid; events {{}}
-            http {{
-                access_log off; {" ".join(f"{kind}_temp_path {self.directory}/{kind};" for kind in kinds)}
-                server {{
-                    listen 443 ssl; ssl_certificate certs/server.pem; ssl_certificate_key certs/server.key;
-                    {locations}
-                }}
-            }}
-            """
-        )
-        self.spawn("nginx", (OWN, 443), "-e", "stderr", "-c", str(self.directory / "nginx.conf"))
-
-    def coturn(self, settings, address=OWN):
-        """Runs coturn with Debian's defaults and these settings."""
-        file = self.directory / "turnserver.conf"
-        file.write_text(f"{pathlib.Path('/etc/turnserver.conf').read_text()}\n{settings}\nlistening-ip={address}\n")
-        database = f"--userdb={self.directory}/turndb"
-        self.spawn("turnserver", (address, 3478), "-c", str(file), "--pidfile=", "--log-file=stdout", database)
-
-    def run(self, *words, code=0):
-        """Runs a command, and returns all its output with single spaces."""
-        done = self.node.execute(*words, code=code)
-        print(done.stdout + done.stderr)
-        return " ".join((done.stdout + done.stderr).split())
-
-    def check(self, *words, code=0):
-        """Runs `althing check`, and trusts the authority of the node."""
-        return self.run("check", *words, "--ca", self.node.authority, code=code)
-
-    def verdicts(self):
-        """The verdicts of each part of the whole check, which has to pass."""
-        verdicts = {}
-        for line in json.loads(self.check("--json"))["checks"]:
-            verdicts.setdefault(line["part"], set()).add(line["verdict"])
-        return verdicts
+    return isolate(tmp_path_factory.mktemp("etc"))
 
 
 @pytest.fixture
@@ -153,7 +16,4 @@ def machine(namespace, tmp_path):
     made = Machine(tmp_path, namespace)
     made.dns(*RECORDS)
     yield made
-    made.node.end()
-    for name in list(made.programs):
-        made.end(name)
-    print(made.node.log[-3000:])
+    made.close()

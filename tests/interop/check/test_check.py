@@ -3,7 +3,7 @@
 import subprocess
 import time
 
-from conftest import OTHER, OWN, PRIVATE, RECORDS, SILENT, recipe
+from harness.machine import OTHER, OWN, PRIVATE, RECORDS, SILENT, recipe
 
 SECRET = "c2VjcmV0IG9mIHRoZSB0ZXN0cw+/"
 HOST = f"host-record=xmpp.example.org,{OWN}"
@@ -76,14 +76,17 @@ def test_silence_is_a_warning_in_bounded_time(machine):
 
 
 def test_the_recipe_for_nginx_passes_and_its_mistakes_are_named(machine):
-    settings = recipe("browsers.md", "web_tls = []") + "enabled = true\n"
-    locations = recipe("browsers.md", "location = /xmpp-websocket {")
+    settings = recipe("reverse-proxy.md", "web_tls = []") + "enabled = true\n"
+    site = recipe("reverse-proxy.md", "map $host $althing {")
 
     def without(word):
-        return "".join(line for line in locations.splitlines(keepends=True) if word not in line)
+        return "".join(line for line in site.splitlines(keepends=True) if word not in line)
+
+    def adding(directive):
+        return site.replace("location / {", directive + " location / {")
 
     machine.start(listen=settings)
-    machine.nginx(locations)
+    machine.nginx(site)
     verdicts = machine.verdicts()
     assert verdicts["websocket"] == verdicts["upload"] == {"ok"}
     assert " WARN " not in machine.node.log
@@ -101,14 +104,14 @@ def test_the_recipe_for_nginx_passes_and_its_mistakes_are_named(machine):
     assert "websocket refused" in machine.node.log
     machine.nginx(without("client_max_body_size"))
     assert "client_max_body_size" in machine.check("upload", code=1)
-    machine.nginx(locations.replace("host-meta", "other"))
+    machine.nginx(adding("location /.well-known { return 404; }"))
     assert "warning host-meta" in machine.check("websocket")
-    machine.nginx(locations + "add_header Access-Control-Allow-Origin *;")
+    machine.nginx(adding("add_header Access-Control-Allow-Origin *;"))
     assert "exactly once" in machine.check("websocket")
-    machine.nginx(locations.replace("http-bind", "other"))
+    machine.nginx(adding("location /http-bind { return 404; }"))
     assert "warning BOSH" in machine.check("websocket")
 
-    machine.nginx(locations)
+    machine.nginx(site)
     machine.start(listen=settings.replace('trusted_proxies = ["127.0.0.1"]', ""))
     assert "web.trusted_proxies: is empty" in machine.run("check-config")
     assert "web.trusted_proxies" in machine.check("websocket", code=1)

@@ -93,13 +93,13 @@ test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, 
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(VENV)/bin/python -m pytest -q -rP tests/faults/stalls
 
-ALL_TESTS := test test-backup test-clocks test-stalls test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test proxy-test ops
+ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test proxy-test ops test-stalls
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
 	@seed=$(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)); failed=; \
 	for target in $(ALL_TESTS); do \
-		printf '\n== make %s SEED=%s\n' $$target $$seed; \
+		printf '\n== make %s SEED=%s (%s)\n' $$target $$seed $$(date +%T); \
 		ALTHING_TEST_SIZE=full $(MAKE) $$target SEED=$$seed || failed="$$failed $$target"; \
 	done; \
 	[ -z "$$failed" ] || { echo "failed with SEED=$$seed:$$failed"; exit 1; }

@@ -192,7 +192,8 @@ httpRoute:
   requestTimeout: 0s
 
 console:
-  # Publishes the web console at https://HOST/console, through `ingress` or `httpRoute`. Empty: only `kubectl port-forward` reaches it.
+  # Publishes the web console at https://HOST/console, through `ingress` or `httpRoute`. It needs `networkPolicy.ingressNamespace`.
+  # Empty: only `kubectl port-forward` reaches it.
   host: ""
 
 # Port 5347 of the cluster-internal Service RELEASE-althing-components, for the gateways and bots in `config.components.external`.

@@ -18,8 +18,10 @@ listen:
   {{- if .Values.remoteAdmin }}
   admin: ["{{ $any }}:5276"]
   {{- end }}
+  {{- if or $hasPlainApi (not (contains ":5285" (toJson .Values.config.listen))) }}
   # On loopback, it serves the console to `kubectl port-forward`.
   api: ["{{ if $hasPlainApi }}[::]{{ else }}127.0.0.1{{ end }}:5285"]
+  {{- end }}
   {{- if eq (get $api "scheme") "https" }}
   api_tls: ["[::]:{{ $api.port }}"]
   {{- end }}

@@ -37,10 +37,10 @@ Without a cluster to ask for the present number, the field would undo an autosca
 
 {{/*
 Not empty if the servers must serve nobody until a backup is restored. An upgrade restores nothing, so it never starts this wait.
-Nor does it end the wait, since the restore may have failed.
+Nor does it end the wait, since the restore may have failed. Images before 0.6.0 would reject the setting.
 */}}
 {{- define "althing.awaitsRestore" -}}
-{{- if .Values.restore.from -}}
+{{- if and .Values.restore.from (not (regexMatch `^v?0\.[1-5]\.` (toString .Values.image.tag))) -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "althing.fullname" .) -}}
 {{- if or .Release.IsInstall (dig "metadata" "annotations" "althing/awaits-restore" "" $running) }}true{{ end -}}
 {{- end -}}
@@ -54,7 +54,7 @@ Nor does it end the wait, since the restore may have failed.
 {{/* The labels of a map, with each value as a text: `--set` makes a number of 1. */}}
 {{- define "althing.textLabels" -}}
 {{- range $key, $value := . }}
-{{ $key }}: {{ toString $value | quote }}
+{{ $key }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
 {{- end }}
 {{- end }}
 

@@ -15,13 +15,16 @@
 {{- define "althing.consoleHost" -}}
 {{- with (.Values.console).host -}}
 {{- if not (include "althing.hasProxy" $) }}{{ fail "console.host needs ingress.enabled or httpRoute.enabled" }}{{ end -}}
+{{- if and $.Values.networkPolicy.enabled (not $.Values.networkPolicy.ingressNamespace) -}}
+{{- fail "console.host needs networkPolicy.ingressNamespace, or all pods could reach the API on the console's port" -}}
+{{- end -}}
 {{- . -}}
 {{- end -}}
 {{- end }}
 
 {{/* What the Ingress and the HTTPRoutes forward, as JSON: the `name` and number of a `port` of the web Service, a `host` and `paths`. */}}
 {{- define "althing.webRoutes" -}}
-{{- $paths := list "/xmpp-websocket" "/http-bind" "/bosh" "/upload" "/invite" "/plugins" "/.well-known/host-meta" "/.well-known/host-meta.json" -}}
+{{- $paths := list "/xmpp-websocket" "/http-bind" "/bosh" "/upload" "/file_share" "/invite" "/plugins" "/.well-known/host-meta" "/.well-known/host-meta.json" -}}
 {{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = append $paths "/chat" }}{{ end -}}
 {{- $routes := list (dict "name" "web" "port" 5282 "host" (include "althing.webHost" .) "paths" $paths) -}}
 {{- with include "althing.consoleHost" . -}}

@@ -27,8 +27,10 @@ spec:
     {{- with .Values.autoscaling.metrics }}
     {{- toYaml . | nindent 4 }}
     {{- else }}
-    - type: Resource
-      resource:
+    # A sidecar without a CPU request would leave the whole pod without a utilization.
+    - type: ContainerResource
+      containerResource:
+        container: althing
         name: cpu
         target: { type: Utilization, averageUtilization: {{ .Values.autoscaling.cpuPercent }} }
     {{- end }}

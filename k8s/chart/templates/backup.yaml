@@ -11,7 +11,6 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
-  {{- include "althing.jobAnnotations" (list . dict) | nindent 2 }}
 spec:
   schedule: {{ quote $backup.schedule }}
   timeZone: Etc/UTC

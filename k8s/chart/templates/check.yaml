@@ -17,7 +17,8 @@
 
 {{- $name := include "althing.fullname" . }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if and $running (not (include "althing.missingSecrets" .)) }}
+{{- /* Init containers may write files that the configuration names, and cannot be expected to run in a Job. */}}
+{{- if and $running (not .Values.initContainers) (not (include "althing.missingSecrets" .)) }}
 {{- /* The upgrade creates its ConfigMap and a renamed account after this job. */}}
 {{- $pod := include "althing.pod" . | fromYaml }}
 {{- $_ := set $pod "serviceAccountName" $running.spec.template.spec.serviceAccountName }}
@@ -44,11 +45,6 @@ spec:
     spec:
       restartPolicy: Never
       {{- toYaml $pod | nindent 6 }}
-      {{- with .Values.initContainers }}
-      # They may write files that the configuration names.
-      initContainers:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       containers:
         - name: check
           {{- include "althing.container" . | nindent 10 }}
@@ -69,9 +65,6 @@ spec:
               - path: althing.toml
                 fieldRef:
                   fieldPath: metadata.annotations['althing/config']
-        {{- if .Values.initContainers }}
-        - { name: data, emptyDir: {} }
-        {{- end }}
         {{- range include "althing.serverVolumes" . | fromYamlArray }}
         {{- if ne .name "config" }}
         - {{ toJson . }}

@@ -1,5 +1,8 @@
 {{- if .Values.ingress.enabled }}
 {{- $routes := include "althing.webRoutes" . | fromJsonArray }}
+{{- if and .Values.tls.acme (not (or .Values.ingress.tlsSecret .Values.tls.existingSecret .Values.tls.certManager.issuer)) }}
+{{- fail "the Ingress cannot use the certificates of tls.acme: set ingress.tlsSecret" }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

@@ -23,7 +23,7 @@ metadata:
   name: {{ include "althing.fullname" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- $labels := merge (include "althing.labels" . | fromYaml) (.Values.service.labels | default dict) }}
+    {{- $labels := merge (include "althing.ownLabels" . | fromYaml) (.Values.service.labels | default dict) (.Values.commonLabels | default dict) }}
     {{- include "althing.textLabels" $labels | trim | nindent 4 }}
   {{- with .Values.service.annotations }}
   annotations:

@@ -15,6 +15,7 @@ from urllib.parse import urljoin, urlsplit
 from harness.bosh import BoshClient
 from harness.client import Client
 from harness.endpoint import Account
+from harness.xmpp import bind
 from release import NAME, Release, require, wait_until
 from service import DOMAIN, Server, upload
 
@@ -22,7 +23,7 @@ TRAEFIK = os.environ.get("TRAEFIK", "traefik")
 PORT = 18443
 WEB_HOST, CONSOLE_HOST = f"chat.{DOMAIN}", f"admin.{DOMAIN}"
 INGRESS_VALUES = f"webChat=true,config.invitations.enabled=true,ingress.enabled=true,ingress.host={WEB_HOST}"
-INGRESS_VALUES += f",console.host={CONSOLE_HOST}"
+INGRESS_VALUES += f",console.host={CONSOLE_HOST},networkPolicy.enabled=false"
 GATEWAY_VALUES = "httpRoute.enabled=true,httpRoute.parentRefs[0].name=public"
 
 
@@ -104,10 +105,11 @@ def check_links(release: Release, server: Server, user: str) -> None:
     )
     for stream in (websocket, bosh):
         stream.domain = DOMAIN
-        stream.open().log_in(Account(user, server.password))
-    websocket.chat(bosh.jid, "through the proxy")
+        stream.open().authenticate(Account(user, server.password))
+    for stanza in (bind(None), f"<message to='{bosh.bind().jid}'><body>through the proxy</body></message>"):
+        websocket.send(stanza.replace(" ", " xmlns='jabber:client' ", 1))
     require(bosh.body() == "through the proxy", "the message has changed")
-    websocket.close()
+    websocket.drop()
 
     login, _, form = link("console").partition("?")
     browser.request(login, form, 303)

@@ -156,6 +156,7 @@ def test_schemas_hold(to_volume, upgraded, everything, with_components, version)
         ({"service": {"nodePorts": {"c2s": 30222}}}, "no such port"),
         ({"singleNode": True, "service": {"nodePorts": {"xmpp-client": 30222}}}, "needs service.type"),
         ({"tls": {"acme": True}}, "accept_terms"),
+        ({"console": {"host": "admin.example.org"}, "ingress": {"enabled": True}}, "ingressNamespace"),
         ({"replicas": 5}, "replicas"),
         ({"initialPods": 1}, "initialPods"),
         ({"autoscaling": {"minPods": 2}}, "minPods"),
@@ -280,17 +281,21 @@ def test_only_an_installation_starts_the_wait_for_a_restore(default, to_volume, 
     assert configuration(render_in(to_volume.values(), TO_VOLUME, "--is-upgrade")) == configuration(to_volume)
     assert "restore" not in configuration(render_in(default.values(), TO_VOLUME, "--is-upgrade"))
     assert "restore" not in configuration(upgraded)
+    assert "restore" not in configuration(render(TO_VOLUME | {"image": {"tag": "0.5.0"}}))
+
+
+def test_the_console_yields_its_port_to_a_configured_listener():
+    assert "api" not in configuration(render({"config": {"listen": {"api_tls": ["[::]:5285"]}}}))["listen"]
 
 
 def test_labels_annotations_containers_and_node_ports(to_volume):
     import kubernetes_validate
 
     values = TO_VOLUME | {
-        "commonLabels": {"team": 7, "app.kubernetes.io/name": "other"},
+        "commonLabels": {"team": 12345678, "app.kubernetes.io/name": "other"},
         "jobAnnotations": {"owner": "chat"},
         "jobPodAnnotations": {"sidecar.istio.io/inject": "false"},
         "sidecars": [{"name": "logs", "image": "shipper"}],
-        "initContainers": [{"name": "keys", "image": "fetcher"}],
         "service": {"nodePorts": {"xmpp-client": 30222}},
         "plugins": {"welcome": {"bundled": "welcome"}},
     }
@@ -302,18 +307,20 @@ def test_labels_annotations_containers_and_node_ports(to_volume):
     for one in objects.values():
         kubernetes_validate.validate(one, KUBERNETES[0], strict=True)
     for one in [*objects.values(), *jobs, *job_pods(objects).values(), after["template"]]:
-        assert {"team": "7", "app.kubernetes.io/name": "althing"}.items() <= one["metadata"]["labels"].items()
+        assert {"team": "12345678", "app.kubernetes.io/name": "althing"}.items() <= one["metadata"]["labels"].items()
     assert [job["metadata"]["annotations"]["owner"] for job in jobs] == ["chat"] * 5
     for pod in job_pods(objects).values():
         assert pod["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
         assert len(pod["spec"]["containers"]) == 1, "a sidecar would keep the Job from finishing"
     assert after["template"]["spec"]["containers"][1:] == values["sidecars"]
-    assert after["template"]["spec"]["initContainers"] == values["initContainers"]
+    with_init = render_in(to_volume.values(), {"initContainers": values["sidecars"]}, "--is-upgrade")
+    assert with_init["StatefulSet", NAME]["spec"]["template"]["spec"]["initContainers"] == values["sidecars"]
+    assert ("Job", f"{NAME}-check") not in with_init
     assert [port.get("nodePort") for port in objects["Service", NAME]["spec"]["ports"]][:2] == [30222, None]
 
 
 def test_an_ingress_and_a_gateway_publish_the_same():
-    common = {"webChat": True, "console": {"host": "admin.example.org"}}
+    common = {"webChat": True, "console": {"host": "admin.example.org"}, "networkPolicy": {"ingressNamespace": "edge"}}
     ingress = render(common | {"ingress": {"enabled": True, "host": "chat.example.org"}})
     route = {"enabled": True, "parentRefs": [{"name": "public"}], "hostnames": ["chat.example.org"]}
     gateway = render(common | {"httpRoute": route})

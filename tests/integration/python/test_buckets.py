@@ -134,7 +134,7 @@ def test_a_refusal_gives_its_reason_and_leaves_nothing(node: Node, bucket: Stric
 def test_parts_that_cannot_be_deleted_are_reported(node: Node, bucket: StrictBucket) -> None:
     bucket.faults = {"part": [DENIED], "abort": [DENIED]}
     output = node.run("backup", PREFIX, fails=True)
-    assert "PutObject failed" in output and "may stay in the bucket: AbortMultipartUpload failed" in output
+    assert "PutObject failed" in output and "may stay in the bucket (AbortMultipartUpload failed" in output
 
 
 def varint(number: int) -> bytes:
@@ -193,8 +193,13 @@ def test_a_large_backup_has_equal_parts_of_which_1000_are_enough(tmp_path: pathl
             node.run("backup", "--socket", path, "--no-files", PREFIX)
         with exaggerating_socket(node, marked, claimed) as path:
             node.run("backup", "--socket", path, PREFIX)
+            assert not bucket.uploads
+            # The upload also starts over if the key may not abort the first attempt.
+            bucket.faults = {"abort": [DENIED]}
+            node.run("backup", "--socket", path, PREFIX)
+            assert not bucket.faults["abort"]
     first, second, _ = bucket.part_sizes
-    assert first == second and 1_000 * first > claimed and not bucket.uploads
+    assert first == second and 1_000 * first > claimed
 
 
 def test_the_upload_check_quotes_the_bucket(tmp_path: pathlib.Path, bucket: StrictBucket) -> None:

@@ -47,7 +47,6 @@ def test_no_node_serves_before_the_restore(own_node, tmp_path, has_accounts):
 
 
 def test_the_drain_delay_ends_when_connections_stop_arriving(own_node):
-    assert "needs --delay" in own_node.run("drain", "--until-quiet", 1, fails=True)
     assert "no new connections" in own_node.run("drain", "--delay", 3600, "--until-quiet", 1)
 
 

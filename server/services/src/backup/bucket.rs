@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 
 use super::s3_client::{Client, Download, Object, PartSize, is_denied};
 use super::s3_role::Variables;
@@ -97,7 +97,9 @@ impl Bucket {
         result.map_err(|error| match upload.abort() {
             Ok(()) => error,
             Err(abort) => {
-                anyhow!("{error:#}; the parts of {} may stay in the bucket: {abort:#}", self.url(name))
+                // The caller may recognize the error by its type and retry, so the log has this too.
+                tracing::warn!(error = %abort, "cannot abort an upload: its parts may stay in the bucket");
+                error.context(format!("the parts of {} may stay in the bucket ({abort:#})", self.url(name)))
             }
         })
     }

@@ -17,7 +17,8 @@ use althing_storage::{Engine, FreeSpace, StorageError};
 use super::file::Head;
 
 /// Timeout after which a backup is abandoned. While it is read, the store has to keep the old values of all changed rows.
-const ABANDON_TIMEOUT: Duration = Duration::from_secs(60);
+/// It lets a client send its largest part to a bucket at 512 KiB/s, and is below the idle timeout of a PostgreSQL snapshot.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(280);
 
 /// Rows, or the reason why there are none.
 type Part = Result<Option<Bytes>, String>;
@@ -40,6 +41,8 @@ impl CurrentBackup {
     /// # Errors
     /// See [`Engine::read_rows`].
     pub async fn begin(&self, node: &NodeContext, id: u64) -> Result<Head, StorageError> {
+        // A client that starts over uses the same number.
+        self.end(id);
         let over = self.0.lock().take_if(|current| current.questions.is_none());
         if let Some(over) = over {
             // The task ends as soon as it notices that its client has gone. If it has panicked, its snapshot is closed too.
@@ -176,6 +179,7 @@ mod tests {
         // A backup that was read completely does not block the next one either.
         making.end(2);
         making.begin(&node, 3).await.unwrap();
+        making.begin(&node, 3).await.expect("a backup can start over");
     }
 
     #[actix_rt::test]

@@ -45,7 +45,7 @@ pub(in crate::cli) struct DrainArgs {
     /// Keep serving for this long first, so that a load balancer can stop sending new clients
     #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_DELAY", default_value_t = 0)]
     delay: u32,
-    /// End the delay early, once no new connection has arrived for this long
+    /// End --delay early, once no new connection has arrived for this long
     #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_UNTIL_QUIET")]
     until_quiet: Option<u32>,
     #[command(flatten)]
@@ -173,7 +173,6 @@ async fn wait_for_load_balancer(args: &DrainArgs) -> anyhow::Result<()> {
 }
 
 pub(in crate::cli) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
-    ensure!(args.delay > 0 || args.until_quiet.is_none(), "--until-quiet needs --delay as its upper limit");
     if args.delay > 0 {
         wait_for_load_balancer(args).await?;
     }

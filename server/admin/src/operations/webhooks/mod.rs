@@ -89,18 +89,18 @@ async fn change(call: &Call<'_>, webhook: &Webhook, change: WebhookChange) -> Re
     if result? { Ok(()) } else { Err(unknown(&webhook.name)) }
 }
 
+/// How often a read follows the start of the log, which retention moves while a webhook is lagging.
+const MAX_GAPS: usize = 20;
+
 /// The first events that wait for a webhook, without their texts.
 async fn waiting(call: &Call<'_>, webhook: &Webhook, limit: usize) -> Result<Batch, Error> {
     let filter = Filter { kinds: webhook.kinds, domains: Vec::new(), with_texts: false };
-    match events::read(call.node, &filter, webhook.progress.cursor, limit, Duration::ZERO).await {
-        Err(ReadError::Gap { first }) => {
-            match events::read(call.node, &filter, first, limit, Duration::ZERO).await {
-                Err(ReadError::Gap { .. }) => {
-                    Err(Error::unavailable("the oldest events are being deleted: try again"))
-                }
-                result => Ok(result?),
-            }
+    let mut cursor = webhook.progress.cursor;
+    for _ in 0..MAX_GAPS {
+        match events::read(call.node, &filter, cursor, limit, Duration::ZERO).await {
+            Err(ReadError::Gap { first }) => cursor = first,
+            result => return Ok(result?),
         }
-        result => Ok(result?),
     }
+    Err(Error::unavailable("the oldest events are being deleted: try again"))
 }

@@ -245,6 +245,8 @@ async fn the_error_for_a_refused_message_survives_a_crash_of_either_server() {
     alice.send(&["sent", "long"].map(|id| chat("bob@peer.test", id)).concat()).await.unwrap();
     alice.ping().await.unwrap();
     alice.close().await.unwrap();
+    // A session ends a moment after its stream, and until then the errors would be addressed to it.
+    north.node(0).until_metric("althing_sessions", |sessions| sessions == 0.0).await.unwrap();
     let error = |id: &str| {
         format!(
             "<message type='error' from='bob@peer.test' to='alice@north.test/test' id='{id}'>\

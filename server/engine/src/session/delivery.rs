@@ -493,6 +493,9 @@ impl Delivery {
             }
             (read, _) => {
                 self.has_crashed |= read == Read::Mailbox { after_crash: true };
+                if read == (Read::Mailbox { after_crash: false }) {
+                    self.recheck_at(now);
+                }
                 self.reading = Reading::Failed(now + STORE_RETRY_DELAY);
             }
         }

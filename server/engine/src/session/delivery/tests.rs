@@ -86,3 +86,17 @@ fn the_store_decides_on_a_notification_that_arrives_after_a_pass() {
         assert_eq!(drain(&mut delivery, &around, now + REORDER_TIME, inbox), expected);
     }
 }
+
+#[test]
+fn a_failed_check_for_lost_notifications_is_retried() {
+    let (around, now) = (Alone(FullJid::new("a@b/c").unwrap()), Instant::now());
+    let mut delivery = Delivery::default();
+    delivery.start(0, &around);
+    delivery.recheck_at(now);
+    for time in [now, now + STORE_RETRY_DELAY] {
+        assert_eq!(delivery.deadline(), Some(time));
+        assert!(matches!(delivery.poll(&around, time), Some(Action::Read(Read::Mailbox { .. }))));
+        delivery.on_read(ReadResult::Failed, &around, time);
+        assert!(delivery.poll(&around, time).is_none());
+    }
+}

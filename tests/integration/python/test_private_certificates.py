@@ -100,7 +100,9 @@ def check(files, tmp_path):
         node.configure(f'storage = {{ backend = "postgres", url = "{url} connect_timeout=20" }}')
         done = node.execute("check", "database", "--json", code=None)
         checks = json.loads(done.stdout.splitlines()[0])["checks"] if done.stdout else None
-        text = " ".join(check["text"] for check in checks if check["verdict"] != "ok") if checks else done.stderr
+        problems = [check["text"] for check in checks or [] if check["verdict"] != "ok"]
+        # On a busy machine, the check also warns about latency.
+        text = " ".join(problem for problem in problems if "responds in" not in problem) if checks else done.stderr
         mode = "sslmode=verify-full" if "sslrootcert" in options else ""
         psql = subprocess.run(["psql", "-Xw", "-cSELECT", f"{mode} sslpassword=word {url}"], capture_output=True)
         assert (psql.returncode == 0) == (unsupported or not text), (options, text, psql.stderr)

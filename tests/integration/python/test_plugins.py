@@ -447,8 +447,9 @@ def test_an_event_that_triggers_itself_is_throttled(own_server):
     server = own_server
     ann, sink = server.user(), server.node.add_user().jid
     send = f'() => plugin.api.sendMessage({{ from: "localhost", to: "{sink}", body: "again" }})'
-    server.install(f'plugin.on("message.stored", {send});' * 3, manifest={"scopes": ["messages:send"]})
-    ann.chat(sink, "start")
+    server.install(f'plugin.on("message.stored", {send});', manifest={"scopes": ["messages:send"]})
+    # Many loops that do not grow: on a slow machine, a growing one fills the inbox before it reaches the rate limit.
+    ann.chat(sink, *["start"] * 100)
     assert "throttled" in until_condition(server.node, "plugin", "warning")["summary"]
     ann.send(iq("get", PING))
     assert outcome(ann.next("iq", skip=("presence",))) == "result"

@@ -1,4 +1,4 @@
-//! What the Helm chart tells a node about its surroundings.
+//! Deployment details that the Helm chart passes to a node.
 //!
 //! These are environment variables instead of configuration keys, because the chart must also run older images, which reject
 //! unknown keys.

@@ -1,4 +1,4 @@
-//! What all requests to a bucket with the interface of Amazon S3 share: its URL, signatures, and error responses.
+//! The URLs, signatures and error responses of S3-compatible buckets.
 //!
 //! The signatures are those of AWS Signature Version 4 in query parameters. Only few operations are needed, and ring has the
 //! hash functions already.

@@ -6,7 +6,7 @@ use althing_engine::core::context::NodeContext;
 
 use crate::conditions::{self, Condition, Severity, Topic};
 
-/// What this node knows about the restore.
+/// The progress of the restore, as this node sees it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stage {
     /// It has not read the store yet.

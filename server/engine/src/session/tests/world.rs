@@ -125,7 +125,16 @@ impl<'a> World<'a> {
             self.step(device)?;
             self.settle(device)?;
         }
-        self.calm_down()
+        self.calm_down()?;
+        // Messages may stay in the inbox until the clients that fetch them have left (XEP-0013 §2.2).
+        for device in 0..DEVICES {
+            if self.profiles[device].fetches {
+                self.end(device);
+            }
+        }
+        self.calm_down()?;
+        let left = (1..=self.account.last()).find(|number| self.account.is_free(*number, None));
+        left.map_or(Ok(()), |number| Err(format!("no session takes message {number} from the inbox")))
     }
 
     fn step(&mut self, device: usize) -> Checked {
@@ -566,11 +575,6 @@ impl<'a> World<'a> {
                 return Err(format!("promise 14: device {device} is frozen"));
             }
         }
-        match (1..=self.account.last()).find(|number| self.account.is_free(*number, None)) {
-            Some(number) => {
-                Err(format!("message {number} stays in the inbox although a session could take it"))
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 }

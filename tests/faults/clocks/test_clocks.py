@@ -27,7 +27,7 @@ events.audit_retention_days = 10
 """
 LAST_EXPIRY = 'althing_job_last_success_timestamp_seconds{task="message_expiry"}'
 LAST_READING = 'althing_job_last_success_timestamp_seconds{task="clock"}'
-EXPIRY_TIMEOUT_S = 60 + TIMEOUT_S
+EXPIRY_TIMEOUT_S = SEARCH_TIMEOUT_S = 60 + TIMEOUT_S
 
 
 @pytest.fixture(params=["embedded", "postgres"])
@@ -92,10 +92,12 @@ def hours_ahead(api, body):
     return {round((seconds(item) - time.time()) / HOUR) for item in found}
 
 
+def problems(api):
+    return [f"{it['node']} {it['subject']}" for it in api.get("/v1/health")["conditions"] if it["name"] == "clock"]
+
+
 def until_problems(api, *expected):
-    conditions = lambda: api.get("/v1/health")["conditions"]
-    problems = lambda: [f"{it['node']} {it['subject']}" for it in conditions() if it["name"] == "clock"]
-    eventually(problems, lambda found: found == list(expected), f"the clock conditions are {expected}")
+    eventually(lambda: problems(api), lambda found: found == list(expected), f"the clock conditions are {expected}")
 
 
 def until_expiry_has_run(node):
@@ -153,8 +155,9 @@ def test_a_cluster_whose_clocks_all_differ_expires_nothing(tmp_path):
 
         for clock in clocks:
             clock.set(0)
-        until_problems(api)
         until(lambda: hours_ahead(api, "meanwhile") == {0}, "the times are lowered")
+        # A node that searched before the others had lowered them warns until its next search.
+        until(lambda: not problems(api), "the warnings clear", SEARCH_TIMEOUT_S)
 
 
 def test_a_node_that_starts_before_time_synchronization_joins_afterwards(tmp_path):

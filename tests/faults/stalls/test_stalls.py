@@ -5,16 +5,18 @@ import concurrent.futures
 import contextlib
 import pathlib
 import random
+import shutil
 import signal
 import statistics
 import subprocess
+import tempfile
 import time
 
 import pytest
 
 from harness.client import Client
 from harness.node import Cluster, Node
-from harness.wait import eventually
+from harness.wait import TIMEOUT_S, eventually, until
 
 MIB = 1 << 20
 # A whole table takes 0.6 to 1.2 s at this speed.
@@ -26,6 +28,7 @@ LARGE_TEXT = base64.b64encode(random.Random(1).randbytes(45_000)).decode()
 FILLERS = 4
 # Eight flushes start a compaction.
 MAX_FILL_BYTES = 800 * MIB
+MEMORY, MAX_FILE_BYTES = "/dev/shm", 6_000 * MIB
 # A follower is frozen for less time than the others need to declare it down.
 FROZEN_CHATS = 40
 
@@ -54,6 +57,17 @@ def slow_disk(tmp_path_factory):
     return library
 
 
+@pytest.fixture
+def folder():
+    """A folder in memory, if there is space. Even without syncs, a real disk adds its stalls to the simulated ones."""
+    with tempfile.TemporaryDirectory(dir=MEMORY if shutil.disk_usage(MEMORY).free > MAX_FILE_BYTES else None) as name:
+        yield pathlib.Path(name)
+
+
+def leads_both_groups(node):
+    return all(node.metric(f'althing_raft_is_leader{{group="{group}"}}') for group in ("routes", "store"))
+
+
 def syncs(node):
     """The bytes and the path of each sync."""
     lines = (node.directory / "syncs").read_text().split("\n")[:-1]
@@ -67,12 +81,15 @@ def has_compacted(node):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_flushes_and_compaction_delay_no_chat_by_more_than_a_few_small_syncs(tmp_path, slow_disk, size):
-    server = Node(tmp_path) if size == 1 else Cluster(tmp_path)
+def test_flushes_and_compaction_delay_no_chat_by_more_than_a_few_small_syncs(folder, slow_disk, size):
+    server = Node(folder) if size == 1 else Cluster(folder)
     nodes = [server] if size == 1 else server.nodes
     for node in nodes:
         node.environment = {"LD_PRELOAD": str(slow_disk), "SLOW_DISK_LOG": str(node.directory / "syncs")}
     with server, concurrent.futures.ThreadPoolExecutor(FILLERS) as pool:
+        if size > 1:
+            # After a minute, the leader of both groups hands one over, which delays chats too.
+            until(lambda: not any(map(leads_both_groups, nodes)), "the leaders are apart", 60 + TIMEOUT_S)
         quiet, *fillers = (Pair(nodes[number % size], nodes[(number + 1) % size]) for number in range(FILLERS + 1))
         for node in nodes:
             (node.directory / "syncs").touch()

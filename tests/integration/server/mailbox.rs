@@ -12,26 +12,22 @@ use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::setup::binary;
 
-/// Sends messages to `to`, and returns how many are not refused.
-async fn accepted(sender: &mut Client, to: &str, count: usize) -> usize {
+/// Sends `count` messages to `to`, and asserts that all but `accepted` of them are refused.
+async fn assert_accepted(sender: &mut Client, to: &str, count: usize, accepted: usize) {
     for number in 0..count {
         let message =
             format!("<message to='{to}' id='m{number}' type='chat'><body>{number}</body></message>");
         sender.send(&message).await.unwrap();
     }
-    // The answer follows the errors for earlier messages (RFC 6120 §10.1), if the sender has sent presence.
-    sender.send("<iq type='get' id='last'><ping xmlns='urn:xmpp:ping'/></iq>").await.unwrap();
-    let mut refused = 0;
-    loop {
-        let stanza = sender.recv().await.unwrap();
-        if stanza.attr("id") == Some("last") {
-            return count - refused;
-        }
-        if stanza.name() == "message" {
-            assert_eq!(stanza_error(&stanza).unwrap(), "resource-constraint");
-            refused += 1;
-        }
+    // Errors can queue in the session, and the response to a ping can overtake them there.
+    for _ in accepted..count {
+        let error = sender.recv_until(|stanza| stanza.name() == "message").await.unwrap();
+        assert_eq!(stanza_error(&error).unwrap(), "resource-constraint");
     }
+    // The server responds once it has stored or refused all earlier messages.
+    sender.send("<iq type='get' id='last'><ping xmlns='urn:xmpp:ping'/></iq>").await.unwrap();
+    let next = sender.recv_until(|stanza| stanza.name() == "message" || stanza.attr("id") == Some("last"));
+    assert_eq!(next.await.unwrap().name(), "iq", "fewer than {accepted} messages are accepted");
 }
 
 fn user_command(node: &TestNode, words: &[&str]) -> String {
@@ -60,10 +56,10 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
     for (node, share) in [(0, 20), (1, 20), (2, 0)] {
         let mut spammer = newcomer(&cluster.endpoint(node), "spammer").await.unwrap();
         spammer.come_online().await.unwrap();
-        assert_eq!(accepted(&mut spammer, &to, 120).await, share);
+        assert_accepted(&mut spammer, &to, 120, share).await;
         spammers.push(spammer.bare().to_owned());
     }
-    assert_eq!(accepted(&mut friend, &to, 30).await, 30);
+    assert_accepted(&mut friend, &to, 30, 30).await;
 
     user_command(cluster.node(0), &["delete", &spammers[0]]);
     for (spammer, removed) in
@@ -101,9 +97,9 @@ async fn an_account_writes_to_few_strangers_whether_they_are_there_or_not() {
     let offline_contact = contact.bare().to_owned();
     contact.close().await.unwrap();
 
-    assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
-    assert_eq!(accepted(&mut sender, other.bare(), 1).await, 0);
-    assert_eq!(accepted(&mut sender, present.bare(), 1).await, 0);
-    assert_eq!(accepted(&mut sender, &offline_contact, 20).await, 20);
-    assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
+    assert_accepted(&mut sender, absent.bare(), 6, 6).await;
+    assert_accepted(&mut sender, other.bare(), 1, 0).await;
+    assert_accepted(&mut sender, present.bare(), 1, 0).await;
+    assert_accepted(&mut sender, &offline_contact, 20, 20).await;
+    assert_accepted(&mut sender, absent.bare(), 6, 6).await;
 }

@@ -19,12 +19,15 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
 # The services of the tests are on loopback, where a developer's proxy cannot reach them.
 export no_proxy := localhost,127.0.0.0/8,$(or $(no_proxy),$(NO_PROXY))
 
+# Slow tests are marked `slow` in Python, and listed in .config/nextest.toml for Rust. ONLY finds them too.
+WITH_SLOW = $(filter full,$(ALTHING_TEST_SIZE))$(ONLY)
+
 # nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.
 NEXTEST ?= $(shell command -v cargo-nextest)
-RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
+RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace $(if $(WITH_SLOW),--profile full) -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
 # The Python tests mostly wait, so they run while the Rust tests are compiled. Only doctests have `.rs` in their names;
 # `--doc` would also search the large crates that have `doctest = false`.
-OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 --durations 10 --junit-xml target/test-logs/python.xml' \
+OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 $(if $(WITH_SLOW),,-m "not slow") --durations 10 --junit-xml target/test-logs/python.xml' \
 	$(if $(NEXTEST),--beside examples='nice $(CARGO) test -q --workspace -- .rs')
 
 # `cargo fmt` does not see files that a macro declares.
@@ -54,6 +57,10 @@ run: build ## run a development cluster and print a link to chat as alice and bo
 test: build $(VENV)/.installed ## run the usual tests: Rust, wire scripts and Python; ONLY selects Rust tests by name
 	@tests/steps $(if $(ONLY),,$(OTHER_TESTS)) rust='nice $(CARGO) test --workspace --no-run && $(RUST_TESTS)'
 
+.PHONY: test-full
+test-full: ## run the usual tests and the slow ones, at full size
+	ALTHING_TEST_SIZE=full $(MAKE) test
+
 test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine); ONLY selects tests
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- --test-threads 1 $(ONLY)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
@@ -65,7 +72,7 @@ test-postgres: $(ALTHING) $(VENV)/.installed ## run the wire scripts, the tests 
 	@ALTHING_TEST_STORE=postgres ALTHING_TEST_LIFE_CYCLE=all tests/steps \
 		wire='$(CARGO) test --workspace --test wire' \
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
-		python='$(VENV)/bin/python -m pytest -q $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
+		python='$(VENV)/bin/python -m pytest -q -n 3 $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
 .PHONY: test-life-cycle
@@ -298,8 +305,8 @@ bench-soak: bench-binary $(VENV)/.installed ## check that memory, descriptors an
 	$(BENCH_BIN) PYTHONPATH=tests/support $(VENV)/bin/python tests/benches/soak.py \
 		$(call option,minutes,MINUTES) $(call option,nodes,NODES) $(call option,rate,RATE) $(OPTIONS)
 
-clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
-	tests/interop/clients/run
+clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them); ONLY selects checks
+	tests/interop/clients/run $(ONLY)
 
 .PHONY: web web-test
 web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)

@@ -145,6 +145,7 @@ def heap_mib(node):
 
 @pytest.mark.parametrize("transport", ["tcp", "websocket"])
 @pytest.mark.parametrize("acknowledges", [False, True], ids=["silent", "acknowledging"])
+@pytest.mark.slow
 def test_a_client_that_stops_reading_costs_bounded_memory_and_is_disconnected(tmp_path, transport, acknowledges):
     with Node(tmp_path, "runtime.workers = 1") as node:
         reader = Reader([node], transport)

@@ -1,5 +1,7 @@
 """A node that joins a cluster takes over a share of the rooms, and adds little work for the replicas."""
 
+import pytest
+
 from harness.client import session
 from harness.endpoint import DOMAIN
 from harness.node import Cluster
@@ -13,6 +15,7 @@ ROOMS = [f"room{number}@conference.{DOMAIN}" for number in range(40)]
 REMOTE_READS = 'althing_tasks_sent_total{kind="ReadStore"}'
 
 
+@pytest.mark.slow
 def test_a_new_node_takes_over_rooms_and_serves_a_login_with_few_remote_reads(tmp_path):
     cluster = Cluster(tmp_path, size=4)
     added = cluster.nodes.pop()

@@ -308,6 +308,7 @@ def test_a_key_of_one_domain_sees_no_room_of_another(api, ann):
 
 
 @pytest.mark.parametrize("api", ["embedded"], indirect=True)
+@pytest.mark.slow
 def test_a_count_that_ends_at_its_limit_says_so(api, ann, ben):
     room = ben.create_room(ann)
     # Large messages reach the limit sooner.

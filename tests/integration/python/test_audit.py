@@ -157,6 +157,7 @@ def test_transfers_of_a_stopped_server_and_a_restore_are_recorded(node, tmp_path
         assert records(new, "restore")[-1] == "restore ok"
 
 
+@pytest.mark.slow
 def test_founding_and_recovering_a_cluster_are_recorded(tmp_path):
     cluster = Cluster(tmp_path)
     node = cluster.nodes[0]

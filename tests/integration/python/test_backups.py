@@ -105,6 +105,7 @@ def test_a_backup_that_has_lost_its_content_replaces_no_good_one(node, tmp_path,
     until_condition(node, "backup", "notice")
 
 
+@pytest.mark.slow
 def test_manual_backups_keep_the_scheduled_one_and_name_what_they_delete(node, tmp_path):
     folder = tmp_path / "backups"
     schedule = f"[backup]\ndestination = '{folder}'\nkeep = 1\n"

@@ -180,6 +180,7 @@ def exaggerating_socket(node: Node, real: int, claimed: int) -> Iterator[str]:
             path.unlink()
 
 
+@pytest.mark.slow
 def test_a_large_backup_has_equal_parts_of_which_1000_are_enough(tmp_path: pathlib.Path, bucket: StrictBucket) -> None:
     """See opendal 2904 for R2, rclone 4159 for Scaleway, and s3cmd 1436 for Object Lock."""
     marked, claimed = 2_123_457, 8 << 30

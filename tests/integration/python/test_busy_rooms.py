@@ -81,6 +81,7 @@ def nodes(tmp_path_factory):
         yield cluster.nodes
 
 
+@pytest.mark.slow
 def test_a_bot_loses_no_line_and_stays_connected_although_its_acknowledgements_wait(tmp_path):
     with Node(tmp_path, rate(5) + "limits.ack_timeout_s = 5") as node:
         bot = session(node, node.add_user(), xmpp.bind2(xmpp.ENABLE))

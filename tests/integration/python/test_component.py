@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import signal
 
+import pytest
 import slixmpp
 
 from harness.endpoint import DOMAIN, Account
@@ -121,6 +122,7 @@ def test_a_gateway_that_comes_back_is_asked_again(node, run_async):
     run_async(conversation())
 
 
+@pytest.mark.slow
 def test_connections_on_two_nodes_share_the_users_and_take_over(cluster, run_async):
     async def conversation():
         home, one, two = cluster.nodes

@@ -286,6 +286,7 @@ def test_the_overview_has_the_sessions_and_disks_of_all_nodes(cluster, node):
         client.drop()
 
 
+@pytest.mark.slow
 def test_a_day_of_history_survives_a_crash_and_a_damaged_file_is_replaced(tmp_path):
     file = tmp_path / "data/history.json"
     with Node(tmp_path, API) as own:
@@ -328,6 +329,7 @@ def test_the_backups_page_starts_a_backup_and_explains_a_failure(tmp_path):
         assert any(str(file) in shown for file in folder.iterdir()) and "Back up now" not in shown
 
 
+@pytest.mark.slow
 def test_no_page_waits_for_a_frozen_node_and_another_node_can_be_drained(tmp_path):
     with Cluster(tmp_path, API) as own:
         # A frozen leader would hold up all reads until the election.

@@ -64,6 +64,7 @@ def test_the_drain_delay_lasts_while_connections_arrive(own_node):
         assert "the delay is over" in drain.communicate()[0]
 
 
+@pytest.mark.slow
 def test_replicas_on_one_machine_are_reported(tmp_path):
     cluster = Cluster(tmp_path, size=4)
     # The last node has no replica, so it may share a machine.

@@ -182,6 +182,7 @@ def test_a_chat_of_a_sleeper_does_not_follow_its_carbon_copy(server, friend):
     assert [desktop.message().findtext(".//{*}body") for _ in range(2)] == ["copied", "last"]
 
 
+@pytest.mark.slow
 def test_disconnected_sessions_give_way_at_the_limits_of_nickname_and_account(server):
     ann, room, tabs = server.user(), server.room(), []
 

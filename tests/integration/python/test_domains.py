@@ -263,6 +263,7 @@ def test_wrong_requests_change_nothing(cluster, api, domain):
 
 
 @pytest.mark.parametrize("backend", ["embedded", "postgres"])
+@pytest.mark.slow
 def test_a_backup_has_the_added_domains(tmp_path, backend):
     with contextlib.ExitStack() as stack:
         config = ""

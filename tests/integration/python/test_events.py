@@ -205,6 +205,7 @@ def test_a_message_is_undelivered_for_absent_users_and_dead_connections(cluster,
     assert [event["data"]["body"] for event in reader.about(absent.jid)] == ["one"] and phone.body() == "two"
 
 
+@pytest.mark.slow
 def test_a_text_in_a_room_names_its_absent_members(cluster, api):
     reader = Reader(api, kinds="message.undelivered")
     author, present, asleep, absent = (new_user(api) for _ in range(4))
@@ -238,6 +239,7 @@ def test_disabled_users_are_in_no_undelivered_event(cluster, api):
     assert not reader.about(disabled.jid)
 
 
+@pytest.mark.slow
 def test_a_text_in_a_room_names_members_who_have_not_acknowledged_it(cluster, api):
     reader = Reader(api, kinds="message.undelivered")
     author, silent, reached = (new_user(api) for _ in range(3))
@@ -347,6 +349,7 @@ def test_the_audit_log_has_changes_with_their_callers_and_no_secrets(cluster, ap
     assert not any(secret in json.dumps(reader.events) for secret in (ADMIN.password, ann.password, key, "a text"))
 
 
+@pytest.mark.slow
 def test_the_command_line_follows_the_log_and_it_goes_on_without_a_node(cluster, api):
     node = api.node
     after = api.get("/v1/events", after="now")["next"]
@@ -382,6 +385,7 @@ def subjects(node, *options):
 
 
 @pytest.mark.parametrize("kind", ["embedded", "postgres"])
+@pytest.mark.slow
 def test_kinds_begin_off_and_old_cursors_get_410(kind, tmp_path):
     with store(kind) as (database, config):
         with Node(tmp_path / "first", API + config + "events.max_bytes = 4096") as node:

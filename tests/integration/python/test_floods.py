@@ -107,6 +107,7 @@ def test_a_heavy_account_does_not_pause_on_an_idle_node(tmp_path):
         assert not node.metric(PAUSES)
 
 
+@pytest.mark.slow
 def test_logins_are_slowed_and_succeed(small_node):
     def log_in_often(account):
         for _ in range(20):
@@ -163,6 +164,7 @@ def test_a_burst_after_the_login_does_not_pause(small_node):
     assert not small_node.metric(PAUSES)
 
 
+@pytest.mark.slow
 def test_many_sessions_of_an_account_do_not_fill_the_queue_of_a_module(own_node):
     account = own_node.add_user()
     clients = [log_in(own_node, account) for _ in range(80)]

@@ -78,6 +78,7 @@ def test_an_interrupted_restore(own_node, tmp_path):
     own_node.run("cluster", "status")
 
 
+@pytest.mark.slow
 def test_accounts_and_rooms_whose_domain_is_not_served(tmp_path):
     rooms = "rooms.service = true\n"
     with store_config() as store, Node(tmp_path, store + rooms) as node:
@@ -109,6 +110,7 @@ def test_a_certificate_file_that_cannot_be_loaded(own_node):
     until_condition(own_node, "task", None)
 
 
+@pytest.mark.slow
 def test_an_expired_an_expiring_and_a_missing_certificate(tmp_path):
     node = Node(tmp_path)
     node.ca.issue([DOMAIN], days=(-90, -1))
@@ -163,6 +165,7 @@ def test_lost_replicas_and_another_nodes_problem(cluster):
     until_condition(first, "node", None)
 
 
+@pytest.mark.slow
 def test_an_administrator_is_notified_while_the_store_rejects_writes(tmp_path):
     if shutil.disk_usage(tmp_path).free >> 20 >= MAX_RESERVE_MIB:
         pytest.skip("the disk has more free space than the largest reserve")

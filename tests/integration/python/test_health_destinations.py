@@ -71,6 +71,7 @@ def test_the_url_selects_the_format(node: Node, receiver: Receiver, path: str, s
 
 
 @pytest.mark.parametrize(("path", "service"), SERVICES)
+@pytest.mark.slow
 def test_markup_and_long_texts(tmp_path: pathlib.Path, receiver: Receiver, path: str, service: Service) -> None:
     node = Node(tmp_path, notify_url(receiver, path))
     queue_notifications(node, MARKUP, "🔥" * 600, "&" * 600)
@@ -93,6 +94,7 @@ def test_custom_endpoints_with_similar_paths_keep_the_generic_fields(node: Node,
     # The last header is in milliseconds: discord/discord-api-docs#2360
     [("/hook", 429, "5"), ("/hook", 503, "Sun, 06 Nov 1994 08:49:42 GMT"), (DISCORD, 429, "5100")],
 )
+@pytest.mark.slow
 def test_retry_after(tmp_path: pathlib.Path, receiver: Receiver, path: str, status: int, header: str) -> None:
     times: list[float] = []
 

@@ -209,6 +209,7 @@ def message(to):
     return f"<message to='{to.jid}' type='chat'><body>refused</body></message>"
 
 
+@pytest.mark.slow
 def test_a_block_list_keeps_spammers_out_of_rooms_and_away_from_strangers(nodes):
     first, second, third = nodes
     ann, friend, eve = (first.add_user(user) for user in ("ann", "friend", "eve"))

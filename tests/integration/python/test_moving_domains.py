@@ -93,6 +93,7 @@ def new(tmp_path):
         yield Node(tmp_path / "new", store + UPLOAD)
 
 
+@pytest.mark.slow
 def test_a_customer_moves_whole_and_alone(new, tmp_path):
     # The file needs two chunks.
     path, content = tmp_path / "shop.xml", secrets.token_bytes((1 << 20) + 1)

@@ -29,6 +29,7 @@ def test_a_new_plugin_passes_its_tests_and_is_never_overwritten(tmp_path):
 
 
 @pytest.mark.skipif(not TSC.exists(), reason="needs the TypeScript compiler, which `make web` installs")
+@pytest.mark.slow
 def test_the_declarations_accept_a_new_plugin_and_find_a_wrong_field(tmp_path):
     plugin(tmp_path, "new", "notes")
     options = "--noEmit --allowJs --strict --target es2023 --module esnext --moduleResolution bundler --lib es2023"

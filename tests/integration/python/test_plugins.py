@@ -372,6 +372,7 @@ def test_an_operator_updates_rolls_back_and_disables(server, tmp_path):
     assert server.json("/") == [2, "y", 1]
 
 
+@pytest.mark.slow
 def test_a_failing_event_holds_later_ones_until_it_is_skipped(server):
     server.install(
         """
@@ -414,6 +415,7 @@ CARELESS = {
 
 
 @pytest.mark.parametrize("mistake", CARELESS)
+@pytest.mark.slow
 def test_a_careless_plugin_affects_only_what_it_hooks(own_server, mistake):
     server, url = own_server, f"http://{free_address()}:9"
     hook = f'plugin.before("message", {{ element: "boom" }}, async () => {{ {CARELESS[mistake]} }});'
@@ -443,6 +445,7 @@ def test_an_exception_fails_only_its_own_stanza(server):
     assert "SyntaxError" in server.log()[0] and "test.js:3" in server.log()[0]
 
 
+@pytest.mark.slow
 def test_an_event_that_triggers_itself_is_throttled(own_server):
     server = own_server
     ann, sink = server.user(), server.node.add_user().jid

@@ -275,6 +275,7 @@ def test_a_database_has_one_owner(postgres, nodes, run_async):
     assert "already" in run(new, "database", "take-over")
 
 
+@pytest.mark.slow
 def test_a_single_server_becomes_a_cluster_whose_nodes_agree_on_the_store(postgres, nodes, run_async, tmp_path):
     name = postgres.create()
     url = postgres.chat_url(name)
@@ -379,6 +380,7 @@ def test_the_check_tries_to_commit(postgres, nodes):
 
 
 @pytest.mark.parametrize("is_cluster", [False, True])
+@pytest.mark.slow
 def test_clients_are_not_misled_after_a_restore_of_the_database(postgres, nodes, tmp_path, is_cluster):
     def change(word):
         """Adds a contact, and a message to both archives. Returns the client, and the ids of the messages."""
@@ -471,6 +473,7 @@ def test_the_check_names_a_pooler_that_cannot_work(postgres, nodes):
 
 
 @needs_pooler
+@pytest.mark.slow
 def test_a_cluster_works_through_a_pooler_in_transaction_mode(postgres, nodes, tmp_path):
     name = postgres.create()
     settings = ("pool_mode = transaction", "default_pool_size = 3", "server_round_robin = 1")

@@ -57,6 +57,7 @@ def test_the_status_covers_all_sessions_of_an_account(cluster):
     expect(first, account, "connected", "sleeping", "connected", "offline")
 
 
+@pytest.mark.slow
 def test_a_resumption_causes_no_event(cluster):
     first, second, _ = cluster.nodes
     account, witness = first.add_user(), first.add_user()

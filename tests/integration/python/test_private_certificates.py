@@ -124,6 +124,7 @@ def check(files, tmp_path):
         yield run
 
 
+@pytest.mark.slow
 def test_a_database_may_have_the_certificates_that_psql_accepts(check):
     assert check(["self"], "", "sslmode=require", "sslrootcert=$self.crt") == [""] * 3
     for version in ("TLSv1.2", "TLSv1.3"):
@@ -143,6 +144,7 @@ def test_a_database_may_have_the_certificates_that_psql_accepts(check):
     assert "passphrase" in check(["self"], locked, settings=settings, unsupported=True)[0]
 
 
+@pytest.mark.slow
 def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
     root = "sslrootcert=$root.crt"
     for chain, options, cause in [

@@ -287,6 +287,7 @@ RETRIED = [
 ]
 
 
+@pytest.mark.slow
 def test_only_a_dead_token_ends_a_registration(server):
     ann, cases = server.user(), []
     for service, response, *delay in GONE + RETRIED:
@@ -401,6 +402,7 @@ def test_subscriptions_work_after_a_restore(tmp_path, services):
         assert browser.next()["body"] == "restored"
 
 
+@pytest.mark.slow
 def test_another_node_retries_for_a_killed_one(tmp_path, services):
     cluster = Cluster(tmp_path, config(services))
     for node in cluster.nodes:

@@ -121,12 +121,14 @@ def numbers(stanzas):
 
 
 @on_each_transport
+@pytest.mark.slow
 def test_avatars_from_a_gateway_arrive(nodes, gateway, transport):
     got = exchange(Phone(nodes[0], transport), gateway, vcard_requests(80), lambda it: result(it, PHOTO), 80)
     assert sorted(numbers(got)) == list(range(80))
 
 
 @on_each_transport
+@pytest.mark.slow
 def test_a_gateway_does_not_wait_for_the_recipient_of_a_burst(nodes, gateway, transport):
     phone = Phone(nodes[0], transport)
     gateway.send(*room_texts(phone.jid, 1_500, 1_500))
@@ -178,6 +180,7 @@ def test_a_client_has_time_to_read_the_window_before_it_acknowledges(tmp_path):
         assert numbers(phone.read(22)) == list(range(22))
 
 
+@pytest.mark.slow
 def test_a_client_that_is_reading_a_burst_does_not_count_as_silent(tmp_path):
     with Node(tmp_path, "limits = { client_ping_s = 3, client_ping_timeout_s = 2 }") as node, attached(node) as gateway:
         client = Client(node).open().log_in(node.add_user())
@@ -279,6 +282,7 @@ def occupants(join):
     ],
     ids=["avatars", "archives", "joins"],
 )
+@pytest.mark.slow
 def test_a_client_can_request_more_than_all_buffers_hold(tmp_path, template, respond, stanzas):
     with Node(tmp_path, SMALL_OUTBOX.replace("}", ", unacked_bytes = 262144 }")) as node, attached(node) as gateway:
         requests = [template.format(number) for number in range(40)]
@@ -310,6 +314,7 @@ def test_a_response_passes_held_requests_and_their_credit_expires(single):
         assert resumed.next("resumed").get("h") == "72"
 
 
+@pytest.mark.slow
 def test_clients_that_never_read_are_bounded_and_leave_space_for_others(tmp_path):
     limits = SMALL_OUTBOX.replace("}", ", unacked_bytes = 65536, ack_timeout_s = 600 }")
     with Node(tmp_path, limits) as node, attached(node) as gateway:

@@ -176,6 +176,7 @@ def test_no_text_or_name_that_a_firewall_rejects_blocks_later_events(chat):
         chat.node.run("webhook", "remove", rooms.address)
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_while_only_the_database_of_an_application_is_down(chat):
     """The application accepts whatever it ignores: empty batches, unknown types, and messages without a body."""
     with chat.receiver as receiver:
@@ -198,6 +199,7 @@ def test_the_body_of_a_response_does_not_matter(chat):
     ("status", "retry_after", "seconds"),
     [(429, "1", 1), (503, "Sun, 06 Nov 1994 08:49:38 GMT", 1), (429, "0", 0.25), (503, "soon", 0.25)],
 )
+@pytest.mark.slow
 def test_a_busy_endpoint_gets_its_delay_and_no_smaller_batches(chat, status, retry_after, seconds):
     """The header is ignored in hargata/lubelog#1279, and jitter undercuts it in Cap-go/capgo.app#2244."""
     times, are_sent = [], threading.Event()

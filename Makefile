@@ -396,7 +396,7 @@ kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluste
 
 .PHONY: first-build
 first-build:
-	@test -x $(ALTHING) || echo "the first build takes 5 to 9 minutes on two cores"
+	@test -x $(ALTHING) || echo "the first build takes 5 to 10 minutes on two cores"
 
 # Cargo knows what has changed, so it is always asked. The tests need these features, so with them the libraries are
 # compiled only once.

@@ -150,7 +150,9 @@ fn select(table: &RouteTable, selection: &Selection, most: usize) -> Vec<(FullJi
 pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
     let describe = |index: &BindIndex| {
         let session = node.sessions.get(*index)?;
-        let connection = session.client().filter(|_| !session.shown().is_detached());
+        // A session that ends keeps its route for a while, but its device already needs push notifications.
+        let is_connected = !session.shown().is_detached() && !session.pressure().is_ending();
+        let connection = session.client().filter(|_| is_connected);
         Some(SessionDetails {
             owner: session.index,
             since: session.since,

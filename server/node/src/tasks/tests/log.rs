@@ -50,6 +50,8 @@ pub(crate) struct View {
     lags: Mutex<bool>,
     /// Each move takes a permit.
     moves: Semaphore,
+    /// While a test holds this lock, the node's ended sessions keep their routes.
+    pub(crate) unbinds: tokio::sync::RwLock<()>,
     pub(crate) links: OnceLock<Arc<Links>>,
     ended: mpsc::Sender<Ended>,
     /// Losses that are counted, but not announced yet. `None` if losses are announced at once.
@@ -67,6 +69,7 @@ impl View {
             applied: watch::Sender::new(0),
             lags: Mutex::new(false),
             moves: Semaphore::new(Semaphore::MAX_PERMITS),
+            unbinds: tokio::sync::RwLock::default(),
             links: OnceLock::new(),
             ended,
             untold: Mutex::default(),
@@ -145,6 +148,7 @@ impl Routes for View {
     }
 
     async fn unbind(&self, jid: &FullJid, index: BindIndex) -> Result<(), RouteError> {
+        let _turn = self.unbinds.read().await;
         self.changed(index, Unbind { jid: jid.clone(), index })
     }
 

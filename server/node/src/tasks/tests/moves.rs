@@ -5,17 +5,14 @@ use std::time::Duration;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::Bind;
 use althing_cluster::task::{ClusterTask, DescribeSession};
-use althing_engine::core::rights::Rights;
-use althing_engine::session::handle::ClientConnection;
 use althing_engine::session::stream::records;
 use althing_engine::session::transfer::handoff::Handoff;
 use althing_engine::session::transfer::handover;
 use althing_engine::session::transfer::resume;
 use althing_proto::jid::FullJid;
-use althing_proto::stream::Framing;
 use althing_proto::stream::management::Count;
 
-use super::support::{Client, Node, cluster, message};
+use super::support::{Client, Node, cluster, connection, message};
 
 /// Timeout for what must happen.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -143,15 +140,7 @@ async fn no_connection_attaches_to_a_stream_with_a_closed_record() {
     let (_log, nodes) = cluster(1).await;
     let (node, mut alice) = (&nodes[0].context, nodes[0].bind("a", "r").await);
     let (id, jid) = (alice.enable(200).await, alice.session.jid.clone());
-    let connection = ClientConnection {
-        address: [127, 0, 0, 1].into(),
-        port: None,
-        framing: Framing::Tcp,
-        is_encrypted: true,
-        device: None,
-        grant: None,
-        rights: Rights::default(),
-    };
+    let connection = connection();
     let (user, claim) = (jid.to_bare(), (id.as_str(), Count(0)));
     node.records.flush(node).await.unwrap();
     assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_some());

@@ -9,6 +9,7 @@ use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::listeners::notify_sessions;
 use althing_engine::routing::rooms::requests;
 use althing_engine::routing::rooms::requests::Request;
+use althing_engine::session::handle::EndReason;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
 
@@ -391,4 +392,34 @@ async fn private_messages_wait_in_the_store_for_a_client_without_a_connection() 
     let (mut phone, _) = nodes[0].resume("b", &stream, 0).await.unwrap();
     phone.until(&format!("id='n{}'", MESSAGES - 1), 1).await;
     assert_eq!(Vec::from_iter(phone.ids().into_iter().filter(|id| *id != 99)), Vec::from_iter(0..MESSAGES));
+}
+
+#[actix_rt::test]
+async fn a_member_is_alerted_while_its_ended_session_still_has_a_route() {
+    for phone_node in 0..2 {
+        let (_log, nodes) = cluster(2).await;
+        let (room, mut service) = (room_on(&nodes[0]), nodes[0].bind("phone", "service").await);
+        let mut owner = occupant(&nodes[0], "owner", &room).await;
+        let members_only = "<x xmlns='jabber:x:data' type='submit'>\
+                            <field var='muc#roomconfig_membersonly'><value>1</value></field></x>";
+        let member = "<item affiliation='member' jid='phone@localhost'/>";
+        for (role, change) in [("owner", members_only), ("admin", member)] {
+            let query = format!("<query xmlns='http://jabber.org/protocol/muc#{role}'>{change}</query>");
+            owner.send(&format!("<iq type='set' id='{role}' to='{room}'>{query}</iq>")).await;
+            owner.until(&format!("id='{role}'"), 1).await;
+        }
+        let mut phone = nodes[phone_node].connect("phone", "r").await;
+        enter(&mut phone, &room).await;
+        let enable = "<enable xmlns='urn:xmpp:push:0' jid='phone@localhost/service' node='n'/>";
+        phone.send(&format!("<iq type='set' id='push'>{enable}</iq>")).await;
+        phone.until("id='push'", 1).await;
+        assert!(!phone.read.contains("type='error'"), "{}", phone.read);
+
+        let _held = nodes[phone_node].view.unbinds.write().await;
+        let session = phone.session.clone();
+        actix_rt::spawn(async move { session.end(EndReason::ClientGone).await });
+        phone.until("</stream:stream>", 1).await;
+        owner.send(&message(&room, "groupchat", 1)).await;
+        service.until("<publish ", 1).await;
+    }
 }

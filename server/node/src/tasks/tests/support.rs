@@ -23,9 +23,10 @@ use althing_cluster::task::{ClusterTask, TaskKind, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::own_requests::Requests;
+use althing_engine::core::rights::Rights;
 use althing_engine::session::actor::Session;
 use althing_engine::session::bind;
-use althing_engine::session::handle::{Progress, SessionHandle, Work};
+use althing_engine::session::handle::{ClientConnection, Progress, SessionHandle, Work};
 use althing_engine::session::node_loss;
 use althing_engine::session::outbox::Outbox;
 use althing_engine::session::pressure::Pressure;
@@ -125,11 +126,26 @@ impl Node {
 
     /// Like [`bind`](Self::bind), with a limit for the bytes that wait for the client.
     pub(crate) async fn bind_with(&self, user: &str, resource: &str, outbox_bytes: usize) -> Client {
+        self.bind_on(None, user, resource, outbox_bytes).await
+    }
+
+    /// Like [`bind`](Self::bind), for a device that counts as connected and so gets no push notifications.
+    pub(crate) async fn connect(&self, user: &str, resource: &str) -> Client {
+        self.bind_on(Some(connection()), user, resource, self.context.config().limits.outbox_bytes).await
+    }
+
+    async fn bind_on(
+        &self,
+        connection: Option<ClientConnection>,
+        user: &str,
+        resource: &str,
+        outbox_bytes: usize,
+    ) -> Client {
         let outbox = self.outbox(outbox_bytes);
         let account = BareJid::new(&format!("{user}@localhost")).unwrap();
         let resource = ResourcePart::new(resource).unwrap().into_owned();
         self.context.has_account(&account).await;
-        let session = bind::bind(&self.context, &account, &resource, &outbox, None).await.unwrap();
+        let session = bind::bind(&self.context, &account, &resource, &outbox, connection).await.unwrap();
         Client { session, outbox, read: String::new() }
     }
 
@@ -250,6 +266,19 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     (log, nodes)
+}
+
+/// A TLS connection from loopback.
+pub(crate) fn connection() -> ClientConnection {
+    ClientConnection {
+        address: [127, 0, 0, 1].into(),
+        port: None,
+        framing: Framing::Tcp,
+        is_encrypted: true,
+        device: None,
+        grant: None,
+        rights: Rights::default(),
+    }
 }
 
 /// A client with a bound resource.

@@ -113,10 +113,17 @@ test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client te
 
 verify: lints tidy ## check format, lints, project rules and dependencies; changes nothing
 
-lints:
+# `--all-targets` omits the test programs that have `test = false`.
+lints: lint-format lint-dependencies
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --test cluster --test nemesis -- -D warnings
+
+.PHONY: lint-format lint-dependencies
+lint-format:
 	$(CARGO) fmt --all --check
 	rustfmt --check $(MODULES)
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+lint-dependencies:
 	@if command -v cargo-deny >/dev/null; then \
 		$(CARGO) deny check bans licenses sources; \
 	else \

@@ -141,7 +141,11 @@ async fn the_largest_sleeper_ends_if_the_node_is_short_of_memory() {
     wait_for_detached(&north, 2.0).await;
     service.send(&notice(ann.client.jid(), "small", 20_000)).await.unwrap();
     service.send(&notice(bob.client.jid(), "large", 50_000)).await.unwrap();
-    expect_wake(&mut service, "bob").await;
+    // The ended session bounces its message, which may overtake the notification.
+    let stanzas = [service.element().await.unwrap(), service.element().await.unwrap()];
+    let wake = stanzas.iter().find_map(Notification::of).unwrap();
+    assert_eq!((wake.node.as_str(), wake.text), ("bob", None));
+    assert!(stanzas.iter().any(|it| it.attr("id") == Some("large") && it.attr("type") == Some("error")));
     wait_for_detached(&north, 1.0).await;
     ann.resume(&north.endpoint(0)).await.unwrap();
     ann.message("small").await.unwrap();

@@ -25,10 +25,11 @@ WITH_SLOW = $(filter full,$(ALTHING_TEST_SIZE))$(ONLY)
 # nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.
 NEXTEST ?= $(shell command -v cargo-nextest)
 RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace $(if $(WITH_SLOW),--profile full) -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
-# The Python tests mostly wait, so they run while the Rust tests are compiled. Only doctests have `.rs` in their names;
-# `--doc` would also search the large crates that have `doctest = false`.
-OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 $(if $(WITH_SLOW),,-m "not slow") --durations 10 --junit-xml target/test-logs/python.xml' \
-	$(if $(NEXTEST),--beside examples='nice $(CARGO) test -q --workspace -- .rs')
+# Only doctests have `.rs` in their names; `--doc` would also search the large crates that have `doctest = false`.
+# That step compiles all Rust tests while the Python tests run. On fewer than four cores, running both suites at once saves no time.
+OTHER_TESTS = $(if $(NEXTEST),--beside examples='nice $(CARGO) test -q --workspace -- .rs') \
+	$(if $(and $(NEXTEST),$(filter 1 2 3,$(shell nproc))),,--beside) \
+	python='$(VENV)/bin/python -m pytest tests/integration/python -q -rfEs -n 3 $(if $(WITH_SLOW),,-m "not slow") --durations 10 --junit-xml target/test-logs/python.xml'
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/modules/src -name '*.rs')

@@ -185,7 +185,8 @@ async fn nodes_come_vote_move_and_are_replaced() {
     assert_eq!(view.leader_address().map(|place| place.node), Some(leading));
     // A node that is not the leader returns the name of the leader.
     let follower = cluster.groups.iter().find(|(node, _)| **node != leading).unwrap().1;
-    cluster.until(|_| follower.view().leader == Some(leading)).await;
+    // A heartbeat names the leader, but its address comes with the log.
+    cluster.until(|_| follower.view().leader_address() == view.leader_address()).await;
     let refused = follower.change(Change::Put(id(4), member(4))).await;
     assert_eq!(refused, Err(GroupError::NotLeader(view.leader_address())));
     drop(leader);

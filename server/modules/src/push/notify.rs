@@ -102,7 +102,7 @@ pub(super) enum Services {
     All,
     /// Those that this resource has registered.
     Of(String),
-    /// Those of resources that have no session. Nothing is owed any more to those that are connected.
+    /// Those of resources whose session has ended or is ending. Nothing is owed any more to those that are connected.
     Absent {
         /// A resource whose acknowledgement will settle its registrations, which are therefore left alone.
         recipient: Option<String>,
@@ -270,9 +270,7 @@ async fn publish(mut waiting: Waiting) -> Effects {
         }
         Services::Absent { recipient } => {
             found.services.retain(|it| recipient.is_none() || it.registration.resource != *recipient);
-            connected = found.take_connected(&node).await;
-            // A session without a connection asks for its notification itself.
-            found.services.retain(|it| it.route(&node, account).is_none());
+            connected = found.keep_absent(&node).await;
         }
         Services::One(id) => {
             found.services.retain(|it| it.id == *id);

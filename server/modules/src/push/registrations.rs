@@ -1,6 +1,6 @@
 //! Reads the registrations of an account together with what is owed to them, and finds the devices that are connected.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,24 +59,53 @@ impl Registered {
     }
 }
 
-/// The sessions that have a connection. It takes one task for each other node.
-async fn find_connected(node: &NodeContext, routes: Vec<Route>) -> HashSet<BindIndex> {
-    let mut owned = HashMap::<NodeId, Vec<BindIndex>>::new();
-    for route in routes {
-        owned.entry(route.node).or_default().push(route.index);
-    }
-    let asked: Vec<_> = owned.into_iter().map(|(owner, sessions)| describe(node, owner, sessions)).collect();
-    join_all(asked).await.into_iter().flatten().filter(|it| it.address.is_some()).map(|it| it.owner).collect()
+/// The state of a session that has a route.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionState {
+    Connected,
+    /// It waits to be resumed, and asks for its notifications itself.
+    Detached,
+    /// It ends or leaves its node, and the route has not followed yet.
+    Leaving,
 }
 
-async fn describe(node: &NodeContext, owner: NodeId, sessions: Vec<BindIndex>) -> Vec<SessionDetails> {
-    if owner == node.node_id {
-        return describe_here(node, &sessions);
+impl SessionState {
+    fn of(details: &SessionDetails) -> Self {
+        match (&details.address, details.is_detached) {
+            (Some(_), _) => SessionState::Connected,
+            (None, true) => SessionState::Detached,
+            (None, false) => SessionState::Leaving,
+        }
     }
-    match node.links.ask(owner, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
-        Ok(TaskReply::DescribeSessions(details)) => details,
-        _ => Vec::new(),
+}
+
+/// Sessions of a node that does not respond are left out.
+type SessionStates = HashMap<BindIndex, SessionState>;
+
+/// The states of the sessions that have made these registrations. It takes one task for each other node.
+async fn find_states(node: &NodeContext, all: &[Registrations]) -> SessionStates {
+    let mut owned = HashMap::<NodeId, Vec<BindIndex>>::new();
+    for found in all {
+        for route in found.services.iter().filter_map(|it| it.route(node, &found.account)) {
+            owned.entry(route.node).or_default().push(route.index);
+        }
     }
+    let asked: Vec<_> = owned.into_iter().map(|(owner, sessions)| describe(node, owner, sessions)).collect();
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+async fn describe(node: &NodeContext, owner: NodeId, sessions: Vec<BindIndex>) -> SessionStates {
+    let mut states: SessionStates = sessions.iter().map(|index| (*index, SessionState::Leaving)).collect();
+    let found = if owner == node.node_id {
+        describe_here(node, &sessions)
+    } else {
+        match node.links.ask(owner, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
+            Ok(TaskReply::DescribeSessions(details)) => details,
+            _ => return SessionStates::new(),
+        }
+    };
+    states.extend(found.iter().map(|details| (details.owner, SessionState::of(details))));
+    states
 }
 
 /// Whether this resource has registered a service that can wake it silently.
@@ -125,7 +154,8 @@ pub async fn states(node: &NodeContext, account: &BareJid) -> Result<Vec<PushSta
 /// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.
 pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid) {
     if let Some(route) = node.routes.locate(&session)
-        && find_connected(&node, vec![route]).await.is_empty()
+        && describe(&node, route.node, vec![route.index]).await.get(&route.index)
+            != Some(&SessionState::Connected)
     {
         end_session(&node, &session, Ending::Administrator, Some("the device has a new session")).await;
     }
@@ -259,17 +289,22 @@ impl Registrations {
 
     /// As [`take_connected`](Self::take_connected), for several accounts.
     pub(super) async fn take_connected_of(node: &NodeContext, all: &mut [Self]) -> Vec<Registered> {
-        let mut routes = Vec::new();
-        for found in &*all {
-            routes.extend(found.services.iter().filter_map(|it| it.route(node, &found.account)));
-        }
-        let (connected, mut taken) = (find_connected(node, routes).await, Vec::new());
-        for Registrations { account, services, .. } in all {
-            taken.extend(services.extract_if(.., |it| {
-                it.route(node, account).is_some_and(|route| connected.contains(&route.index))
-            }));
-        }
-        taken
+        let states = find_states(node, all).await;
+        all.iter_mut().flat_map(|found| found.extract_connected(node, &states)).collect()
+    }
+
+    /// Keeps the services that no session will notify. Returns those of connected devices.
+    pub(super) async fn keep_absent(&mut self, node: &NodeContext) -> Vec<Registered> {
+        let states = find_states(node, std::slice::from_ref(self)).await;
+        let connected = self.extract_connected(node, &states);
+        let is_leaving = |route: Route| states.get(&route.index) == Some(&SessionState::Leaving);
+        self.services.retain(|it| it.route(node, &self.account).is_none_or(is_leaving));
+        connected
+    }
+
+    fn extract_connected(&mut self, node: &NodeContext, states: &SessionStates) -> Vec<Registered> {
+        let is_connected = |route: Route| states.get(&route.index) == Some(&SessionState::Connected);
+        self.services.extract_if(.., |it| it.route(node, &self.account).is_some_and(is_connected)).collect()
     }
 
     /// Moves the selected services to a value of their own.

@@ -204,3 +204,25 @@ async fn an_account_that_is_made_again_has_nothing_of_the_one_before() {
     after.until("id='n7'", 1).await;
     assert_eq!(after.ids(), [7]);
 }
+
+#[actix_rt::test]
+async fn a_phone_whose_session_is_ending_is_alerted_of_a_chat_that_another_device_gets() {
+    for phone_node in 0..2 {
+        let (_log, nodes) = cluster(2).await;
+        let (sender, mut service) = (nodes[0].bind("b", "r").await, nodes[0].bind("a", "service").await);
+        let mut desktop = available(&nodes[0], "desktop", 0).await;
+        let mut phone = nodes[phone_node].connect("a", "phone").await;
+        let enable = "<enable xmlns='urn:xmpp:push:0' jid='a@localhost/service' node='n'/>";
+        phone.send(&format!("<iq type='set' id='push'>{enable}</iq>")).await;
+        phone.until("id='push'", 1).await;
+        assert!(!phone.read.contains("type='error'"), "{}", phone.read);
+
+        let _held = nodes[phone_node].view.unbinds.write().await;
+        let session = phone.session.clone();
+        actix_rt::spawn(async move { session.end(EndReason::ClientGone).await });
+        phone.until("</stream:stream>", 1).await;
+        sender.send(&message("a@localhost", "chat", 1)).await;
+        desktop.until("id='n1'", 1).await;
+        service.until("<publish ", 1).await;
+    }
+}

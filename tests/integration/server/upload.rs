@@ -160,6 +160,24 @@ async fn a_file_is_served_by_all_nodes() {
     assert_eq!(get(&cluster.endpoint(0), &file).await.0, 404);
 }
 
+#[tokio::test]
+async fn uploads_continue_while_their_settings_are_reloaded() {
+    let mut node = TestNode::start("").await.unwrap();
+    let endpoint = node.endpoint();
+    let mut alice = newcomer(&endpoint, "alice").await.unwrap();
+    // This waits for the service. Afterwards the client asks only once, as real ones do.
+    slot(&mut alice, MIB).await;
+    let request = format!("<request xmlns='{UPLOAD}' filename='film.mp4' size='{MIB}'/>");
+    for url in ["https://one.example", "https://two.example"] {
+        node.rewrite(&format!("[upload]\nurl = \"{url}\"\n")).unwrap();
+        assert_eq!(node.reload().await.unwrap().0, 0);
+        let answer = alice.iq("get", Some("upload.localhost"), &request).await.unwrap();
+        assert!(String::from(&answer).contains(url), "{answer:?}");
+        let file = Slot::read(&answer).unwrap();
+        assert_eq!(put(&endpoint, &file, MIB, || ()).await, 201);
+    }
+}
+
 fn check(node: &TestNode) -> Output {
     let mut command = Command::new(binary().unwrap());
     command.args(["check", "upload"]).env("ALTHING_CONFIG", node.setup().file()).stdin(Stdio::null());

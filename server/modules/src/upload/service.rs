@@ -186,13 +186,14 @@ impl Component for Service {
         }
     );
 
-    /// The description has to change with the configuration, so the component ends, and a new one starts.
+    /// An attached component cannot change its address or description. For that it ends, and a new one starts.
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
-        let is_same = config.upload == self.settings
-            && config.settings_of(&self.host).upload_max_file_bytes == self.max_file_bytes
-            && config.upload_url(&self.host).as_ref() == Some(&self.url)
-            && config.upload_host(&self.address) == Some(self.host.as_str());
-        if is_same { Ok(()) } else { Err(Ending::Gone(Bytes::new())) }
+        let has_address = config.upload_host(&self.address) == Some(self.host.as_str());
+        *self = Service::new(config, &self.host)
+            .filter(|next| has_address && next.address == self.address)
+            .filter(|next| next.description() == self.description())
+            .ok_or(Ending::Gone(Bytes::new()))?;
+        Ok(())
     }
 }
 

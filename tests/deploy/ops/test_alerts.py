@@ -1,5 +1,6 @@
 """The alerts: they parse, do what their tests say, and each has a test and a runbook."""
 
+import json
 import re
 
 import yaml
@@ -15,8 +16,23 @@ def test_rules_and_scrape_configuration_are_read_by_prometheus():
     run("promtool", "check", "config", ROOT / "deploy/prometheus/prometheus.yml")
 
 
-def test_rules_do_what_their_tests_say():
-    run("promtool", "test", "rules", ALERTS / "althing.test.yml")
+def test_rules_do_what_their_tests_say(tmp_path):
+    """Each test gets only the alerts that it checks. promtool would evaluate all, for up to two simulated days."""
+    groups = yaml.safe_load((ALERTS / "althing.rules.yml").read_text())["groups"]
+    suite = yaml.safe_load((ALERTS / "althing.test.yml").read_text())
+    for number, test in enumerate(suite["tests"]):
+        needed = [group | {"rules": [rule for rule in group["rules"] if is_needed(rule, test)]} for group in groups]
+        rule_file = tmp_path / f"{number}.rules.yml"
+        rule_file.write_text(json.dumps({"groups": needed}))
+        alone = suite | {"rule_files": [rule_file.name], "tests": [test]}
+        (tmp_path / f"{number}.test.yml").write_text(json.dumps(alone))
+    run("promtool", "test", "rules", *tmp_path.glob("*.test.yml"))
+
+
+def is_needed(rule: dict, test: dict) -> bool:
+    """Alerts read the recording rules, and a query can read any rule."""
+    checked = [case["alertname"] for case in test["alert_rule_test"]]
+    return "record" in rule or "promql_expr_test" in test or rule["alert"] in checked
 
 
 def test_each_alert_has_a_test_in_which_it_is_quiet_and_one_in_which_it_fires(rules):

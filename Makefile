@@ -115,14 +115,17 @@ test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client te
 verify: lints tidy ## check format, lints, project rules and dependencies; changes nothing
 
 # `--all-targets` omits the test programs that have `test = false`.
-lints: lint-format lint-dependencies
+lints: lint-format lint-dependencies lint-fuzz
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --workspace --test cluster --test nemesis -- -D warnings
 
-.PHONY: lint-format lint-dependencies
+.PHONY: lint-format lint-dependencies lint-fuzz
 lint-format:
 	$(CARGO) fmt --all --check
 	rustfmt --check $(MODULES)
+
+lint-fuzz:
+	cd proto/fuzz && $(CARGO) fmt --check && $(CARGO) clippy --locked --no-default-features -- -D warnings
 
 lint-dependencies:
 	@if command -v cargo-deny >/dev/null; then \

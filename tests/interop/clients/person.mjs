@@ -98,7 +98,10 @@ export class XmppJs extends Person {
     // xmpp.js listens for an answer only when its write is reported as done, so it misses an answer that is faster.
     // A write that fails is also an error of the socket.
     const write = this.xmpp.write.bind(this.xmpp);
-    this.xmpp.write = async (text) => void write(text).catch(() => {});
+    this.xmpp.write = async (text) => {
+      // Its timer for <r/> can fire after it has ended the socket.
+      if (this.xmpp.status !== "disconnecting") write(text).catch(() => {});
+    };
     // 0.13 cannot be told to use PLAIN, and does not await the proof of the current sasl-scram-sha-1.
     if (library !== xmppJs) {
       this.xmpp.prependListener("element", (element) => {

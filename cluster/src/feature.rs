@@ -179,6 +179,11 @@ features! {
     DirectPush since 7,
     /// The query whether a backup has been restored.
     AwaitedRestore since 7,
+
+    /// The store accepts every message within the default stanza limit.
+    LargeMessages since 8,
+    /// Sessions report devices that show no sign of life, and alerts wait while their user is active elsewhere.
+    PushPolicy since 8,
 }
 
 impl Feature {

@@ -15,6 +15,7 @@ pub const LADDER: Ladder = Ladder::new(&[
     Step::new(0, 2, 1),
     Step::new(6, 4, 2),
     Step::new(7, 5, 3),
+    Step::new(8, 6, 4),
 ]);
 
 const _: () =
@@ -147,7 +148,7 @@ pub(crate) mod tests {
 
     #[test]
     fn released_steps_never_change() {
-        assert!(LADDER.steps().starts_with(TWO_STEPS.steps()));
+        assert!(LADDER.steps().starts_with(THREE_STEPS.steps()));
     }
 
     #[test]

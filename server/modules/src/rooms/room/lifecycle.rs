@@ -250,9 +250,12 @@ impl Room {
     }
 
     /// Opens the room with this configuration, and notifies the occupants of a change (§10.2.1).
+    ///
+    /// The first configuration is a change too. Conversations reads a room's features again only after this notice; without it,
+    /// it takes a new private group for a public channel, and does not encrypt.
     fn configure(&mut self, options: Options) {
         let was_logged = self.is_logged();
-        let was_open = std::mem::replace(&mut self.settings.phase, Phase::Open) == Phase::Open;
+        self.settings.phase = Phase::Open;
         let old = std::mem::replace(&mut self.settings.options, options);
         self.draft.has_new_settings = true;
         if old == self.settings.options {
@@ -265,9 +268,7 @@ impl Room {
         if old.is_non_anonymous != self.settings.options.is_non_anonymous {
             codes.push(if old.is_non_anonymous { Status::NowSemiAnonymous } else { Status::NowNonAnonymous });
         }
-        if was_open {
-            self.announce_change(&codes);
-        }
+        self.announce_change(&codes);
         self.limit_archive();
         self.review_all();
         self.review_registrations();

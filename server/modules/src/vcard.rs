@@ -68,7 +68,10 @@ fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome 
             Ok(Some(vcard)) if own || vcard.children().next().is_some() => {
                 vec![Effect::Route(packet.stanza.result(Some(vcard)))]
             }
-            Ok(_) if own => refusal(&packet, StanzaCondition::ItemNotFound),
+            // §3.1 also permits an error, but clients are written against servers that return an empty vCard.
+            Ok(_) if own => {
+                vec![Effect::Route(packet.stanza.result(Some(Element::bare("vCard", ns::VCARD))))]
+            }
             Ok(_) => refusal(&packet, StanzaCondition::ServiceUnavailable),
             Err(error) => storage_failed(&packet, &error),
         }

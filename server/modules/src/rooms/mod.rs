@@ -164,13 +164,15 @@ impl Module for Rooms {
                 Err(error) => Outcome::refuse(packet, error),
             }
         } else {
-            Outcome::reply(packet.stanza.result(query.has_ns(ns::DISCO_INFO).then(describe_service)))
+            let has_archives = view.node.config().settings_of(service.domain().as_str()).archive;
+            let info = query.has_ns(ns::DISCO_INFO).then(|| describe_service(has_archives));
+            Outcome::reply(packet.stanza.result(info))
         }
     }
 }
 
-/// §6.2.
-fn describe_service() -> Element {
+/// §6.2. It includes the features that apps look for before they create a room.
+fn describe_service(has_archives: bool) -> Element {
     let features = [
         ns::DISCO_INFO,
         ns::DISCO_ITEMS,
@@ -184,7 +186,8 @@ fn describe_service() -> Element {
         OLDER_SEARCH,
     ];
     let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
-    Info { identities, features: features.map(str::to_owned).into(), forms: Vec::new() }.to_element(None)
+    let features = features.into_iter().chain(has_archives.then_some(ns::MAM)).map(str::to_owned).collect();
+    Info { identities, features, forms: Vec::new() }.to_element(None)
 }
 
 fn read_page_request(query: &Element, service: &Jid) -> Result<ListPublicRooms, StanzaError> {

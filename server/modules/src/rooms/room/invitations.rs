@@ -8,6 +8,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::MAX_MESSAGE_BYTES;
 
+use super::lifecycle::join_uri;
 use super::rights::{AffiliationChange, MAX_ITEMS, reason_in};
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require, text_element};
 
@@ -119,6 +120,10 @@ impl Room {
             .attr(name!("password").to_owned(), password)
             .attr(name!("reason").to_owned(), reason);
         let password = password.map(|password| text_element("password", ns::MUC_USER, password));
-        Ok(vec![muc::user_element([invitation].into_iter().chain(password), &[]), direct.build()])
+        // Without a body, an invitee's ejabberd neither archives the invitation nor alerts a phone. The body has no text of a
+        // user, so filters need not check it.
+        let body =
+            text_element("body", ns::CLIENT, &format!("Invitation to a group: {}", join_uri(&self.jid)));
+        Ok(vec![muc::user_element([invitation].into_iter().chain(password), &[]), direct.build(), body])
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Settings {
     pub(super) phase: Phase,
     pub(crate) options: Options,
     pub(crate) subject: Option<Subject>,
-    /// The hash of the photo in the vCard (XEP-0486).
+    /// The hash of the photo in the vCard (XEP-0486). It is empty after a photo was removed, so that returning occupants learn of that.
     pub(super) avatar: Option<String>,
     /// The user for whom the room counts against `rooms.created_per_user`.
     creator: Option<BareJid>,
@@ -121,6 +121,12 @@ fn percent_encoded(text: &str) -> String {
     text.bytes().map(encoded).collect()
 }
 
+/// The URI that makes a client join a room (§16.7.1).
+pub(super) fn join_uri(room: &BareJid) -> String {
+    let node = room.node().map(|node| percent_encoded(node.as_str()) + "@").unwrap_or_default();
+    format!("xmpp:{node}{}?join", percent_encoded(room.domain().as_str()))
+}
+
 impl Room {
     /// The error for a sender for whom the room does not exist.
     pub(super) fn absence(&self) -> StanzaError {
@@ -131,11 +137,9 @@ impl Room {
         )
     }
 
-    /// The room that replaces this destroyed one, as a URI (§16.7.1).
+    /// The room that replaces this destroyed one, as a URI.
     pub(super) fn alternative_uri(&self) -> Option<String> {
-        let room = self.tombstone.as_ref()?.alternative.as_ref()?;
-        let node = room.node().map(|node| percent_encoded(node.as_str()) + "@").unwrap_or_default();
-        Some(format!("xmpp:{node}{}?join", percent_encoded(room.domain().as_str())))
+        self.tombstone.as_ref()?.alternative.as_ref().map(join_uri)
     }
 
     /// The name in the list of public rooms, if the room belongs there.

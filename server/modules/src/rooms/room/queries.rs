@@ -27,7 +27,9 @@ const RESERVED_NICK: &str = "x-roomuser-item";
 const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
 
 /// The features of every room.
-const FEATURES: [&str; 16] = [
+///
+/// Hats (XEP-0317) are not among them: apps show hats without the feature, but take it as an offer of the commands to manage them.
+const FEATURES: [&str; 15] = [
     ns::DISCO_INFO,
     ns::DISCO_ITEMS,
     ns::MUC,
@@ -42,7 +44,6 @@ const FEATURES: [&str; 16] = [
     TOMBSTONES,
     ns::MODERATION,
     ns::MODERATION_0,
-    ns::HATS,
     ns::VCARD,
 ];
 
@@ -196,8 +197,9 @@ impl Room {
         let stored = vcard.children().next().map(|_| incoming.stanza.to_standalone().into());
         self.draft.changes.push(RoomChange::Vcard(stored));
         self.draft.stored_bytes += incoming.bytes;
-        let before =
-            std::mem::replace(&mut self.settings.avatar, Photo::find(vcard).map(|photo| photo.hash()));
+        let before = self.settings.avatar.take();
+        let removed = before.is_some().then(String::new);
+        self.settings.avatar = Photo::find(vcard).map(|photo| photo.hash()).or(removed);
         self.draft.has_new_settings = true;
         self.announce_change(&[Status::Reconfigured]);
         if before != self.settings.avatar {
@@ -206,10 +208,14 @@ impl Room {
         Ok(())
     }
 
+    fn avatar_hash(&self) -> Option<&str> {
+        self.settings.avatar.as_deref().filter(|hash| !hash.is_empty())
+    }
+
     /// The presence of the room itself, with the hash of its avatar (XEP-0153 §3.1). Dino and Gajim before 2.2 do not read the
     /// hash in service discovery.
     pub(super) fn avatar_presence(&self) -> Stanza {
-        let photo = Element::builder("photo", ns::VCARD_UPDATE).append_all(self.settings.avatar.clone());
+        let photo = Element::builder("photo", ns::VCARD_UPDATE).append_all(self.avatar_hash());
         let update = Element::builder("x", ns::VCARD_UPDATE).append(photo);
         Stanza::presence(PresenceType::Available, self.jid.clone(), None).with_child(update.build())
     }
@@ -246,7 +252,7 @@ impl Room {
         if let Some(subject) = self.settings.subject.as_ref().filter(|_| self.can_read(sender)) {
             form = form.with(Field::text("muc#roominfo_subject").labelled("Subject").value(&subject.text));
         }
-        if let Some(hash) = &self.settings.avatar {
+        if let Some(hash) = self.avatar_hash() {
             form = form.with(Field::lines("muc#roominfo_avatarhash").value(hash));
         }
         Info {

@@ -101,7 +101,7 @@ test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, 
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(VENV)/bin/python -m pytest -q -rP tests/faults/stalls
 
-ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients web web-test http-test proxy-test ops test-stalls
+ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients comparison-test web web-test http-test proxy-test ops test-stalls
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -142,6 +142,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	$(MYPY) --disallow-untyped-defs tests/support/harness
 	$(MYPY) $(TOOLS)
 	$(MYPY) tests/interop/servers
+	$(MYPY) --disallow-untyped-defs tests/interop/comparison
 	$(MYPY) --disallow-untyped-defs tests/interop/proxies
 	$(MYPY) tests/deploy/package
 	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
@@ -318,6 +319,10 @@ bench-soak: bench-binary $(VENV)/.installed ## check that memory, descriptors an
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them); ONLY selects checks
 	tests/interop/clients/run $(ONLY)
+
+.PHONY: comparison-test
+comparison-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## compare what clients receive from Althing, Prosody and ejabberd (root; installs them); ONLY selects scripts
+	PYTHONPATH=tests/support $(VENV)/bin/python tests/interop/comparison/run.py $(ONLY) $(OPTIONS)
 
 .PHONY: web web-test
 web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)

@@ -18,7 +18,7 @@ import sys
 import tempfile
 import textwrap
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Self
 
 from harness.certificates import Authority
@@ -69,7 +69,7 @@ def install(packages: dict[str, str] = PACKAGES) -> None:
         subprocess.run(["update-rc.d", service, "disable"], check=True)
 
 
-def enter_namespaces() -> None:
+def enter_namespaces(packages: dict[str, str] = PACKAGES) -> None:
     """Runs this program again with its own network, mounts and processes. When it ends, all servers end too."""
     if INSIDE in os.environ:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -82,7 +82,7 @@ def enter_namespaces() -> None:
     if os.geteuid() != 0 or subprocess.run([*unshare, "true"]).returncode != 0:
         print("SKIPPED: other servers run in a network namespace, which needs root")
         sys.exit(0)
-    install()
+    install(packages)
     os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], {**os.environ, INSIDE: "1"})
 
 
@@ -257,12 +257,20 @@ class Lab:
         self.althing_addresses += addresses
         return self._server(domain, processes)
 
-    def prosody(self, domain: str = "prosody.test", archive: bool = True) -> Server:
-        """Starts Prosody. Only the user `admin` can create nodes at its publish-subscribe service."""
+    def prosody(
+        self,
+        domain: str = "prosody.test",
+        archive: bool = True,
+        more_modules: Sequence[str] = (),
+        room_modules: Sequence[str] = (),
+        options: str = "",
+    ) -> Server:
+        """Starts Prosody, with additional global `options`. Only the user `admin` can create pubsub nodes."""
         (address,) = HOSTS[domain]
         modules = "roster saslauth tls disco ping register carbons blocklist pep vcard_legacy smacks s2s_bidi".split()
         optional = {"mam": archive, "dialback": self.has_dialback, "stanza_debug": self.level == "debug"}
         modules += [module for module, is_wanted in optional.items() if is_wanted]
+        modules += more_modules
         config = f"""
             data_path = "{self.directory / domain}"
             certificates = "{self.certificates}"
@@ -281,9 +289,10 @@ class Lab:
             ssl = {{ cafile = "{self.trusted}" }}
             -- Without this, libunbound answers for .test itself.
             unbound = {{ options = {{ ["local-zone:"] = "test. transparent" }} }}
+            {options}
             VirtualHost "{domain}"
             Component "conference.{domain}" "muc"
-            modules_enabled = {{ "muc_mam" }}
+            modules_enabled = {{ {", ".join(map(repr, ["muc_mam", *room_modules]))} }}
             Component "pubsub.{domain}" "pubsub"
             Component "upload.{domain}" "http_file_share"
             Component "push.{domain}"
@@ -293,12 +302,19 @@ class Lab:
         self.peer_addresses.append(address)
         return self._server(domain, [self._spawn(domain, command, "prosody")])
 
-    def ejabberd(self) -> Server:
-        """Starts ejabberd."""
+    def ejabberd(self, more_modules: Mapping[str, str] | None = None) -> Server:
+        """Starts ejabberd. `more_modules` has the options of additional modules, or replaces the usual ones."""
         domain = "ejabberd.test"
         (address,) = HOSTS[domain]
-        modules = "blocking caps carboncopy disco offline ping privacy register roster stream_mgmt vcard".split()
-        modules += ["s2s_dialback"] if self.has_dialback else []
+        plain = "blocking caps carboncopy disco offline ping privacy register roster stream_mgmt vcard".split()
+        plain += ["s2s_dialback"] if self.has_dialback else []
+        modules = dict.fromkeys(plain, "") | {
+            "http_upload": f'put_url: "https://upload.{domain}:5281/upload", docroot: files',
+            "mam": "default: always",
+            "muc": "default_room_options: {mam: true}",
+            "pubsub": "plugins: [flat, pep]",
+            **(more_modules or {}),
+        }
         config = f"""
             hosts: [{domain}]
             loglevel: {self.level}
@@ -319,12 +335,8 @@ class Lab:
               - {{ip: {address}, port: 5347, module: ejabberd_service,
                   hosts: {{push.{domain}: {{password: {SECRET}}}}}}}
             modules:
-              mod_http_upload: {{put_url: "https://upload.{domain}:5281/upload", docroot: files}}
-              mod_mam: {{default: always}}
-              mod_muc: {{default_room_options: {{mam: true}}}}
-              mod_pubsub: {{plugins: [flat, pep]}}
             """
-        config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
+        config += "".join(f"  mod_{module}: {{{options}}}\n            " for module, options in modules.items())
         home = self.directory / domain
         # One scheduler that does not spin leaves the processors to the other servers.
         command = "erl -noinput +S 1 +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()

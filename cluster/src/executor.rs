@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::link::frame::Lane;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
+use crate::task::added::{AddedReply, AddedTask};
 use crate::task::{ClusterTask, TaskReply};
 
 /// The sender of a task, and its state when it sent the task.
@@ -48,11 +49,21 @@ pub enum TaskRefusal {
 }
 
 /// The state of a task when the next one may start.
-pub enum Begun {
+pub enum Begun<R = TaskReply> {
     /// It is done.
-    Done(TaskReply),
+    Done(R),
     /// The rest of the task does not affect later tasks, and runs in the background.
-    Later(BoxFuture<'static, Result<TaskReply, TaskRefusal>>),
+    Later(BoxFuture<'static, Result<R, TaskRefusal>>),
+}
+
+impl<R: Send + 'static> Begun<R> {
+    /// Converts the reply.
+    pub(crate) fn convert<T: From<R> + 'static>(self) -> Begun<T> {
+        match self {
+            Begun::Done(reply) => Begun::Done(reply.into()),
+            Begun::Later(rest) => Begun::Later(Box::pin(async { rest.await.map(T::from) })),
+        }
+    }
 }
 
 /// Executes tasks. Tasks of one node that must run in order are passed one after another, each after the previous
@@ -74,6 +85,20 @@ pub trait TaskExecutor: Send + Sync + 'static {
     /// As [`execute`](Self::execute).
     async fn begin(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
         self.execute(source, task).await.map(Begun::Done)
+    }
+
+    /// As [`begin`](Self::begin), for a task that is newer than release 0.6.0, whether it runs in order or not. An executor that
+    /// wraps another one must forward this call.
+    ///
+    /// # Errors
+    /// As [`execute`](Self::execute). The default refuses all tasks as unknown.
+    #[doc(hidden)]
+    async fn begin_added(
+        &self,
+        _source: TaskSource,
+        task: AddedTask,
+    ) -> Result<Begun<AddedReply>, TaskRefusal> {
+        Err(TaskRefusal::Unknown(task.row().tag))
     }
 
     /// Whether this node still has tasks for other nodes that are not in the links yet, or may have lost some. If so,

@@ -1,4 +1,5 @@
-//! PURE: the table of all tasks that a node can send to another one.
+//! PURE: the table of the tasks that a node can send to another one, as of release 0.6.0. Programs match its enums exhaustively, so
+//! it is frozen: new tasks go into `task/added.rs`.
 //!
 //! A number is never given to another kind, and the fields and the reply of a kind never change. A change needs a new
 //! kind, marked with the first protocol version that knows it. So nodes of two releases can work together. A node
@@ -8,52 +9,45 @@
 //!
 //! Number 10 is reserved for a task that clears a cache.
 
+mod table;
 mod values;
+
+#[doc(hidden)]
+pub mod added;
+#[doc(hidden)]
+pub mod any;
 
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::feature::first_version;
+use crate::feature::{first_version, is_added};
 use crate::routes::BindIndex;
-use crate::wire::{self, WireError};
+use table::{TaskRow, task_table};
 
+pub use table::Run;
 pub use values::{
     Activation, ClockReading, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound,
     SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound,
 };
 
-/// How the receiving node executes a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Run {
-    /// After everything that arrived before from the same node. For tasks whose order is visible to users.
-    InOrder,
-    /// Concurrently with others and without delay. For tasks that may take long. If no reply is requested, such a
-    /// task runs in order too.
-    Aside,
-}
-
 macro_rules! cluster_tasks {
     ($(
         $(#[$doc:meta])*
-        $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty,
-        since $since:tt, $run:ident;
+        $tag:literal $name:ident { $($fields:tt)* } -> $reply:ty, since $since:tt, $run:ident;
     )*) => {
-        $(
-            $(#[$doc])*
-            #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-            pub struct $name {
-                $($(#[$field_doc])* pub $field: $type,)*
-            }
+        task_table! {
+            /// A task for another node.
+            ClusterTask,
+            /// The reply to a task.
+            TaskReply;
+            $($(#[$doc])* $tag $name { $($fields)* } -> $reply, since $since, $run;)*
+        }
 
-            impl From<$name> for ClusterTask {
-                fn from(task: $name) -> Self {
-                    ClusterTask::$name(task)
-                }
-            }
-        )*
+        const _: () = {
+            $(assert!(!is_added(first_version!($since)), "this table is frozen: add the task to task/added.rs");)*
+        };
 
         /// A kind of task.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -65,35 +59,33 @@ macro_rules! cluster_tasks {
             /// All kinds, in the table's order.
             pub const ALL: &[TaskKind] = &[$(TaskKind::$name,)*];
 
+            const fn row(self) -> TaskRow {
+                ClusterTask::ROWS[self as usize]
+            }
+
             /// The number in the encoding.
             #[must_use]
             pub const fn tag(self) -> u16 {
-                match self { $(TaskKind::$name => $tag,)* }
+                self.row().tag
             }
 
             /// The first protocol version that knows the kind.
             #[must_use]
             pub const fn since(self) -> u16 {
-                match self { $(TaskKind::$name => first_version!($since),)* }
+                self.row().since
             }
 
             /// How a request of this kind is executed.
             #[must_use]
             pub const fn run(self) -> Run {
-                match self { $(TaskKind::$name => Run::$run,)* }
+                self.row().run
             }
 
             /// The name, for logs and metrics.
             #[must_use]
             pub const fn label(self) -> &'static str {
-                match self { $(TaskKind::$name => stringify!($name),)* }
+                self.row().label
             }
-        }
-
-        /// A task for another node.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        pub enum ClusterTask {
-            $($(#[$doc])* $name($name),)*
         }
 
         impl ClusterTask {
@@ -102,32 +94,6 @@ macro_rules! cluster_tasks {
             pub const fn kind(&self) -> TaskKind {
                 match self { $(ClusterTask::$name(_) => TaskKind::$name,)* }
             }
-
-            /// Encodes the task: the number of its kind as a big-endian u16, then the fields.
-            ///
-            /// # Errors
-            /// As [`wire::encode`].
-            pub fn encode(&self) -> Result<Bytes, WireError> {
-                match self { $(ClusterTask::$name(fields) => wire::encode_tagged($tag, fields),)* }
-            }
-
-            /// Decodes a task that takes all of `bytes`.
-            ///
-            /// # Errors
-            /// [`WireError::UnknownKind`] for a kind of a later release; another [`WireError`] for damaged data.
-            pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-                let (tag, fields) = wire::split_tag(bytes)?;
-                match tag {
-                    $($tag => wire::decode(fields).map(ClusterTask::$name),)*
-                    other => Err(WireError::UnknownKind(other)),
-                }
-            }
-        }
-
-        /// The reply to a task.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        pub enum TaskReply {
-            $(#[doc = concat!("Of [`", stringify!($name), "`].")] $name($reply),)*
         }
 
         impl TaskReply {
@@ -135,26 +101,6 @@ macro_rules! cluster_tasks {
             #[must_use]
             pub const fn kind(&self) -> TaskKind {
                 match self { $(TaskReply::$name(_) => TaskKind::$name,)* }
-            }
-
-            /// Encodes the reply: the number of the task's kind as a big-endian u16, then the value.
-            ///
-            /// # Errors
-            /// As [`wire::encode`].
-            pub fn encode(&self) -> Result<Bytes, WireError> {
-                match self { $(TaskReply::$name(value) => wire::encode_tagged($tag, value),)* }
-            }
-
-            /// Decodes a reply that takes all of `bytes`.
-            ///
-            /// # Errors
-            /// As [`ClusterTask::decode`].
-            pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-                let (tag, value) = wire::split_tag(bytes)?;
-                match tag {
-                    $($tag => wire::decode(value).map(TaskReply::$name),)*
-                    other => Err(WireError::UnknownKind(other)),
-                }
             }
         }
     };

@@ -1,12 +1,14 @@
 //! Counts sent, executed and refused tasks by kind.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::task::TaskKind;
+use crate::task::any::{TaskRow, rows};
 
-/// The counters of a node.
+/// The counters of a node, by the number of the kind.
 #[derive(Debug)]
-pub(crate) struct Counts(Vec<Row>);
+pub(crate) struct Counts(BTreeMap<u16, Row>);
 
 #[derive(Debug, Default)]
 struct Row {
@@ -28,39 +30,58 @@ pub struct TaskCount {
     pub refused: u64,
 }
 
+/// As [`TaskCount`], for a kind from either table.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LabelledCount {
+    /// The name of the kind.
+    pub label: &'static str,
+    /// See [`TaskCount::sent`].
+    pub sent: u64,
+    /// See [`TaskCount::done`].
+    pub done: u64,
+    /// See [`TaskCount::refused`].
+    pub refused: u64,
+}
+
 impl Default for Counts {
     fn default() -> Self {
-        Counts(TaskKind::ALL.iter().map(|_| Row::default()).collect())
+        Counts(rows().map(|kind| (kind.tag, Row::default())).collect())
     }
 }
 
 impl Counts {
-    fn row(&self, kind: TaskKind) -> Option<&Row> {
-        self.0.get(kind as usize)
-    }
-
-    pub(crate) fn sent(&self, kind: TaskKind) {
-        if let Some(row) = self.row(kind) {
+    pub(crate) fn sent(&self, kind: TaskRow) {
+        if let Some(row) = self.0.get(&kind.tag) {
             row.sent.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn ran(&self, kind: TaskKind, done: bool) {
-        if let Some(row) = self.row(kind) {
+    pub(crate) fn ran(&self, kind: TaskRow, done: bool) {
+        if let Some(row) = self.0.get(&kind.tag) {
             let count = if done { &row.done } else { &row.refused };
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<TaskCount> {
-        let rows = TaskKind::ALL.iter().zip(&self.0);
-        rows.map(|(kind, row)| TaskCount {
-            kind: *kind,
-            sent: row.sent.load(Ordering::Relaxed),
-            done: row.done.load(Ordering::Relaxed),
-            refused: row.refused.load(Ordering::Relaxed),
+    /// The counts of the frozen table, followed by those of the added tasks.
+    pub(crate) fn all(&self) -> impl Iterator<Item = LabelledCount> {
+        rows().filter_map(|kind| {
+            self.0.get(&kind.tag).map(|row| LabelledCount {
+                label: kind.label,
+                sent: row.sent.load(Ordering::Relaxed),
+                done: row.done.load(Ordering::Relaxed),
+                refused: row.refused.load(Ordering::Relaxed),
+            })
         })
-        .collect()
+    }
+
+    pub(crate) fn by_kind(&self) -> Vec<TaskCount> {
+        let counts = TaskKind::ALL.iter().zip(self.all());
+        counts
+            .map(|(&kind, LabelledCount { sent, done, refused, .. })| TaskCount { kind, sent, done, refused })
+            .collect()
     }
 }
 
@@ -71,11 +92,11 @@ mod tests {
     #[test]
     fn each_kind_has_a_row_of_its_own() {
         let counts = Counts::default();
-        for kind in TaskKind::ALL {
+        for kind in rows() {
             counts.sent(*kind);
             counts.ran(*kind, true);
         }
-        for (row, kind) in counts.all().iter().zip(TaskKind::ALL) {
+        for (row, kind) in counts.by_kind().iter().zip(TaskKind::ALL) {
             assert_eq!(*row, TaskCount { kind: *kind, sent: 1, done: 1, refused: 0 });
         }
     }

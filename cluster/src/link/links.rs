@@ -14,9 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use crate::executor::{LaneService, TaskExecutor, TaskSource};
+use crate::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::feature::Feature;
-use crate::link::counts::TaskCount;
+use crate::link::counts::{LabelledCount, TaskCount};
 use crate::link::discovery;
 use crate::link::envelope::{read_task, task_body};
 use crate::link::error::{DiscoveryError, LinkError};
@@ -30,7 +30,8 @@ use crate::link::{Context, LaneStatus, LaneTraffic, LinkLimits, LinkTimes, Peer}
 use crate::machine::BoundListener;
 use crate::node_id::{Incarnation, NodeId};
 use crate::supervisor::Supervisor;
-use crate::task::{ClusterTask, Run, TaskKind, TaskReply};
+use crate::task::any::{AnyReply, AnyTask, Task, TaskRow};
+use crate::task::{ClusterTask, Run, TaskReply};
 use crate::wire::WireError;
 
 /// Interval between two checks for unfinished tasks when the node stops.
@@ -211,6 +212,7 @@ impl Links {
 
     /// Closes all links to a peer that was declared down or has left. Returns the tasks that it has not acknowledged,
     /// in order; it may have executed some of them. Callers that wait for a reply get [`LinkError::PeerDown`].
+    /// Tasks that [`ClusterTask`] cannot represent are only logged.
     pub fn peer_down(&self, node: NodeId) -> Vec<ClusterTask> {
         // Release the lock before closing the links, because a caller that waits for a reply may use the links at
         // once.
@@ -220,7 +222,14 @@ impl Links {
         let Some(line) = peer.line(Lane::Tasks) else { return Vec::new() };
         let left = line.close();
         self.floor.fetch_max(line.next(), Ordering::SeqCst);
-        left.iter().filter_map(|body| read_task(body).task.ok()).collect()
+        let mut tasks = Vec::new();
+        for task in left.iter().filter_map(|body| read_task(body).task.ok()) {
+            match task {
+                AnyTask::ClusterTask(task) => tasks.push(task),
+                added => tracing::debug!(task = added.row().label, "task dropped: the link is closed"),
+            }
+        }
+        tasks
     }
 
     /// Closes all links to a peer that was removed from the cluster, and never connects to it again.
@@ -338,7 +347,14 @@ impl Links {
     /// The numbers of sent and executed tasks by kind.
     #[must_use]
     pub fn counts(&self) -> Vec<TaskCount> {
-        self.runner.counts.all()
+        self.runner.counts.by_kind()
+    }
+
+    /// As [`Links::counts`], including the tasks that are newer than release 0.6.0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn all_counts(&self) -> Vec<LabelledCount> {
+        self.runner.counts.all().collect()
     }
 
     /// The numbers of frames and writes by lane; empty on a single server.
@@ -407,11 +423,20 @@ impl Links {
     /// [`LinkError::NotMember`], [`LinkError::Full`], [`LinkError::TooLarge`] and [`LinkError::Wire`]: the task will
     /// not be executed.
     pub fn run_on(&self, node: NodeId, task: ClusterTask) -> Result<(), LinkError> {
+        self.send(node, task)
+    }
+
+    /// As [`Links::run_on`], for a task from either table.
+    ///
+    /// # Errors
+    /// As [`Links::run_on`].
+    #[doc(hidden)]
+    pub fn send(&self, node: NodeId, task: impl Into<AnyTask>) -> Result<(), LinkError> {
+        let task = task.into();
         if node == self.node {
             return self.own.try_send(self.job(task, None)).map_err(|_| LinkError::Full);
         }
-        let line = self.line(node, Lane::Tasks)?;
-        line.post(task.kind().since(), self.body(&task)?)
+        self.post_any(node, &task)
     }
 
     /// As [`Links::run_on`] for another node, but takes a reference, so that the caller keeps a task that was not
@@ -420,7 +445,16 @@ impl Links {
     /// # Errors
     /// As [`Links::run_on`]; [`LinkError::NotMember`] for this node's own ID.
     pub fn post(&self, node: NodeId, task: &ClusterTask) -> Result<(), LinkError> {
-        self.line(node, Lane::Tasks)?.post(task.kind().since(), self.body(task)?)
+        self.line(node, Lane::Tasks)?.post(task.row().since, self.body(task.row(), task.encode())?)
+    }
+
+    /// As [`Links::post`], for a task from either table.
+    ///
+    /// # Errors
+    /// As [`Links::post`].
+    #[doc(hidden)]
+    pub fn post_any(&self, node: NodeId, task: &AnyTask) -> Result<(), LinkError> {
+        self.line(node, Lane::Tasks)?.post(task.row().since, self.body(task.row(), task.encode())?)
     }
 
     /// Executes `task` on `node`, which may be this one, and waits up to `deadline` for its reply.
@@ -434,13 +468,31 @@ impl Links {
         task: ClusterTask,
         deadline: Duration,
     ) -> Result<TaskReply, LinkError> {
+        frozen_reply(self.ask_any(node, task.into(), deadline).await?)
+    }
+
+    /// As [`Links::ask`], for a task from either table, and with the reply in its own type.
+    ///
+    /// # Errors
+    /// As [`Links::ask`].
+    #[doc(hidden)]
+    pub async fn request<T: Task>(
+        &self,
+        node: NodeId,
+        task: T,
+        deadline: Duration,
+    ) -> Result<T::Reply, LinkError> {
+        typed_reply::<T>(self.ask_any(node, task.into(), deadline).await?)
+    }
+
+    async fn ask_any(&self, node: NodeId, task: AnyTask, deadline: Duration) -> Result<AnyReply, LinkError> {
         if node == self.node {
             return self.ask_self(task, deadline).await;
         }
         let line = self.line(node, Lane::Tasks)?;
-        let body = self.body(&task)?;
-        let reply = line.request(task.kind().since(), body, deadline).await?;
-        read_task_reply(task.kind(), &reply)
+        let body = self.body(task.row(), task.encode())?;
+        let reply = line.request(task.row().since, body, deadline).await?;
+        read_task_reply(task.row(), &reply)
     }
 
     /// Executes `task` on another node. Calls `done` once, with the reply or an error. No lock of the links is held
@@ -455,17 +507,42 @@ impl Links {
         task: &ClusterTask,
         done: impl FnOnce(Result<TaskReply, LinkError>) + Send + 'static,
     ) -> Result<(), LinkError> {
+        self.ask_encoded_then(node, task.row(), task.encode(), |reply| done(reply.and_then(frozen_reply)))
+    }
+
+    /// As [`Links::ask_then`], for a task from either table, and with the reply in its own type.
+    ///
+    /// # Errors
+    /// As [`Links::ask_then`].
+    #[doc(hidden)]
+    pub fn request_then<T: Task>(
+        &self,
+        node: NodeId,
+        task: T,
+        done: impl FnOnce(Result<T::Reply, LinkError>) + Send + 'static,
+    ) -> Result<(), LinkError> {
+        let task: AnyTask = task.into();
+        self.ask_encoded_then(node, task.row(), task.encode(), |reply| done(reply.and_then(typed_reply::<T>)))
+    }
+
+    fn ask_encoded_then(
+        &self,
+        node: NodeId,
+        kind: TaskRow,
+        task: Result<Bytes, WireError>,
+        done: impl FnOnce(Result<AnyReply, LinkError>) + Send + 'static,
+    ) -> Result<(), LinkError> {
         let line = self.line(node, Lane::Tasks)?;
-        let (kind, body) = (task.kind(), self.body(task)?);
+        let body = self.body(kind, task)?;
         let callback =
             Callback::new(move |reply| done(reply.and_then(|reply| read_task_reply(kind, &reply))));
-        line.request_then(kind.since(), body, callback)
+        line.request_then(kind.since, body, callback)
     }
 
     /// Executes `task` on all peers, but not on this node. Returns for each peer whether the task was queued; empty
     /// on a single server.
     pub fn run_on_all_but_self(&self, task: &ClusterTask) -> Vec<(NodeId, Result<(), LinkError>)> {
-        let body = self.body(task);
+        let body = self.body(task.row(), task.encode());
         let post = |line: &Arc<Line>| line.post(task.kind().since(), body.clone()?);
         let peers = self.peers.read();
         let lines = peers.iter().filter_map(|(node, peer)| Some((*node, peer.line(Lane::Tasks)?)));
@@ -504,23 +581,20 @@ impl Links {
         peers.get(&node).and_then(|peer| peer.line(lane)).cloned().ok_or(LinkError::NotMember(node))
     }
 
-    fn body(&self, task: &ClusterTask) -> Result<Bytes, LinkError> {
-        self.runner.counts.sent(task.kind());
-        Ok(task_body(self.incarnation(), self.applied.load(Ordering::SeqCst), &task.encode()?))
+    /// Counts a task as sent, and returns the body of its frame.
+    fn body(&self, kind: TaskRow, task: Result<Bytes, WireError>) -> Result<Bytes, LinkError> {
+        self.runner.counts.sent(kind);
+        Ok(task_body(self.incarnation(), self.applied.load(Ordering::SeqCst), &task?))
     }
 
-    fn job(
-        &self,
-        task: ClusterTask,
-        waiter: Option<oneshot::Sender<Result<TaskReply, crate::executor::TaskRefusal>>>,
-    ) -> Job {
+    fn job(&self, task: AnyTask, waiter: Option<oneshot::Sender<Result<AnyReply, TaskRefusal>>>) -> Job {
         let applied = self.applied.load(Ordering::SeqCst);
         let source = TaskSource { node: self.node, incarnation: self.incarnation(), applied };
         Job { source, task: Ok(task), done: Done::Local(waiter) }
     }
 
-    async fn ask_self(&self, task: ClusterTask, deadline: Duration) -> Result<TaskReply, LinkError> {
-        let run = task.kind().run();
+    async fn ask_self(&self, task: AnyTask, deadline: Duration) -> Result<AnyReply, LinkError> {
+        let run = task.row().run;
         let (waiter, reply) = oneshot::channel();
         let job = self.job(task, Some(waiter));
         let all = async {
@@ -535,14 +609,24 @@ impl Links {
 }
 
 /// Decodes the reply to a task of this kind.
-fn read_task_reply(kind: TaskKind, reply: &[u8]) -> Result<TaskReply, LinkError> {
-    let reply = TaskReply::decode(reply)?;
-    if reply.kind() != kind {
-        return Err(LinkError::Wire(WireError::Malformed(
-            "the reply belongs to a different task".to_owned(),
-        )));
+fn read_task_reply(kind: TaskRow, reply: &[u8]) -> Result<AnyReply, LinkError> {
+    let reply = AnyReply::decode(reply)?;
+    if reply.row().tag == kind.tag { Ok(reply) } else { Err(wrong_reply()) }
+}
+
+fn frozen_reply(reply: AnyReply) -> Result<TaskReply, LinkError> {
+    match reply {
+        AnyReply::TaskReply(reply) => Ok(reply),
+        AnyReply::AddedReply(_) => Err(wrong_reply()),
     }
-    Ok(reply)
+}
+
+fn typed_reply<T: Task>(reply: AnyReply) -> Result<T::Reply, LinkError> {
+    T::reply(reply).ok_or_else(wrong_reply)
+}
+
+fn wrong_reply() -> LinkError {
+    LinkError::Wire(WireError::Malformed("the reply belongs to a different task".to_owned()))
 }
 
 impl Drop for Links {

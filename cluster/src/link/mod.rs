@@ -46,6 +46,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+#[doc(hidden)]
+pub use counts::LabelledCount;
 pub use counts::TaskCount;
 pub use error::{ConnectError, DiscoveryError, LinkError};
 pub use links::Links;

@@ -29,6 +29,7 @@ use crate::link::worker::{Done, Job, Runner};
 use crate::link::{Context, wake};
 use crate::machine::tune;
 use crate::node_id::{Incarnation, NodeId};
+use crate::task::any::AnyReply;
 use crate::task::{Run, TaskReply};
 use crate::tick;
 
@@ -79,7 +80,7 @@ impl Sender {
         wants_reply: bool,
         in_order: bool,
         bytes: usize,
-        result: Result<TaskReply, TaskRefusal>,
+        result: Result<AnyReply, TaskRefusal>,
     ) {
         let can_wait = !wants_reply || result.as_ref().is_ok_and(only_returns_credit);
         let reply = match result {
@@ -131,7 +132,8 @@ impl Sender {
 }
 
 /// Whether the sender needs a reply only to free its share of the link.
-fn only_returns_credit(reply: &TaskReply) -> bool {
+fn only_returns_credit(reply: &AnyReply) -> bool {
+    let AnyReply::TaskReply(reply) = reply else { return false };
     matches!(reply, TaskReply::RelayBytes(true) | TaskReply::ConfirmRelay(_) | TaskReply::EndRelay(_))
 }
 
@@ -308,7 +310,7 @@ impl Accepted<'_> {
         let ReceivedTask { incarnation, applied, task } = read_task(&frame.body);
         let sender = self.sender;
         let wants_reply = frame.kind == FrameKind::Request;
-        let run = task.as_ref().map_or(Run::InOrder, |task| task.kind().run());
+        let run = task.as_ref().map_or(Run::InOrder, |task| task.row().run);
         let in_order = run == Run::InOrder || !wants_reply;
         let number = frame.id;
         let source = TaskSource { node: sender.node, incarnation, applied };

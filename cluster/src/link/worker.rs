@@ -12,7 +12,7 @@ use crate::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::counts::Counts;
 use crate::link::server::Sender;
 use crate::supervisor::Supervisor;
-use crate::task::{ClusterTask, TaskKind, TaskReply};
+use crate::task::any::{AnyReply, AnyTask, TaskRow};
 
 /// Maximum number of tasks of one node that wait to be executed in order. Beyond it, reading from its connection
 /// pauses.
@@ -34,13 +34,13 @@ pub(crate) enum Done {
         bytes: usize,
     },
     /// A caller on this node; `None` if nobody waits for the result.
-    Local(Option<oneshot::Sender<Result<TaskReply, TaskRefusal>>>),
+    Local(Option<oneshot::Sender<Result<AnyReply, TaskRefusal>>>),
 }
 
 /// A task to be executed.
 pub(crate) struct Job {
     pub(crate) source: TaskSource,
-    pub(crate) task: Result<ClusterTask, TaskRefusal>,
+    pub(crate) task: Result<AnyTask, TaskRefusal>,
     pub(crate) done: Done,
 }
 
@@ -78,8 +78,17 @@ impl Runner {
             Ok(task) => task,
             Err(refusal) => return done.with(Err(refusal)),
         };
-        let kind = task.kind();
-        let result = self.within(kind, self.executor.execute(source, task)).await;
+        let kind = task.row();
+        let execute = async {
+            match task {
+                AnyTask::ClusterTask(task) => self.executor.execute(source, task).await.map(AnyReply::from),
+                AnyTask::AddedTask(task) => match self.executor.begin_added(source, task).await?.convert() {
+                    Begun::Done(reply) => Ok(reply),
+                    Begun::Later(rest) => rest.await,
+                },
+            }
+        };
+        let result = self.within(kind, execute).await;
         self.ended(kind, done, result);
     }
 
@@ -90,8 +99,14 @@ impl Runner {
             Ok(task) => task,
             Err(refusal) => return done.with(Err(refusal)),
         };
-        let kind = task.kind();
-        match self.within(kind, self.executor.begin(source, task)).await {
+        let kind = task.row();
+        let begin = async {
+            match task {
+                AnyTask::ClusterTask(task) => self.executor.begin(source, task).await.map(Begun::convert),
+                AnyTask::AddedTask(task) => self.executor.begin_added(source, task).await.map(Begun::convert),
+            }
+        };
+        match self.within(kind, begin).await {
             Ok(Begun::Done(reply)) => self.ended(kind, done, Ok(reply)),
             Ok(Begun::Later(rest)) => {
                 let runner = self.clone();
@@ -104,11 +119,11 @@ impl Runner {
         }
     }
 
-    fn ended(&self, kind: TaskKind, done: Done, result: Result<TaskReply, TaskRefusal>) {
+    fn ended(&self, kind: TaskRow, done: Done, result: Result<AnyReply, TaskRefusal>) {
         let result = match result {
-            Ok(reply) if reply.kind() != kind => {
-                let answered = reply.kind().label();
-                Err(TaskRefusal::Failed(format!("{} was answered as {answered}", kind.label())))
+            Ok(reply) if reply.row().tag != kind.tag => {
+                let answered = reply.row().label;
+                Err(TaskRefusal::Failed(format!("{} was answered as {answered}", kind.label)))
             }
             result => result,
         };
@@ -119,17 +134,17 @@ impl Runner {
     /// Runs a future with a time limit and catches panics: one task must not block the later ones of its node.
     async fn within<T>(
         &self,
-        kind: TaskKind,
+        kind: TaskRow,
         run: impl Future<Output = Result<T, TaskRefusal>>,
     ) -> Result<T, TaskRefusal> {
         match timeout(self.limit, AssertUnwindSafe(run).catch_unwind()).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
-                tracing::error!(task = kind.label(), "task panicked");
+                tracing::error!(task = kind.label, "task panicked");
                 Err(TaskRefusal::Failed("it panicked".to_owned()))
             }
             Err(_) => {
-                tracing::error!(task = kind.label(), "a cluster task timed out and was cancelled");
+                tracing::error!(task = kind.label, "a cluster task timed out and was cancelled");
                 Err(TaskRefusal::Failed("it timed out".to_owned()))
             }
         }
@@ -138,7 +153,7 @@ impl Runner {
 
 impl Done {
     /// Reports the result.
-    fn with(self, result: Result<TaskReply, TaskRefusal>) {
+    fn with(self, result: Result<AnyReply, TaskRefusal>) {
         match self {
             Done::Remote { sender, number, wants_reply, in_order, bytes } => {
                 sender.finished(number, wants_reply, in_order, bytes, result);

@@ -47,4 +47,4 @@ pub use store_machine::{StoreMachine, StoreSnapshot, StoreSpool};
 pub use types::{Group, Member, RouteGroup, StoreBatch, StoreGroup, StoreReplies};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

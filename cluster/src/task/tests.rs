@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use althing_proto::time::Timestamp;
 
 use super::*;
+use crate::wire::WireError;
 
 fn tasks() -> Vec<(&'static str, ClusterTask)> {
     let jid = || FullJid::new("j@d/r").unwrap();
@@ -264,7 +265,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
     ]
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

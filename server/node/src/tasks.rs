@@ -1,4 +1,4 @@
-//! Executes the tasks that other nodes send to this one: one `match` over the kinds of tasks.
+//! Executes the tasks that other nodes send to this one: one `match` for each of the two tables of tasks.
 //!
 //! Before a task runs, this node must hold its lease, its route table must be at least as new as the sender's was, and the sender
 //! must not be declared down. A task acts on the sessions of this node only; it never routes.
@@ -21,6 +21,7 @@ use althing_base::rules::own_xml;
 use althing_base::rules::published_presence::Avatar;
 use althing_cluster::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::task::added::{AddedReply, AddedTask};
 use althing_cluster::task::{
     BroadcastLocal, ClusterTask, DeliverCopy, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox,
     EndAccount, EndSessionWithReason, FanOutPresence, NodeNumbers, NotifyMessage, ProbeAccount,
@@ -174,6 +175,16 @@ impl TaskExecutor for NodeExecutor {
             self.begin_task(source, task)
         }
     );
+
+    althing_engine::async_method!(
+        fn begin_added<'a>(
+            &'a self,
+            source: TaskSource,
+            task: AddedTask,
+        ) -> Result<Begun<AddedReply>, TaskRefusal> {
+            self.begin_added_task(source, task)
+        }
+    );
 }
 
 impl NodeExecutor {
@@ -187,6 +198,19 @@ impl NodeExecutor {
                 Begun::Done(reply) => Ok(reply),
                 Begun::Later(rest) => rest.await,
             }
+        })
+    }
+
+    fn begin_added_task(
+        &self,
+        source: TaskSource,
+        task: AddedTask,
+    ) -> BoxFuture<'_, Result<Begun<AddedReply>, TaskRefusal>> {
+        Box::pin(async move {
+            let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
+            debug!(stop = "task_executor", task = task.row().label, member = node.links.name(source.node));
+            self.admit(&node, source, bind_of_added(&task)).await?;
+            run_added(&node, task).await
         })
     }
 
@@ -231,7 +255,7 @@ fn notify_if_sender_lost(node: &NodeContext, source: TaskSource, presence: &Pres
 }
 
 impl NodeExecutor {
-    /// Executes a task. This is the one `match` over the kinds.
+    /// Executes a task of the frozen table.
     async fn run(
         &self,
         node: &Arc<NodeContext>,
@@ -514,6 +538,16 @@ impl NodeExecutor {
             }
         }))
     }
+}
+
+/// Executes a task of `cluster/src/task/added.rs`.
+async fn run_added(_node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
+    match task {}
+}
+
+/// As [`bind_of`]; `BindIndex(0)` for a task that refers to no session.
+fn bind_of_added(task: &AddedTask) -> BindIndex {
+    match *task {}
 }
 
 /// The latest bind that a task refers to. This node's route table must contain it before the task runs.

@@ -20,6 +20,7 @@ use althing_base::metrics::Dropped;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ClusterTask;
+use althing_cluster::task::any::AnyTask;
 
 use crate::core::context::NodeContext;
 
@@ -43,12 +44,12 @@ pub struct Overflow {
 #[derive(Debug, Default)]
 struct Queue {
     /// Each task with its size in bytes.
-    tasks: VecDeque<(ClusterTask, usize)>,
+    tasks: VecDeque<(AnyTask, usize)>,
     bytes: usize,
 }
 
 impl Queue {
-    fn push(&mut self, task: ClusterTask) -> bool {
+    fn push(&mut self, task: AnyTask) -> bool {
         // The link encodes the task again. This extra work happens only while a link is full. A task that cannot be encoded is
         // not sent.
         let Ok(encoded) = task.encode() else { return false };
@@ -72,6 +73,12 @@ impl Overflow {
     /// Sends a task that needs no reply to `target`, after all tasks that wait for it. Normally none waits, and no lock is
     /// needed. This keeps the order: a caller that sends two tasks has seen the first one queued before it sends the second.
     pub fn send_in_order(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
+        self.send(node, target, task.into());
+    }
+
+    /// As [`send_in_order`](Self::send_in_order), for a task from either table.
+    #[doc(hidden)]
+    pub fn send(&self, node: &Arc<NodeContext>, target: NodeId, task: AnyTask) {
         if !self.holds(target) && !Self::is_full(node, target, &task) {
             return;
         }
@@ -94,15 +101,15 @@ impl Overflow {
     }
 
     /// Gives a task to the link. Returns whether the link has no space for it.
-    fn is_full(node: &NodeContext, target: NodeId, task: &ClusterTask) -> bool {
-        match node.links.post(target, task) {
+    fn is_full(node: &NodeContext, target: NodeId, task: &AnyTask) -> bool {
+        match node.links.post_any(target, task) {
             Ok(()) => {}
             Err(LinkError::Full) => return true,
             // The node is down, and its sessions have ended.
             Err(LinkError::NotMember(_) | LinkError::PeerDown) => node.metrics.dropped(Dropped::SessionGone),
             Err(problem) => {
                 node.metrics.dropped(Dropped::Undeliverable);
-                let (member, task) = (node.links.name(target), task.kind().label());
+                let (member, task) = (node.links.name(target), task.row().label);
                 error!(member, task, error = %problem, "cannot send a task to another node: it is dropped");
             }
         }
@@ -128,7 +135,7 @@ impl Overflow {
         let Some(queue) = queues.get_mut(&target) else { return false };
         while let Some((task, bytes)) = queue.tasks.front() {
             let bytes = *bytes;
-            match node.links.post(target, task) {
+            match node.links.post_any(target, task) {
                 Err(LinkError::Full) => return true,
                 Err(LinkError::NotMember(_) | LinkError::PeerDown) => {
                     queue.tasks.clear();

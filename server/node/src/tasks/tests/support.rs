@@ -19,6 +19,7 @@ use althing_cluster::link::{LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::NodeUp;
 use althing_cluster::routes::{BindIndex, Routes};
+use althing_cluster::task::added::{AddedReply, AddedTask};
 use althing_cluster::task::{ClusterTask, TaskKind, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
@@ -91,6 +92,14 @@ impl TaskExecutor for Counting {
             self.held.subscribe().wait_for(held).await.expect("it lives as long as this");
         }
         self.inner.begin(source, task).await
+    }
+
+    async fn begin_added(
+        &self,
+        source: TaskSource,
+        task: AddedTask,
+    ) -> Result<Begun<AddedReply>, TaskRefusal> {
+        self.inner.begin_added(source, task).await
     }
 }
 

@@ -6,10 +6,14 @@
 //! a number, or the [`Feature`](althing_cluster::feature::Feature) that callers ask for first. It cannot be used while a
 //! node of the cluster speaks an older version. A change or query that is newer than its concern has a `since` of its own.
 //! `Kind for Type` is a query whose variant in [`Query`] and [`Answer`] has another name than its type.
+//!
+//! Programs match [`Command`], [`Query`] and [`Answer`] exhaustively, so these are frozen. Kinds that are newer than release 0.6.0 are
+//! listed in `concerns/added.rs`.
 
 pub(crate) mod accounts;
 pub(crate) mod acme;
 pub(crate) mod activity;
+pub(crate) mod added;
 pub(crate) mod announcements;
 pub(crate) mod api_keys;
 pub(crate) mod approvals;
@@ -65,6 +69,7 @@ pub(crate) mod web_push;
 pub(crate) mod webhooks;
 
 use althing_cluster::disk::SpaceLevel;
+use althing_cluster::feature::is_added;
 
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx};
@@ -74,6 +79,7 @@ use crate::keyspace::Keyspace;
 use crate::reply::{Outcome, Reply};
 use crate::request::Asked;
 use crate::tagged::tagged;
+use added::{AddedAnswer, AddedCommand, AddedQuery};
 
 macro_rules! last {
     ($only:literal) => {
@@ -105,20 +111,25 @@ macro_rules! concerns {
         tagged! {
             /// A change of the store.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Command { $($($number $change($concern::$change), since last!($since $($change_since)?);)*)* }
+            pub enum Command or AddedCommand { $($($number $change($concern::$change), since last!($since $($change_since)?);)*)* }
         }
 
         tagged! {
             /// A query to the store.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Query { $($($asked $question(query_type!($concern $question $($type)?)), since last!($since $($question_since)?);)*)* }
+            pub enum Query or AddedQuery { $($($asked $question(query_type!($concern $question $($type)?)), since last!($since $($question_since)?);)*)* }
         }
 
         tagged! {
             /// The answer to a query. Each kind has the name and the number of its query.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Answer { $($($asked $question(<query_type!($concern $question $($type)?) as Lookup>::Answer), since last!($since $($question_since)?);)*)* }
+            pub enum Answer or AddedAnswer { $($($asked $question(<query_type!($concern $question $($type)?) as Lookup>::Answer), since last!($since $($question_since)?);)*)* }
         }
+
+        const _: () = {
+            $($(assert!(!is_added(last!($since $($change_since)?)), "this table is frozen: add the change to concerns/added.rs");)*)*
+            $($(assert!(!is_added(last!($since $($question_since)?)), "this table is frozen: add the query to concerns/added.rs");)*)*
+        };
 
         impl Command {
             /// See [`Change::check`](crate::Change::check).
@@ -163,10 +174,16 @@ macro_rules! concerns {
             /// # Errors
             /// As [`Question::check`](crate::Question::check).
             pub fn check(&self) -> Result<(), StorageError> {
+                if let Some(added) = self.added() {
+                    return added.check();
+                }
                 match self { $($(Query::$question(question) => question.check(),)*)* }
             }
 
             pub(crate) fn read(&self, rows: &Rows) -> Result<Answer, Fault> {
+                if let Some(added) = self.added() {
+                    return added.read(rows).map(Answer::from);
+                }
                 match self { $($(Query::$question(question) => question.read(rows).map(Answer::$question),)*)* }
             }
         }
@@ -189,6 +206,7 @@ macro_rules! concerns {
             impl Asked for query_type!($concern $question $($type)?) {
                 fn answer(answer: Answer) -> Option<Self::Answer> {
                     match answer {
+                        _ if answer.added().is_some() => None,
                         Answer::$question(found) => Some(found),
                         _ => None,
                     }
@@ -336,6 +354,9 @@ concerns! {
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
     unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse, 134 WasRestored since AwaitedRestore }
 }
+
+#[cfg(test)]
+pub use added::tests::{GetSample, SwapSample};
 
 #[cfg(test)]
 mod tests {

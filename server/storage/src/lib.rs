@@ -11,13 +11,13 @@
 //! | [`replicated`]         | a cluster: the same rows, stored by the replicas of the store's Raft group |
 //! | [`postgres`]           | a single server or a cluster: the same rows in a PostgreSQL database |
 //!
-//! All backends pass the same tests (`conformance.rs`).
+//! All backends pass the same tests (`tests/conformance/`).
 //!
 //! The files are in four layers, and each uses only those before it:
 //!
 //! 1. Rows and results: `error`, `keyspace`, `outcomes`, `reply`, the rows of `embedded` (`tree`, `rows`, `view`, `tx`), and the traits
 //!    of `concern`.
-//! 2. The files of `concerns/`, then their table, `concerns.rs`, with `request`. Deletion, usage and restores read the kinds of rows from
+//! 2. The files of `concerns/`, then their tables, `concerns.rs` and `concerns/added.rs`, with `request`. Deletion, usage and restores read the kinds of rows from
 //!    the table.
 //! 3. The backends, which implement the trait of `backend`.
 //! 4. `engine`, `storage`, `steps` and `sweep`.
@@ -50,6 +50,7 @@ pub mod postgres;
 pub mod replicated;
 
 #[cfg(test)]
+#[path = "../tests/conformance/mod.rs"]
 mod conformance;
 #[cfg(test)]
 mod golden;
@@ -70,6 +71,8 @@ pub use outcomes::{
     Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated,
     Imported, InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
 };
+#[doc(hidden)]
+pub use reply::AddedOutcome;
 pub use reply::{Outcome, Refusal, Reply};
 pub use request::{Asked, Change, Paged, Question};
 pub use space::FreeSpace;

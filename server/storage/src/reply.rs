@@ -1,8 +1,11 @@
-//! The results of commands, with a permanent encoding (`tagged.rs`).
+//! The results of commands, with a permanent encoding (`tagged.rs`). Programs match [`Reply`] exhaustively, so it is frozen: a new type of
+//! result implements [`AddedOutcome`].
 
+use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::privacy::{PrivacyChanged, PrivacyError};
 use althing_proto::roster::RosterError;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::embedded::fault::Fault;
@@ -48,7 +51,7 @@ pub struct Full {
 
 tagged! {
     /// The result of a command.
-    enum Reply {
+    pub enum Reply {
         /// Whether the command found the rows that it was to change.
         1 Done(bool), since 1;
         /// The outcome of a roster change, or the reason why it is not allowed.
@@ -112,6 +115,26 @@ pub trait Outcome: Sized + Send {
     /// # Errors
     /// The error that the reply contains instead.
     fn of_reply(reply: Reply) -> Result<Self, StorageError>;
+}
+
+/// Makes a type the result of a change that is newer than release 0.6.0: `impl AddedOutcome for Noted {}`. Its fields never change.
+///
+/// Its encoding travels in [`Reply::Indexes`], one byte per index, so it suits small results. It needs no number, because the
+/// sender of the change knows the type.
+#[doc(hidden)]
+pub trait AddedOutcome: Serialize + DeserializeOwned + Send {}
+
+impl<T: AddedOutcome> Outcome for T {
+    fn into_reply(self) -> Reply {
+        wire::encode(&self)
+            .map_or(Reply::Lost(()), |bytes| Reply::Indexes(bytes.into_iter().map(u32::from).collect()))
+    }
+
+    fn of_reply(reply: Reply) -> Result<Self, StorageError> {
+        let bytes: Option<Vec<u8>> =
+            Vec::<u32>::of_reply(reply)?.into_iter().map(|byte| u8::try_from(byte).ok()).collect();
+        bytes.and_then(|bytes| wire::decode(&bytes).ok()).ok_or(StorageError::Unknown)
+    }
 }
 
 macro_rules! outcomes {

@@ -146,7 +146,7 @@ impl Storage {
     fn wrap(&self, command: Command) -> Command {
         let has_life_cycle = command.has_life_cycle() && self.engine.supports(Feature::LifeCycle);
         let command = command.with_current_cause();
-        if has_life_cycle { WithLifeCycle { change: Box::new(command) }.into() } else { command }
+        if has_life_cycle { WithLifeCycle::new(command).into() } else { command }
     }
 
     /// Answers a query. The answer never contains half of a change. It may contain a change for which

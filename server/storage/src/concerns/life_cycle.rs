@@ -6,9 +6,10 @@
 use althing_cluster::disk::SpaceLevel;
 use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::accounts::{end_relation, update_generation};
+use super::added::AddedCommand;
 use super::events::{decode_change, encode_change};
 use crate::concern::{Apply, Fault, Refusal, Tx};
 use crate::keyspace::{Holds, Keyspace};
@@ -59,28 +60,71 @@ impl Apply for ApplyLifeCycle {
 /// their messages. Pubsub changes and outbox rows are numbered per bucket (`counters.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithLifeCycle {
-    #[serde(serialize_with = "encode_change", deserialize_with = "decode_change")]
-    pub(crate) change: Box<Command>,
+    pub(crate) change: Wrapped,
+}
+
+/// The content of [`WithLifeCycle`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Wrapped {
+    /// A command that is encoded within the wrapper.
+    Command(Box<Command>),
+    /// A change from `added.rs`, which is encoded in place of the wrapper.
+    Added(Box<AddedCommand>),
+}
+
+impl Serialize for Wrapped {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Wrapped::Command(command) => encode_change(command, serializer),
+            Wrapped::Added(added) => {
+                encode_change(&WithLifeCycle { change: Wrapped::Added(added.clone()) }.into(), serializer)
+            }
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Wrapped {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        decode_change(deserializer).map(Wrapped::Command)
+    }
+}
+
+impl WithLifeCycle {
+    pub(crate) fn new(command: Command) -> Self {
+        WithLifeCycle { change: Wrapped::Command(Box::new(command)) }
+    }
 }
 
 impl Apply for WithLifeCycle {
     type Outcome = Reply;
 
     fn check(&self) -> Result<(), StorageError> {
-        Command::check(&self.change)
+        match &self.change {
+            Wrapped::Command(command) => Command::check(command),
+            Wrapped::Added(added) => added.check(),
+        }
     }
 
     fn needed_space(&self) -> SpaceLevel {
-        Command::needed_space(&self.change)
+        match &self.change {
+            Wrapped::Command(command) => Command::needed_space(command),
+            Wrapped::Added(added) => added.needed_space(),
+        }
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
-        keys.extend(Command::wants(&self.change));
+        match &self.change {
+            Wrapped::Command(command) => keys.extend(Command::wants(command)),
+            Wrapped::Added(added) => added.wants(keys),
+        }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
         rows.has_life_cycle = true;
-        let reply = self.change.apply_to(rows)?;
+        let reply = match self.change {
+            Wrapped::Command(command) => command.apply_to(rows),
+            Wrapped::Added(added) => added.apply_to(rows),
+        }?;
         for (user, change) in std::mem::take(&mut rows.noted) {
             apply_change(rows, &user, change)?;
         }
@@ -90,11 +134,14 @@ impl Apply for WithLifeCycle {
 
 impl Command {
     /// The command inside [`WithLifeCycle`] and [`CausedChange`](crate::CausedChange). A backend that treats some types of
-    /// commands specially must match on this.
+    /// commands specially must match on this. A change that is newer than release 0.6.0 has no variant of its own, and is returned as
+    /// [`Command::WithLifeCycle`]; [`name`](Self::name) identifies it.
     #[must_use]
     pub fn innermost(&self) -> &Command {
         match self {
-            Command::WithLifeCycle(wrapper) => wrapper.change.innermost(),
+            Command::WithLifeCycle(WithLifeCycle { change: Wrapped::Command(command) }) => {
+                command.innermost()
+            }
             Command::CausedChange(wrapper) => wrapper.change.innermost(),
             command => command,
         }
@@ -181,9 +228,9 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let change = Box::new(Command::from(SetDisabled { user: jid("j@d"), since: None }));
+        let change = Command::from(SetDisabled { user: jid("j@d"), since: None });
         let commands = [
-            ("002b070028036a406400", Command::from(WithLifeCycle { change })),
+            ("002b070028036a406400", Command::from(WithLifeCycle::new(change))),
             (
                 "002c036a406408",
                 Command::from(ApplyLifeCycle { user: jid("j@d"), change: LifeCycle::DomainRemoved }),

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::added::{AddedAnswer, AddedQuery};
 use crate::concern::{Fault, Lookup, Rows};
 use crate::keyspace::Keyspace;
 use crate::{Answer, Asked, Query, StorageError};
@@ -27,6 +28,15 @@ pub struct Together {
 pub struct Answers {
     #[serde(skip)]
     pub(crate) answers: Vec<Answer>,
+    /// If this is set, the value only carries an answer from `added.rs`.
+    #[serde(skip)]
+    pub(super) added: Option<Box<AddedAnswer>>,
+}
+
+impl Answers {
+    pub(crate) fn new(answers: Vec<Answer>) -> Self {
+        Answers { answers, added: None }
+    }
 }
 
 impl Lookup for Together {
@@ -37,7 +47,7 @@ impl Lookup for Together {
     }
 
     fn read(&self, rows: &Rows) -> Result<Answers, Fault> {
-        Ok(Answers { answers: self.queries.iter().map(|query| query.read(rows)).collect::<Result<_, _>>()? })
+        self.queries.iter().map(|query| query.read(rows)).collect::<Result<_, _>>().map(Answers::new)
     }
 }
 
@@ -47,6 +57,15 @@ impl Lookup for Together {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBatch {
     pub(crate) queries: Vec<Bytes>,
+    /// If this is set, the value only carries a query from `added.rs`.
+    #[serde(skip)]
+    pub(super) added: Option<Box<AddedQuery>>,
+}
+
+impl ReadBatch {
+    pub(crate) fn new(queries: Vec<Bytes>) -> Self {
+        ReadBatch { queries, added: None }
+    }
 }
 
 impl Lookup for ReadBatch {
@@ -56,7 +75,7 @@ impl Lookup for ReadBatch {
         let (mut answers, mut bytes) = (Vec::new(), 0);
         for query in &self.queries {
             let query = match Query::decode(query) {
-                Ok(Query::ReadBatch(_)) | Err(_) => break,
+                Ok(Query::ReadBatch(ReadBatch { added: None, .. })) | Err(_) => break,
                 Ok(query) => query,
             };
             let Ok(answer) = query.read(rows)?.encode() else { break };

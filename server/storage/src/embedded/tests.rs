@@ -224,9 +224,9 @@ async fn a_second_process_is_kept_out() {
 async fn another_format_is_refused_untouched() {
     let dir = tempfile::tempdir().unwrap();
     open(dir.path()).unwrap().close().await.unwrap();
-    with_sled(dir.path(), |db, _| drop(db.insert(keys::FORMAT, &7_u32.to_be_bytes()).unwrap()));
+    with_sled(dir.path(), |db, _| drop(db.insert(keys::FORMAT, &99_u32.to_be_bytes()).unwrap()));
     let path = dir.path().join(keys::DIRECTORY);
-    let refused = StorageError::WrongVersion { path, found: 7, expected: crate::format::CURRENT };
+    let refused = StorageError::WrongVersion { path, found: 99, expected: crate::format::CURRENT };
     assert_eq!(failure(dir.path()), refused);
     assert_eq!(failure(dir.path()), refused);
 }

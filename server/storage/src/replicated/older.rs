@@ -32,7 +32,7 @@ impl Replicated {
             }
             Query::Together(together) => {
                 let reads: Vec<_> = together.queries.into_iter().map(|query| self.ask(query)).collect();
-                Ok(Answer::Together(Answers { answers: try_join_all(reads).await? }))
+                Ok(Answer::Together(Answers::new(try_join_all(reads).await?)))
             }
             other => Err(unknown_elsewhere(other.name())),
         }

@@ -15,7 +15,7 @@ mod server;
 mod writers;
 
 /// The conformance tests of the library, which find the store under the same names here.
-#[path = "../../src"]
+#[path = ".."]
 mod library {
     use althing_storage::*;
 

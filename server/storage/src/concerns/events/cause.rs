@@ -49,26 +49,27 @@ pub(crate) fn decode_change<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
 }
 
 impl Command {
-    /// The change with the [`current_cause`], if it can write events. None of these is newer than [`CausedChange`].
+    /// The change with the [`current_cause`], if it can write events. Any change from `added.rs` may.
     pub(crate) fn with_current_cause(self) -> Command {
-        let has_events = matches!(
-            self,
-            Command::CreateAccount(_)
-                | Command::SetCredentials(_)
-                | Command::SetDisabled(_)
-                | Command::DeleteAccount(_)
-                | Command::ContinueDeletion(_)
-                | Command::ChangeRoster(_)
-                | Command::SetContact(_)
-                | Command::ChangeGroupMember(_)
-                | Command::UpdateGroupRosters(_)
-                | Command::StoreMessage(_)
-                | Command::StoreOfflineMessage(_)
-                | Command::StoreReceipt(_)
-                | Command::StoreOutbound(_)
-                | Command::StoreMessageOnce(_)
-                | Command::RetractMessage(_)
-        );
+        let has_events = self.added().is_some()
+            || matches!(
+                self,
+                Command::CreateAccount(_)
+                    | Command::SetCredentials(_)
+                    | Command::SetDisabled(_)
+                    | Command::DeleteAccount(_)
+                    | Command::ContinueDeletion(_)
+                    | Command::ChangeRoster(_)
+                    | Command::SetContact(_)
+                    | Command::ChangeGroupMember(_)
+                    | Command::UpdateGroupRosters(_)
+                    | Command::StoreMessage(_)
+                    | Command::StoreOfflineMessage(_)
+                    | Command::StoreReceipt(_)
+                    | Command::StoreOutbound(_)
+                    | Command::StoreMessageOnce(_)
+                    | Command::RetractMessage(_)
+            );
         match has_events.then(current_cause).flatten() {
             Some(cause) => CausedChange { cause, change: Box::new(self) }.into(),
             None => self,

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts waiting, if the configuration asks for it.
 pub(crate) fn start(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGroup) {
-    if !context.config().restore().wait {
+    if !context.config().extensions().restore.wait {
         return;
     }
     awaited::set_stage(context, Stage::Unknown);

@@ -99,4 +99,8 @@ section! {
         /// Burst size for `per_hour`.
         burst: u32 = 20, in 1..=1000000;
     }
+    added {
+        /// A sample for the tests of added keys.
+        sample: u32 = 5, in 1..=9, if test;
+    }
 }

@@ -91,7 +91,7 @@ impl Config {
         config.listen = self.listen.clone();
         config.cluster = self.cluster.clone();
         config.storage = self.storage.clone();
-        config.added.restore = self.restore().clone();
+        config.extensions_mut().restore = self.extensions().restore.clone();
         config.http = self.http.clone();
         config.runtime = self.runtime.clone();
         config.xmpp.domains.clone_from(&self.xmpp.domains);
@@ -171,6 +171,20 @@ mod tests {
         let back = change.config.changed_to(&old).unwrap();
         assert_eq!(back.config, old);
         assert_eq!(old.changed_to(&old).unwrap().changed, Vec::<String>::new());
+    }
+
+    #[test]
+    fn added_keys_change_or_wait_for_a_restart_like_the_others() {
+        let old = valid(|_| ());
+        let wanted = valid(|config| {
+            config.extensions_mut().search.sample = 6;
+            config.extensions_mut().restore.wait = true;
+        });
+        let change = old.changed_to(&wanted).unwrap();
+        assert_eq!(change.changed, ["search.sample"]);
+        assert_eq!(change.restart, ["restore.wait"]);
+        assert_eq!(change.config, valid(|config| config.extensions_mut().search.sample = 6));
+        assert_ne!(change.config.fingerprint(), old.fingerprint());
     }
 
     /// Each key is asked for by itself: what the list names stays, and nothing else does.

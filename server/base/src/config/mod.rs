@@ -17,6 +17,8 @@ mod database;
 mod domain_settings;
 mod error;
 mod events;
+#[doc(hidden)]
+pub mod extensions;
 mod federation;
 mod filters;
 mod health;
@@ -50,7 +52,6 @@ mod web;
 use std::path::{Path, PathBuf};
 
 use althing_proto::jid;
-use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
 pub use account_sources::{HttpSource, JwtSource, LdapSource, LdapSync, Sources};
@@ -95,8 +96,7 @@ pub use web::Web;
 use section::{Key, Section};
 
 /// The whole configuration of one node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Config {
     /// Section `[node]`.
     pub node: Node,
@@ -170,8 +170,8 @@ pub struct Config {
     pub http: Http,
     /// Section `[runtime]`.
     pub runtime: Runtime,
-    /// The domains that come from the store. See [`Config::with_added`].
-    #[serde(rename = "restore", with = "restore", default)]
+    /// The domains that come from the store. See [`Config::with_added`]. This value also holds the keys that have no public field, so
+    /// replacing it resets them to their defaults.
     pub added: AddedDomains,
 }
 
@@ -490,6 +490,51 @@ mod tests {
         assert!(error.contains("allowed: \"1.2\" or \"1.3\""), "{error}");
         let error = load("[listen]\nhttp = \"here\"\n", &[]).unwrap_err();
         assert!(error.contains("listen.http") && error.contains("allowed: address:port"), "{error}");
+    }
+
+    /// `search.sample` was added to a frozen section, and `[restore]` is an added section.
+    #[test]
+    fn added_keys_come_from_defaults_the_file_and_the_environment() {
+        let values = |text: &str, variables| {
+            let config = load(&format!("{TLS}{text}"), variables).unwrap().with_added(&[]).0;
+            (config.extensions().search.sample, config.extensions().restore.wait)
+        };
+        assert_eq!(values("", &[]), (5, false));
+        let text = "[search]\nsample = 6\n[restore]\nwait = true\n";
+        assert_eq!(values(text, &[]), (6, true));
+        let variables = [("ALTHING__SEARCH__SAMPLE", "7"), ("ALTHING__RESTORE__WAIT", "false")];
+        assert_eq!(values(text, &variables), (7, false));
+    }
+
+    #[test]
+    fn errors_in_added_keys_name_the_source_the_key_and_what_is_allowed() {
+        let range = "allowed: whole number from 1 to 9";
+        for (text, variables, parts) in [
+            ("[search]\nsample = \"x\"", &[][..], ["DIR/althing.toml: search.sample: ", range]),
+            (
+                "[search]\nsample = 10",
+                &[][..],
+                ["DIR/althing.toml: search.sample: 10 is out of range", range],
+            ),
+            (
+                "",
+                &[("ALTHING__SEARCH__SAMPLE", "x")][..],
+                ["variable ALTHING__SEARCH__SAMPLE: search.sample: ", range],
+            ),
+            ("[search]\nsampel = 1", &[][..], ["search.sampel: unknown key", ", sample"]),
+            ("[restore]\nwait = 1", &[][..], ["DIR/althing.toml: restore.wait: ", "allowed: true or false"]),
+        ] {
+            let error = load(&format!("{TLS}{text}"), variables).unwrap_err();
+            assert!(parts.iter().all(|part| error.contains(part)), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_configuration_that_an_earlier_release_has_serialized_gets_the_added_defaults() {
+        let mut table = toml::Table::try_from(Config::default()).unwrap();
+        table.remove("restore").unwrap();
+        table["search"].as_table_mut().unwrap().remove("sample").unwrap();
+        assert_eq!(table.try_into::<Config>().unwrap(), Config::default());
     }
 
     #[test]

@@ -121,7 +121,75 @@ pub trait Section {
 }
 
 /// Makes a section: `field: Type = default, in low..=high, example "toml", like "toml";` after a doc comment.
+///
+/// The struct of a released section is frozen. Its newer keys follow in a block `added { .. }`, and their values are kept in
+/// [`Extensions`](super::extensions::Extensions). There, a key that ends with `if test` exists only in the unit tests.
 macro_rules! section {
+    (@extensible $name:ident { $($frozen:tt)* }) => {
+        impl $crate::config::extensions::Extensible for $name {
+            type Added = ();
+            type Whole = $name;
+
+            fn join(&self, (): &()) -> $name {
+                self.clone()
+            }
+
+            fn split(whole: $name) -> ($name, ()) {
+                (whole, ())
+            }
+        }
+    };
+    (
+        @extensible $name:ident { $($field:ident: $type:ty,)+ }
+        { $($(#[doc = $text:literal])+ $added:ident: $added_type:ty = $default:expr $(, if $cfg:meta)?;)+ }
+    ) => {
+        const _: () = {
+            use $crate::config::extensions::Extensible;
+
+            /// The keys of the block `added`.
+            #[derive(Debug, Clone, PartialEq)]
+            #[non_exhaustive]
+            pub struct Added {
+                $( $(#[cfg($cfg)])? $(#[doc = $text])+ pub $added: $added_type, )+
+            }
+
+            #[allow(clippy::derivable_impls, reason = "it depends on the defaults")]
+            impl Default for Added {
+                fn default() -> Self {
+                    Added { $( $(#[cfg($cfg)])? $added: $default, )+ }
+                }
+            }
+
+            /// The section as it is in a file. Missing keys have defaults, because earlier releases do not write the added ones.
+            #[derive(serde::Serialize, serde::Deserialize)]
+            #[serde(deny_unknown_fields, default)]
+            pub struct Whole {
+                $( $field: $type, )+
+                $( $(#[cfg($cfg)])? $added: $added_type, )+
+            }
+
+            impl Default for Whole {
+                fn default() -> Self {
+                    $name::default().join(&Added::default())
+                }
+            }
+
+            impl Extensible for $name {
+                type Added = Added;
+                type Whole = Whole;
+
+                fn join(&self, added: &Added) -> Whole {
+                    let $name { $($field,)+ } = self.clone();
+                    let Added { $( $(#[cfg($cfg)])? $added, )+ } = added.clone();
+                    Whole { $($field,)+ $( $(#[cfg($cfg)])? $added, )+ }
+                }
+
+                fn split(whole: Whole) -> ($name, Added) {
+                    ($name { $($field: whole.$field,)+ }, Added { $( $(#[cfg($cfg)])? $added: whole.$added, )+ })
+                }
+            }
+        };
+    };
     (
         $(#[doc = $about:literal])+
         $name:ident = $section:literal {
@@ -131,7 +199,20 @@ macro_rules! section {
                 $(, in $low:literal ..= $high:literal)? $(, example $example:literal)? $(, like $like:literal)? ;
             )+
         }
+        $(added {
+            $(
+                $(#[doc = $added_text:literal])+
+                $added:ident : $added_type:ty = $added_default:expr
+                $(, in $added_low:literal ..= $added_high:literal)? $(, example $added_example:literal)?
+                $(, like $added_like:literal)? $(, if $cfg:meta)? ;
+            )+
+        })?
     ) => {
+        $crate::config::section::section! {
+            @extensible $name { $($field: $type,)+ }
+            $({ $($(#[doc = $added_text])+ $added: $added_type = $added_default $(, if $cfg)?;)+ })?
+        }
+
         $(#[doc = $about])+
         #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -157,6 +238,14 @@ macro_rules! section {
                     like: &[$($like)?],
                     text: &[$($text),+],
                 }, )+
+                $($( $(#[cfg($cfg)])? $crate::config::section::Key {
+                    name: stringify!($added),
+                    kind: <$added_type as $crate::config::section::Described>::KIND,
+                    range: &[$(($added_low, $added_high))?],
+                    example: &[$($added_example)?],
+                    like: &[$($added_like)?],
+                    text: &[$($added_text),+],
+                }, )+)?
             ];
         }
     };

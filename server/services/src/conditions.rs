@@ -15,7 +15,7 @@ pub const SENDER_RESOURCE: &str = "health";
 const MAX_TEXT_CHARS: usize = 600;
 
 macro_rules! topics {
-    ($($topic:ident = $name:literal,)*) => {
+    (frozen { $($topic:ident = $name:literal,)* } added { $($added:ident = $added_name:literal,)* }) => {
         /// The part of the server that a condition concerns. docs/operators/health.md describes each.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Topic {
@@ -32,30 +32,71 @@ macro_rules! topics {
                 match self { $(Topic::$topic => $name,)* }
             }
         }
+
+        impl AddedTopic {
+            $(#[doc = concat!("`", $added_name, "`.")] pub const $added: AddedTopic = AddedTopic($added_name);)*
+
+            const ALL: &[AddedTopic] = &[$(AddedTopic::$added,)*];
+        }
     };
 }
 
 topics! {
-    Quorum = "quorum",
-    Replicas = "replicas",
-    Node = "node",
-    Disk = "disk",
-    Database = "database",
-    Restore = "restore",
-    Certificate = "certificate",
-    NodeCertificate = "node_certificate",
-    Backup = "backup",
-    Reload = "reload",
-    Configuration = "configuration",
-    Clock = "clock",
-    Webhook = "webhook",
-    Directory = "directory",
-    Job = "job",
-    Notification = "notification",
-    Plugin = "plugin",
-    Store = "store",
-    Domain = "domain",
-    Task = "task",
+    frozen {
+        Quorum = "quorum",
+        Replicas = "replicas",
+        Node = "node",
+        Disk = "disk",
+        Database = "database",
+        Restore = "restore",
+        Certificate = "certificate",
+        NodeCertificate = "node_certificate",
+        Backup = "backup",
+        Reload = "reload",
+        Configuration = "configuration",
+        Clock = "clock",
+        Webhook = "webhook",
+        Directory = "directory",
+        Job = "job",
+        Notification = "notification",
+        Plugin = "plugin",
+        Store = "store",
+        Domain = "domain",
+        Task = "task",
+    }
+    // For example: `NOTES = "notes",`
+    added {}
+}
+
+/// A topic that is newer than release 0.6.0. Programs match [`Topic`] exhaustively, so it is frozen.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AddedTopic(&'static str);
+
+impl AddedTopic {
+    /// As [`Condition::new`].
+    #[must_use]
+    pub fn condition(self, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Condition {
+        Condition::named(self.0, severity, summary.as_ref(), fix.as_ref())
+    }
+
+    /// As [`set_part`].
+    pub fn set(self, node: &NodeContext, part: &'static str, conditions: Vec<Condition>) {
+        node.state::<Reported>().0.lock().insert((AnyTopic::Added(self), part), conditions);
+    }
+}
+
+/// A topic of either type, in the order in which conditions are reported.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum AnyTopic {
+    Frozen(Topic),
+    Added(AddedTopic),
+}
+
+/// The names of all topics, including the added ones.
+#[doc(hidden)]
+pub fn topic_names() -> impl Iterator<Item = &'static str> {
+    Topic::ALL.iter().map(|topic| topic.name()).chain(AddedTopic::ALL.iter().map(|topic| topic.0))
 }
 
 /// The urgency of a condition.
@@ -105,8 +146,12 @@ impl Condition {
     /// A condition of the whole server. It is listed once, however many nodes report it.
     #[must_use]
     pub fn new(topic: Topic, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        let (summary, fix) = (sanitize(summary.as_ref()), sanitize(fix.as_ref()));
-        Condition { name: topic.name().to_owned(), severity, node: None, subject: None, summary, fix }
+        Condition::named(topic.name(), severity, summary.as_ref(), fix.as_ref())
+    }
+
+    fn named(name: &str, severity: Severity, summary: &str, fix: &str) -> Self {
+        let (summary, fix) = (sanitize(summary), sanitize(fix));
+        Condition { name: name.to_owned(), severity, node: None, subject: None, summary, fix }
     }
 
     /// Attributes the condition to the node with this name.
@@ -146,7 +191,7 @@ fn sanitize(text: &str) -> String {
 
 /// The conditions that the services of this node have reported.
 #[derive(Default)]
-pub(crate) struct Reported(Mutex<BTreeMap<(Topic, &'static str), Vec<Condition>>>);
+pub(crate) struct Reported(Mutex<BTreeMap<(AnyTopic, &'static str), Vec<Condition>>>);
 
 /// Replaces this node's conditions of `topic`. An empty list clears them.
 pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
@@ -155,7 +200,7 @@ pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
 
 /// As [`set`], for an additional task that reports on `topic`. Each `part` replaces only its own conditions.
 pub fn set_part(node: &NodeContext, topic: Topic, part: &'static str, conditions: Vec<Condition>) {
-    node.state::<Reported>().0.lock().insert((topic, part), conditions);
+    node.state::<Reported>().0.lock().insert((AnyTopic::Frozen(topic), part), conditions);
 }
 
 /// The conditions that are [`set`] on this node.
@@ -167,6 +212,17 @@ pub fn reported(node: &NodeContext) -> Vec<Condition> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_added_topic_is_reported_and_cleared_beside_the_others() {
+        let (node, sample) = (crate::testing::context(), AddedTopic("sample"));
+        let names = || reported(&node).into_iter().map(|condition| condition.name).collect::<Vec<_>>();
+        sample.set(&node, "", vec![sample.condition(Severity::Warning, "summary", "fix")]);
+        set(&node, Topic::Disk, vec![Condition::new(Topic::Disk, Severity::Warning, "summary", "fix")]);
+        assert_eq!(names(), ["disk", "sample"]);
+        sample.set(&node, "", Vec::new());
+        assert_eq!(names(), ["disk"]);
+    }
 
     #[test]
     fn a_quoted_error_is_bounded_and_safe() {

@@ -42,6 +42,8 @@ pub const SESSIONS_IN_PAGE: usize = 500;
 pub const UNKNOWN_REQUEST: &str = "no request that this release knows";
 
 /// A request to a running node.
+///
+/// Programs match this enum and [`Answer`] exhaustively, so both are frozen. New commands use [`Request::Operation`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "request")]
 pub enum Request {

@@ -15,7 +15,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import WEB_PORT, Cluster, Node, free_address
 from harness.postgres import both_stores, store_config
-from harness.released import OlderNode, needs_release
+from harness.released import OlderNode, ReleasedNode, needs_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
 from harness.xmpp import PING, chat, iq, outcome
@@ -523,6 +523,25 @@ def test_a_cluster_updates_under_load_and_survives_a_killed_node(tmp_path):
             assert client.body().startswith("Welcome")
             client.chat(account.jid, "end")
             assert client.body() == "end"
+
+
+@needs_release
+def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path):
+    if ReleasedNode.version() < (0, 6):
+        pytest.skip("this release has no plug-ins")
+    with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
+        server = Server(cluster.nodes[-1])
+        server.install(NOTES)
+        ann, text = server.user(), "before the upgrade"
+        assert outcome(note(ann, text)) == "result"
+        for node in cluster.nodes:
+            node.change_release(is_upgraded=True)
+            cluster.start()
+            for reader in cluster.nodes:
+                client = Client(reader).open().log_in(ann.account)
+                assert note(client).findtext("{*}note") == text
+                text += "!"
+                assert outcome(note(client, text)) == "result"
 
 
 @needs_release

@@ -15,7 +15,7 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_services import PushServices, Response, fcm_error, to_pem
-from harness.released import OlderNode, needs_release
+from harness.released import OlderNode, ReleasedNode, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
@@ -418,6 +418,20 @@ def test_another_node_retries_for_a_killed_one(tmp_path, services):
         until(lambda: all(device.attempts for device in devices), "the first attempts")
         first.node.end()
         assert devices[0].next(3 * TIMEOUT_S)["body"] == "hello" and devices[1].next(3 * TIMEOUT_S)
+
+
+@needs_release
+def test_the_web_push_key_survives_an_upgrade(tmp_path):
+    """With another key, push services would reject all existing subscriptions."""
+    if ReleasedNode.version() < (0, 6):
+        pytest.skip("this release has no Web Push")
+    with ReleasedNode(tmp_path) as node:
+        account = node.add_user()
+        key = Client(node).open().log_in(account).ask("get", KEY).findtext("{*}key")
+        node.change_release(is_upgraded=True)
+        node.until_ready()
+        node.until_switched()
+        assert key and Client(node).open().log_in(account).ask("get", KEY).findtext("{*}key") == key
 
 
 @needs_release

@@ -22,9 +22,9 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// The databases of a node: the path, the key of the format number, and the serialized number of another format.
 const FORMATS: [(&str, &[u8], &[u8]); 3] = [
-    (STORE, b"format", &[0, 0, 0, 7]),
-    ("cluster/store/log", b"\0format", &[7]),
-    ("cluster/routes/log", b"\0format", &[7]),
+    (STORE, b"format", &[0, 0, 0, 99]),
+    ("cluster/store/log", b"\0format", &[99]),
+    ("cluster/routes/log", b"\0format", &[99]),
 ];
 
 /// The database of the store. The other two are logs.
@@ -70,7 +70,7 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
         within_time(LATE, "its end", ended).await.unwrap();
         let log = cluster.node(REFUSES).log();
         let logged = log.get(before..).unwrap_or_default();
-        let named = ["format 7", "start the release that wrote it", data.to_str().unwrap()];
+        let named = ["format 99", "start the release that wrote it", data.to_str().unwrap()];
         assert!(logged.lines().any(|line| named.iter().all(|word| line.contains(word))), "{place}: {logged}");
         assert!(!logged.contains("panicked"), "{place}: {logged}");
         let mut writer = Writer::connect(&cluster.endpoint(0), LATE).await.unwrap();

@@ -62,6 +62,7 @@ def test_every_script_is_served_to_other_origins(node):
 def test_the_page_is_served_only_with_its_policy(node):
     policy = fetch(node, "/chat/").getheader("Content-Security-Policy")
     assert "default-src 'none'" in policy and "frame-ancestors 'none'" in policy and "unsafe" not in policy
+    assert " *" not in policy, "WebKit ignores a wildcard host without a scheme"
     for path in ("page/index.html", "page/demo.html", "demo", "package.json", "../chat/althing.js"):
         assert fetch(node, f"/chat/{path}").status == 404, path
     assert fetch(node, "/chat").getheader("Location") == "/chat/"

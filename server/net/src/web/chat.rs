@@ -22,8 +22,10 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; w
                       manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// A resource must satisfy every policy (CSP 3 §8.1), so this one narrows `'self'` to a path. Naming the host instead would
-/// fail behind a reverse proxy that rewrites it.
-const PATH_POLICY: &str = "script-src *:*/chat/; style-src *:*/chat/; worker-src *:*/chat/";
+/// fail behind a reverse proxy that rewrites it. WebKit ignores a source with the host `*` unless it has a scheme.
+const PATH_POLICY: &str = "script-src https://*:*/chat/ http://*:*/chat/; \
+                           style-src https://*:*/chat/ http://*:*/chat/; \
+                           worker-src https://*:*/chat/ http://*:*/chat/";
 
 const ICON_PATH: &str = "page/icon.png";
 const WORKER_PATH: &str = "page/worker.js";

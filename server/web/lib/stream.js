@@ -68,6 +68,10 @@ export class Stream {
     globalThis.addEventListener?.("offline", () => this.#socket?.drop(), { signal });
     // A closed tab must not look online. A page that returns from the browser's cache starts a new session.
     globalThis.addEventListener?.("pagehide", () => this.#endSession(), { signal });
+    // Firefox cuts the connection as soon as a navigation begins. If the page stays after all, it starts a new session.
+    if (globalThis.navigator?.userAgent?.includes("Firefox/")) {
+      globalThis.addEventListener?.("beforeunload", () => this.#endSession(), { signal });
+    }
     this.#run();
     return this.#online.promise.catch((closed) => Promise.reject(this.error ?? closed));
   }

@@ -20,7 +20,9 @@ const ERRORS = {
 /** The characters that a search result shows before its match. It shows three times as many after it. */
 const EXCERPT_LEAD = 24;
 
-const EMOJIS = new RegExp(String.raw`^\p{RGI_Emoji}{1,3}$`, "v");
+// UTS #51 §1.4.9, without characters that appear as text. `\p{RGI_Emoji}` needs the flag `v`, which iOS 16 lacks.
+const PICTURE = /\p{EBase}\p{EMod}|\p{Emoji}\uFE0F\u20E3?|\p{EPres}(?:[\u{E0020}-\u{E007E}]{1,6}\u{E007F})?/u.source;
+const EMOJIS = new RegExp(String.raw`^(?:\p{RI}{2}|(?:${PICTURE})(?:\u200D(?:${PICTURE})){0,3}){1,3}$`, "u");
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const SHORT_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "short" });
 const LONG_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
@@ -140,14 +142,23 @@ export function excerpt(body, query, lead = EXCERPT_LEAD) {
 export const splitLinks = (text) =>
   text.split(/(https?:\/\/(?:[^\s<>"()“”«»、。，！？（）「」『』【】\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'’…\]]))/iu);
 
+/** `URL.parse` and `URL.canParse` are missing on iOS 16. @param {string} text */
+function parseUrl(text) {
+  try {
+    return new URL(text);
+  } catch {
+    return null;
+  }
+}
+
 /**
  * Whether `url` is a file of the upload service at `base`. Loading any other URL could reveal the reader to the sender.
  * @param {string} url
  * @param {string} base
  */
 export function isOwnUpload(url, base) {
-  if (!URL.canParse(url) || !URL.canParse(base)) return false;
-  const { origin, pathname } = new URL(url);
+  const file = parseUrl(url);
+  if (!file || file.origin !== parseUrl(base)?.origin) return false;
   // A reverse proxy may resolve an encoded slash, and so leave the folder.
-  return origin === new URL(base).origin && /^\/(upload|file_share)\//.test(pathname) && !/%2f|%5c/i.test(pathname);
+  return /^\/(upload|file_share)\//.test(file.pathname) && !/%2f|%5c/i.test(file.pathname);
 }

@@ -1,6 +1,7 @@
-// The parts of the web chat that need no browser: mentions, drafts, and importing the element on a server.
+// The parts of the web chat that need no browser: mentions, drafts, colours, and importing the element on a server.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Drafts } from "../page/drafts.js";
 import { findMentioned, suggest } from "../page/mentions.js";
@@ -61,4 +62,12 @@ test("a damaged or full storage does not stop the user from typing", () => {
   const drafts = new Drafts({ getItem: () => "{", setItem: () => assert.fail("full") }, "ann");
   drafts.set("ben", { text: "one" });
   assert.equal(drafts.get("ben"), undefined);
+});
+
+test("browsers without light-dark() get the same colours", () => {
+  const sheet = readFileSync(new URL("../page/chat.css", import.meta.url), "utf8");
+  const pairs = (pattern) => [...sheet.matchAll(pattern)].map((match) => match.slice(1));
+  const current = pairs(/(--[\w-]+): light-dark\((.+?), (.+)\);/g);
+  assert.ok(current.length > 0);
+  assert.deepEqual(pairs(/(--[\w-]+): var\(--if-light, (.+)\) var\(--if-dark, (.+)\);/g), current);
 });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ChatError } from "../lib/util.js";
-import { displayText, excerpt, explain, splitLinks, summary } from "../page/text.js";
+import { displayText, excerpt, explain, isEmojiOnly, isOwnUpload, splitLinks, summary } from "../page/text.js";
 
 test("a link ends before the punctuation of its sentence", () => {
   const url = "https://x.org/wiki/日本_(国)";
@@ -32,4 +32,19 @@ test("a search result shows the text around its match", () => {
   assert.deepEqual(excerpt("😀😀😀 Costs (net) are 😀 high", "(NET)", 2), ["…s ", "(net)", " are 😀…"]);
   assert.deepEqual(excerpt("the whole text", "text whole", Infinity), ["the ", "whole", " text"]);
   assert.deepEqual(excerpt("café", "cafe"), ["", "", "café"]);
+});
+
+test("up to three emojis are shown large, however many characters each has", () => {
+  const scotland = "🏴\u{E0067}\u{E0062}\u{E0073}\u{E0063}\u{E0074}\u{E007F}";
+  for (const emoji of ["😀", "❤️", "👍🏽", "☝🏽", "🇮🇸", "1️⃣", "👨‍👩‍👧‍👦", "🏳️‍🌈", "👩🏻‍❤️‍💋‍👨🏿", scotland]) {
+    assert.deepEqual([1, 3, 4].map((count) => isEmojiOnly(emoji.repeat(count))), [true, true, false], emoji);
+  }
+  for (const text of ["", "1", "#", "©", "ok 👍", "👍 👍", "😀\u200D".repeat(50) + "😀"]) assert.ok(!isEmojiOnly(text), text);
+});
+
+test("only a file of the upload service is loaded automatically", () => {
+  const base = "https://x.org/";
+  assert.ok(isOwnUpload("https://x.org/upload/1/a.png", base));
+  for (const url of ["", "/upload/a.png", "https://y.org/upload/a.png", "https://x.org/a.png"]) assert.ok(!isOwnUpload(url, base), url);
+  assert.ok(!isOwnUpload("https://x.org/upload/1/a.png", ""));
 });

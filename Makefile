@@ -181,6 +181,10 @@ target/mdbook-%/bin/mdbook:
 	if command -v micromamba >/dev/null; then micromamba create -q -y -p $(CURDIR)/target/mdbook-$* -c conda-forge mdbook=$*; \
 	else $(CARGO) install --locked --root target/mdbook-$* --version $* mdbook; fi
 
+target/geckodriver-%/bin/geckodriver:
+	if command -v micromamba >/dev/null; then micromamba create -q -y -p $(CURDIR)/target/geckodriver-$* -c conda-forge geckodriver=$*; \
+	else $(CARGO) install --locked --root target/geckodriver-$* --version $* geckodriver; fi
+
 # What is linked into the binary on Linux. The text above the table is written by hand.
 third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new

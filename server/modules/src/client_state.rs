@@ -1,7 +1,7 @@
 //! XEP-0352: Client State Indication. This module only announces the feature.
 //!
 //! The client's indications are not stanzas: `server/engine/src/session/actor/client.rs` processes them. For an inactive
-//! client, presence and chat states wait in the queue to the client (`server/engine/src/session/outbox/queue.rs`).
+//! client, presence and chat states wait in the queue to the client (`server/base/src/rules/queues/client_queue.rs`).
 
 use minidom::Element;
 

@@ -10,6 +10,7 @@ pub mod occupant_presence;
 pub mod own_xml;
 pub mod privacy_rules;
 pub mod published_presence;
+pub mod queues;
 pub mod removed_messages;
 pub mod room_events;
 pub mod shared_stanza;

@@ -6,7 +6,6 @@
 //! that a pass finds behind the cursor, such as offline messages (XEP-0160), are *late* and go first.
 
 pub mod recent_ids;
-pub mod reorder_buffer;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +26,7 @@ use crate::core::faults::{self, Fault};
 use crate::core::message_entry::{self, CopyDirection, Entry};
 use crate::core::pipeline::Effects;
 use recent_ids::RecentIds;
+pub use althing_base::rules::queues::reorder_buffer;
 use reorder_buffer::{Item, ReorderBuffer};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.

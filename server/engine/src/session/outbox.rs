@@ -10,7 +10,6 @@
 
 mod attachment;
 mod carbon_copies;
-mod queue;
 mod stored;
 mod window;
 
@@ -22,6 +21,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
+use althing_base::rules::queues::client_queue::Queue;
+pub use althing_base::rules::queues::client_queue::{Entry, OccupantChange};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
@@ -33,8 +34,6 @@ pub use crate::session::stream::resend_buffer::MIN_BYTES_PER_TIMEOUT;
 use crate::session::transfer::handover::UnacknowledgedStanza;
 pub use attachment::Attachment;
 pub use carbon_copies::MAX_COPIES;
-use queue::Queue;
-pub use queue::{Entry, OccupantChange};
 pub use stored::Acknowledger;
 use stored::{StoredAs, StoredInFlight};
 pub use window::HandedOver;

@@ -2,12 +2,13 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `transit.rs`, `address_queues.rs` | keeps stanzas that are not stored in order while sessions start, move or end |
+//! | `transit.rs` | keeps stanzas that are not stored in order while sessions start, move or end |
 //! | `overflow.rs` | holds tasks while a link is full |
 //! | `account_events.rs`, `usage.rs` | notifies and asks the sessions of all nodes |
 
 pub mod account_events;
-pub mod address_queues;
 pub mod overflow;
 pub mod transit;
 pub mod usage;
+
+pub use althing_base::rules::queues::address_queues;

@@ -66,7 +66,7 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// The highest number known to exist.
-    pub(super) fn highest(&self) -> u64 {
+    pub fn highest(&self) -> u64 {
         self.highest
     }
 
@@ -180,7 +180,7 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// As [`pop`](Self::pop), but leaves the next message where it is if it `is_held`.
-    pub(super) fn pop_unless(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
+    pub fn pop_unless(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
         loop {
             let position = self.position.unwrap_or(u64::MAX);
             if self.unnumbered.front().is_some_and(|(after, _)| *after <= position.min(self.limit)) {

@@ -103,7 +103,7 @@ struct Deferred<T> {
 
 /// The queue. Each item has a length in bytes.
 #[derive(Debug)]
-pub(super) struct Queue<T> {
+pub struct Queue<T> {
     ready: VecDeque<T>,
     /// Deferred items, the oldest first.
     late: BTreeMap<u64, Deferred<T>>,
@@ -135,24 +135,24 @@ impl<T> Default for Queue<T> {
 impl<T> Queue<T> {
     /// Whether the queue is empty.
     #[must_use]
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.late.is_empty()
     }
 
     /// Whether something has to be sent now.
     #[must_use]
-    pub(super) fn is_due(&self) -> bool {
+    pub fn is_due(&self) -> bool {
         !self.ready.is_empty() || (self.inactive.is_none() && !self.late.is_empty())
     }
 
     /// The number of deferred items.
     #[must_use]
-    pub(super) fn late(&self) -> usize {
+    pub fn late(&self) -> usize {
         self.late.len()
     }
 
     /// Makes the client inactive, with a limit for deferred bytes, or active again, which sends everything deferred.
-    pub(super) fn set_inactive(&mut self, inactive: Option<usize>) {
+    pub fn set_inactive(&mut self, inactive: Option<usize>) {
         self.inactive = inactive;
         if inactive.is_none() {
             self.release();
@@ -161,12 +161,12 @@ impl<T> Queue<T> {
 
     /// Whether the client is inactive.
     #[must_use]
-    pub(super) fn is_inactive(&self) -> bool {
+    pub fn is_inactive(&self) -> bool {
         self.inactive.is_some()
     }
 
     /// The client is no longer inactive. Replaceable items stay deferred, as in a long queue.
-    pub(super) fn forget_inactive(&mut self) {
+    pub fn forget_inactive(&mut self) {
         if self.inactive.take().is_some() {
             let needed = self.late.iter().filter(|(_, deferred)| deferred.sort == Other);
             self.release_some(needed.map(|(key, _)| *key).collect());
@@ -191,7 +191,7 @@ impl<T> Queue<T> {
 
     /// Adds an item of `length` bytes. `pressed` says whether the queue is long. Returns an older item that was replaced, with its
     /// length.
-    pub(super) fn push(
+    pub fn push(
         &mut self,
         entry: Entry<'_>,
         piece: T,
@@ -250,14 +250,14 @@ impl<T> Queue<T> {
 
     /// The item that a new one would replace, with its length.
     #[must_use]
-    pub(super) fn replaced_by(&self, entry: Entry<'_>) -> Option<(&T, usize)> {
+    pub fn replaced_by(&self, entry: Entry<'_>) -> Option<(&T, usize)> {
         let (sort, from) = entry.replaceable()?;
         let older = self.late.get(&self.key_of(sort, from)?)?;
         Some((&older.piece, older.length))
     }
 
     /// Removes the deferred presence of an occupant that the client does not see yet. Returns it with its length.
-    pub(super) fn cancel_arrival(&mut self, from: &str) -> Option<(T, usize)> {
+    pub fn cancel_arrival(&mut self, from: &str) -> Option<(T, usize)> {
         let key =
             self.key_of(Presence, from).filter(|key| self.late.get(key).is_some_and(|it| it.is_arrival))?;
         self.remove_key(key).map(|arrival| (arrival.piece, arrival.length))
@@ -308,14 +308,14 @@ impl<T> Queue<T> {
     }
 
     /// Adds an item behind everything else.
-    pub(super) fn push_last(&mut self, piece: T) {
+    pub fn push_last(&mut self, piece: T) {
         self.release();
         self.ready.push_back(piece);
     }
 
     /// Passes the next items to `out` until it returns `false`: first those that are not deferred, then a limited part of the
     /// others.
-    pub(super) fn take(&mut self, mut out: impl FnMut(T) -> bool) {
+    pub fn take(&mut self, mut out: impl FnMut(T) -> bool) {
         while let Some(piece) = self.ready.pop_front() {
             if !out(piece) {
                 return;
@@ -337,19 +337,19 @@ impl<T> Queue<T> {
     }
 
     /// The items that are not deferred, in order.
-    pub(super) fn ready(&self) -> impl Iterator<Item = &T> {
+    pub fn ready(&self) -> impl Iterator<Item = &T> {
         self.ready.iter()
     }
 
     /// Removes the items for which `is_meant` returns `true`, in order. Ignores deferred ones.
-    pub(super) fn extract(&mut self, is_meant: impl Fn(&T) -> bool) -> Vec<T> {
+    pub fn extract(&mut self, is_meant: impl Fn(&T) -> bool) -> Vec<T> {
         let (out, ready): (Vec<T>, Vec<T>) = std::mem::take(&mut self.ready).into_iter().partition(is_meant);
         self.ready = ready.into();
         out
     }
 
     /// Removes everything.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         *self = Queue::default();
     }
 }

@@ -182,7 +182,7 @@ features! {
 
     /// The store accepts every message within the default stanza limit.
     LargeMessages since 8,
-    /// Sessions report devices that show no sign of life, and alerts wait while their user is active elsewhere.
+    /// Sessions report whether their devices have received their alerts, and push registrations record their time.
     PushPolicy since 8,
 }
 

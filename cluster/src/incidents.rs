@@ -47,6 +47,8 @@ pub enum Incident {
     NodeCertificate,
     /// A task that is restarted after a panic.
     Panic,
+    /// Delivering notifications to a push service.
+    PushService,
     /// Loading a room.
     Room,
     /// Upgrading the storage format.

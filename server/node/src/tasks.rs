@@ -41,6 +41,7 @@ use althing_engine::routing::rooms::listeners;
 use althing_engine::routing::servers::{room_pace, senders};
 use althing_engine::routing::{bounce, deliver, spawn_effects};
 use althing_engine::session::handle::{EndReason, Refused, SessionHandle};
+use althing_engine::session::reception;
 use althing_engine::session::transfer::handoff;
 use althing_engine::session::transfer::resume::hand_over;
 use althing_engine::session::{ending, node_loss, overview};
@@ -541,13 +542,19 @@ impl NodeExecutor {
 }
 
 /// Executes a task of `cluster/src/task/added.rs`.
-async fn run_added(_node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
-    match task {}
+async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
+    Ok(Begun::Done(match task {
+        AddedTask::CheckReception(task) => {
+            AddedReply::CheckReception(reception::check_here(node, &task.sessions))
+        }
+    }))
 }
 
 /// As [`bind_of`]; `BindIndex(0)` for a task that refers to no session.
 fn bind_of_added(task: &AddedTask) -> BindIndex {
-    match *task {}
+    match task {
+        AddedTask::CheckReception(task) => task.sessions.iter().copied().max().unwrap_or(BindIndex(0)),
+    }
 }
 
 /// The latest bind that a task refers to. This node's route table must contain it before the task runs.

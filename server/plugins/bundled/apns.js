@@ -19,17 +19,21 @@ const TOKEN_LIFETIME_MS = 40 * 60_000;
 /** How long Apple keeps a notification for a device that is offline. */
 const TIME_TO_LIVE_S = 7 * 86_400;
 const THROTTLED_DELAY_S = 60;
-/** The reasons for which an early retry is useless. */
-const DELAYS_S = { Forbidden: 3600, PayloadTooLarge: 3600, TooManyProviderTokenUpdates: 1200 };
-/** The reasons for which this token will never work. */
-const GONE = ["BadDeviceToken", "DeviceTokenNotForTopic", "ExpiredToken", "Unregistered"];
+/** Apple asks for this delay before the retry after a server error. A new message is still tried immediately. */
+const SERVER_ERROR_DELAY_S = 900;
+/** The reasons for which an early retry is useless. A wrong topic or sandbox must not remove all registrations. */
+const REFUSALS = ["BadDeviceToken", "DeviceTokenNotForTopic", "Forbidden", "PayloadTooLarge"];
+const REFUSAL_DELAY_S = 3600;
+const TOKEN_UPDATE_DELAY_S = 1200;
 
 function buildPayload(push, hasPreview) {
   if (!push.alert) return { aps: { "content-available": 1 }, user: push.user };
   const conversation = (hasPreview && push.conversation) || undefined;
   const alert = hasPreview ? { title: push.title, body: push.body } : { body: "New message" };
+  // Messages of groups, and those that another device has received, are not pending.
+  const badge = Math.max(push.pending, 1);
   // `mutable-content` lets a notification service extension fetch or decrypt the message.
-  return { aps: { alert, sound: "default", "mutable-content": 1, "thread-id": conversation }, user: push.user, conversation };
+  return { aps: { alert, badge, sound: "default", "mutable-content": 1, "thread-id": conversation }, user: push.user, conversation };
 }
 
 export default function (plugin) {
@@ -73,11 +77,19 @@ export default function (plugin) {
     if (response.ok) return { outcome: "delivered", detail: `apns-id ${response.headers.get("apns-id")}` };
     const detail = `APNs: ${response.status} ${reason ?? ""}`.trim();
     if (response.status === 410) return { outcome: "gone", detail };
-    if (GONE.includes(reason)) {
+    const error = new Error(detail);
+    if (REFUSALS.includes(reason)) {
       console.warn(`${detail} for a device of ${push.user}. Check topic, and that development builds register with mode=dev.`);
-      return { outcome: "gone", detail };
+      error.backoff = REFUSAL_DELAY_S;
+    } else if (reason === "TooManyProviderTokenUpdates") {
+      console.warn(detail);
+      error.retryAfter = TOKEN_UPDATE_DELAY_S;
+    } else if (response.status === 429) {
+      error.retryAfter = THROTTLED_DELAY_S;
+    } else if (response.status >= 500 && reason !== "Shutdown") {
+      // After `Shutdown`, a new connection reaches another server.
+      error.backoff = SERVER_ERROR_DELAY_S;
     }
-    if (reason in DELAYS_S) console.warn(detail);
-    throw Object.assign(new Error(detail), { retryAfter: DELAYS_S[reason] ?? (response.status === 429 ? THROTTLED_DELAY_S : 0) });
+    throw error;
   });
 }

@@ -17,6 +17,10 @@ const TIMEOUT_MS = 10_000;
 const MARGIN_MS = 300_000;
 /** Google asks for at least a minute after an exceeded quota. */
 const QUOTA_DELAY_S = 60;
+/** Google asks for at least this delay before the retry after a server error. */
+const SERVER_ERROR_DELAY_S = 10;
+/** Google keeps 100 messages for an offline device, and throttles those that replace each other. So silent ones expire soon. */
+const SILENT_TIME_TO_LIVE = "60s";
 
 function readAccount(text) {
   let account;
@@ -47,11 +51,11 @@ function buildMessage(push, hasPreview) {
     const apns = { payload: { aps: { sound: "default", "thread-id": conversation } } };
     return { token: push.token, notification: shown, data, android: { ...android, notification: { tag: conversation ?? "message" } }, apns };
   }
-  // Without `notification`, the app decides what to show. For an offline device, silent messages must not displace alerts.
+  // Without `notification`, the app decides what to show.
   const apns = { headers: { "apns-push-type": "background", "apns-priority": "5" }, payload: { aps: { "content-available": 1 } } };
   if (push.alert) return { token: push.token, data: { ...data, ...shown }, android, apns };
   apns.headers["apns-expiration"] = "0";
-  return { token: push.token, data, android: { ...android, collapse_key: "silent" }, apns };
+  return { token: push.token, data, android: { ...android, ttl: SILENT_TIME_TO_LIVE }, apns };
 }
 
 /** An invalid argument can also be the message, for which the device must not lose its registration. */
@@ -122,8 +126,9 @@ export default function (plugin) {
     // The token belongs to another project. Any user can cause that, but so can a wrong key, which must not remove all registrations.
     if (result.error?.details?.some(({ errorCode }) => errorCode === "SENDER_ID_MISMATCH")) {
       console.warn(`${detail} for a device of ${push.user}. Check that the app and the key belong to the same project.`);
-      throw Object.assign(new Error(detail), { retryAfter: 3600 });
+      throw Object.assign(new Error(detail), { backoff: 3600 });
     }
-    throw Object.assign(new Error(detail), { retryAfter: Math.max(retryAfter(response), response.status === 429 ? QUOTA_DELAY_S : 0) });
+    const pause = Math.max(retryAfter(response), response.status === 429 ? QUOTA_DELAY_S : 0);
+    throw Object.assign(new Error(detail), { retryAfter: pause, backoff: response.status >= 500 ? SERVER_ERROR_DELAY_S : 0 });
   });
 }

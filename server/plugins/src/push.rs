@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use althing_base::rules::push::Failure;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::Entrance;
 use althing_modules::push::{Content, Delivery, Device, PluginServices};
@@ -33,6 +34,7 @@ enum Returned {
     Delivered { detail: String },
     Gone { detail: String },
     Throttled { detail: String, seconds: u64 },
+    Failed { detail: String, seconds: u64 },
 }
 
 impl PluginSet {
@@ -84,8 +86,12 @@ impl PluginServices for PluginSet {
                     Returned::Delivered { detail } => (Delivery::Accepted(clean(&detail)), "ok"),
                     Returned::Gone { detail } => (Delivery::Gone(clean(&detail)), "gone"),
                     Returned::Throttled { detail, seconds } => {
-                        let retry_after = Some(Duration::from_secs(seconds));
-                        (Delivery::Failed { detail: clean(&detail), retry_after }, "throttled")
+                        let failure = Failure::RateLimit(Duration::from_secs(seconds));
+                        (Delivery::Failed { detail: clean(&detail), failure }, "throttled")
+                    }
+                    Returned::Failed { detail, seconds } => {
+                        let failure = Failure::Suspect { backoff: Duration::from_secs(seconds) };
+                        (Delivery::Failed { detail: clean(&detail), failure }, "failed")
                     }
                 })
             };

@@ -4,90 +4,21 @@ import contextlib
 import json
 import secrets
 from datetime import datetime
-from xml.sax.saxutils import escape
 
 import pytest
 
-from harness.api import API, Api
 from harness.client import Client, session
 from harness.console import Console
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
+from harness.push_server import KEY, Server, config, enable, trusting
 from harness.push_services import PushServices, Response, fcm_error, to_pem
 from harness.released import OlderNode, ReleasedNode, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
-KEY = "<key xmlns='urn:althing:web-push:0'/>"
-OPTIONS = "http://jabber.org/protocol/pubsub#publish-options"
 MECHANISM = "HT-SHA-256-NONE"
-
-
-def enable(node="device", **fields):
-    form = "".join(
-        f"<field var='{name}'><value>{escape(value)}</value></field>"
-        for name, value in ({"FORM_TYPE": OPTIONS} | fields).items()
-    )
-    return f"<enable xmlns='urn:xmpp:push:0' jid='{DOMAIN}' node='{node}'><x xmlns='jabber:x:data'>{form}</x></enable>"
-
-
-def config(services):
-    return f'{API}push.web_origins = ["{services.origin}"]\n'
-
-
-def trusting(node, services):
-    node.environment["SSL_CERT_FILE"] = str(services.ca.path)
-    return node
-
-
-class Server:
-    def __init__(self, node, services):
-        self.node, self.services, self.api = node, services, Api(node)
-
-    def user(self, name=None):
-        account = Account.unique("u")
-        self.api.put(f"/v1/users/{account.jid}", {"password": account.password})
-        if name:
-            self.api.put(f"/v1/users/{account.jid}/profile", {"full_name": name})
-        return account
-
-    def send(self, sender, to, body):
-        self.api.post("/v1/messages", {"from": sender.jid, "to": to, "body": body})
-
-    def subscribe(self, client):
-        device, fields = self.services.subscribe(client.ask("get", KEY).findtext("{*}key"))
-        assert outcome(client.ask("set", enable(device.token, service="webpush", **fields))) == "result"
-        return device
-
-    def closed_browser(self, account):
-        client = Client(self.node).open().log_in(account)
-        device = self.subscribe(client)
-        client.close()
-        return device
-
-    def app(self, account, service, **options):
-        device = self.services.device()
-        self.api.post(
-            f"/v1/users/{account.jid}/push", {"service": service, "device_id": device.token, "options": options}
-        )
-        return device
-
-    def registrations(self, account):
-        return self.api.get(f"/v1/users/{account.jid}/delivery")["push"]
-
-    def install(self, plugin, name=None, fails=False, key=None, **settings):
-        services, file = self.services, self.node.directory / "key"
-        file.write_text(key or (services.service_account() if plugin == "fcm" else to_pem(services.apple_key)))
-        settings["url"] = services.origin
-        if plugin == "apns":
-            settings |= {"key_id": services.KEY_ID, "team_id": services.TEAM, "topic": services.TOPIC}
-            settings["sandbox_url"] = services.origin
-        words = [word for pair in settings.items() for word in ("--set", "=".join(pair))]
-        secret = f"{'service_account' if plugin == 'fcm' else 'key'}={file}"
-        return self.node.run(
-            "plugin", "add", plugin, "--name", name or plugin, "--secret-file", secret, *words, fails=fails
-        )
 
 
 @pytest.fixture(scope="module", params=both_stores())
@@ -271,7 +202,6 @@ GONE = [
     ("fcm", fcm_error(404, "UNREGISTERED")),
     ("fcm", fcm_error(400, "INVALID_ARGUMENT", "The registration token is not a valid FCM registration token")),
     ("apns", Response(410, {"reason": "Unregistered", "timestamp": 1})),
-    ("apns", Response(400, {"reason": "BadDeviceToken"})),
 ]
 # With the least delay before the retry, in seconds.
 RETRIED = [
@@ -282,6 +212,9 @@ RETRIED = [
     ("fcm", fcm_error(429, "QUOTA_EXCEEDED"), 60),
     ("fcm", fcm_error(503, "UNAVAILABLE", **{"retry-after": "120"}), 120),
     ("apns", Response(403, {"reason": "InvalidProviderToken"}), 0),
+    ("fcm", fcm_error(500, "INTERNAL"), 10),
+    ("apns", Response(400, {"reason": "BadDeviceToken"}), 3600),
+    ("apns", Response(500, {"reason": "InternalServerError"}), 900),
     ("apns", Response(429, {"reason": "TooManyRequests"}), 60),
     ("apns", Response(503, {"reason": "Shutdown"}), 0),
 ]

@@ -149,7 +149,8 @@ class PushServices:
         assert claims["aud"] == self.origin and 0 < claims["exp"] - time.time() <= 86400
         assert re.fullmatch(r"mailto:\S+@\S+|https://\S+", claims["sub"])
         assert int(headers["ttl"]) > 0 and headers["urgency"] in ("very-low", "low", "normal", "high")
-        assert re.fullmatch(r"([\w-]{4}){1,8}", headers["topic"]) and headers["content-encoding"] == "aes128gcm"
+        assert headers["content-encoding"] == "aes128gcm"
+        assert "topic" not in headers, "Google throttles pushes with a topic, and so may an unknown service"
         payload = json.loads(http_ece.decrypt(body, private_key=key, auth_secret=auth))
         return self.devices[token].respond(payload, Response(201))
 
@@ -177,6 +178,7 @@ class PushServices:
         assert all(isinstance(value, str) for value in message["data"].values())
         assert not any(re.match("from$|message_type$|google|gcm", key) for key in message["data"])
         assert message["android"]["priority"] in ("NORMAL", "HIGH")
+        assert "collapse_key" not in message["android"], "collapsible messages are throttled"
         device = self.devices.get(message["token"])
         success = Response(200, {"name": f"projects/{self.PROJECT}/messages/1"})
         return device.respond(message, success) if device else fcm_error(404, "UNREGISTERED")

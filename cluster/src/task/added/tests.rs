@@ -24,7 +24,21 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Each added task and its reply, with their encodings.
 fn samples() -> Vec<(&'static str, AnyTask, &'static str, AddedReply)> {
-    vec![("fde8026162", measure("ab").into(), "fde802", AddedReply::MeasureText(2))]
+    let reception = Reception {
+        state: DeviceState::Silent,
+        unconfirmed: Some(Duration::from_secs(5)),
+        quiet: None,
+        idle: None,
+    };
+    vec![
+        (
+            "00c80107",
+            CheckReception { sessions: vec![BindIndex(7)] }.into(),
+            "00c801010105000000",
+            AddedReply::CheckReception(vec![reception]),
+        ),
+        ("fde8026162", measure("ab").into(), "fde802", AddedReply::MeasureText(2)),
+    ]
 }
 
 fn measure(text: &str) -> MeasureText {
@@ -67,7 +81,6 @@ impl TaskExecutor for Recorder {
     }
 
     async fn begin_added(&self, _: TaskSource, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
-        #[allow(irrefutable_let_patterns, reason = "the table may have no other row")]
         let AddedTask::MeasureText(MeasureText { text }) = task else { panic!("{task:?}") };
         let reply = AddedReply::MeasureText(text.len() as u64);
         self.0.lock().push(text.clone());

@@ -84,6 +84,11 @@ pub(super) fn condition(report: &Report, node: &str) -> Condition {
             format!("has restarted the task {subject} after a panic"),
             "This is a bug: report it with the node's log.",
         ),
+        Incident::PushService => (
+            "push_service",
+            format!("cannot deliver push notifications through {subject}, so devices may miss alerts"),
+            "Check the service's settings, outgoing HTTPS and federation. `althing push test USER` shows the response.",
+        ),
         Incident::Room => (
             "room",
             format!("cannot load the room {subject}, so it is unavailable"),

@@ -132,7 +132,7 @@ section! {
     Push = "push" {
         /// Whether clients can register push services. Most apps use a remote push service, which needs `federation.enabled`.
         enabled: bool = true;
-        /// Maximum number of push registrations per account. Each pubsub node of a service counts separately.
+        /// Maximum number of push registrations per account. Beyond it, a new one replaces the oldest abandoned one.
         registrations: usize = 10, in 1..=100;
         /// Whether a notification to an XMPP push service contains the sender of the last message. Third parties can read it.
         sender: bool = false;

@@ -10,6 +10,8 @@ pub mod occupant_presence;
 pub mod own_xml;
 pub mod privacy_rules;
 pub mod published_presence;
+#[doc(hidden)]
+pub mod push;
 pub mod queues;
 pub mod removed_messages;
 pub mod room_events;

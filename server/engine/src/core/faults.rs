@@ -16,6 +16,12 @@ pub(crate) enum Fault {
     OriginalFollowsCopy,
     /// `response-overtakes`: the response that ends a client's catch-up does not wait for the backlog.
     ResponseOvertakes,
+    /// `silence-ignored`: a device whose connection looks open is not notified before the stream times out.
+    SilenceIgnored,
+    /// `activity-unwatched`: room activity that a device does not acknowledge is not noticed.
+    ActivityUnwatched,
+    /// `use-ignored`: a phone rings although its user reads each message at another device.
+    UseIgnored,
 }
 
 /// Whether this bug is active.
@@ -33,6 +39,9 @@ pub(crate) fn makes(fault: Fault) -> bool {
         Fault::OrphanSkipped => "orphan-skipped",
         Fault::OriginalFollowsCopy => "original-follows-copy",
         Fault::ResponseOvertakes => "response-overtakes",
+        Fault::SilenceIgnored => "silence-ignored",
+        Fault::ActivityUnwatched => "activity-unwatched",
+        Fault::UseIgnored => "use-ignored",
     };
     NAMED.get_or_init(|| std::env::var("ALTHING_FAULT").unwrap_or_default()) == name
 }

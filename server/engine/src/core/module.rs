@@ -198,10 +198,10 @@ pub trait Module: Send + Sync {
         Ok(Box::new(|_| ()))
     }
 
-    /// Called if a message is pending in the store, or for a client that has lost its connection.
+    /// Called if a message is pending in the store, or for a client that has lost its connection or shows no sign of life.
     fn on_waiting(&self, _node: &Arc<NodeContext>, _waiting: &WaitingMessage<'_>) {}
 
-    /// Called in place of [`on_waiting`](Self::on_waiting) for a message of a room that arrives after the loss of the connection.
+    /// Called in place of [`on_waiting`](Self::on_waiting) for a message of a room to such a client.
     /// Must be cheap.
     fn on_room_text(&self, _node: &Arc<NodeContext>, _text: &RoomText<'_>) {}
 

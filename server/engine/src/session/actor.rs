@@ -86,8 +86,6 @@ pub struct Session {
     alone: bool,
     /// Stanzas that the client has not received and that are delivered elsewhere when the session ends.
     unsent: Vec<UnacknowledgedStanza>,
-    /// Calls that the client has to acknowledge in time: the first and the latest.
-    calls: Vec<push::Call>,
     occupants: KnownOccupants,
     /// How much may be left in the store for a disconnected client before the inbox has to be counted again.
     inbox_space: InboxQuota,
@@ -220,7 +218,6 @@ impl Session {
             job_ack_guard: None,
             alone: false,
             unsent: Vec::new(),
-            calls: Vec::new(),
             occupants: KnownOccupants::default(),
             inbox_space: InboxQuota::default(),
             receipts: PendingReceipts::default(),
@@ -318,9 +315,9 @@ impl Session {
             }
         }
         let delivery = self.delivery.deadline().filter(|_| is_serving);
-        let call = self.calls.first().map(|call| call.deadline);
+        let watch = self.outbox.watch_deadline();
         let deadline =
-            [self.lifecycle.deadline(), delivery, call, self.receipt_check].into_iter().flatten().min();
+            [self.lifecycle.deadline(), delivery, watch, self.receipt_check].into_iter().flatten().min();
         self.set_timer(deadline.filter(|_| !self.lifecycle.is_over()), ctx);
     }
 
@@ -357,7 +354,7 @@ impl Session {
 
     fn on_timeout(&mut self, now: Instant) {
         self.transition(Event::Timeout);
-        self.check_calls(now);
+        self.push_unacknowledged(self.outbox.check_watch());
         if self.receipt_check.take_if(|time| *time <= now).is_some() {
             self.check_receipts();
         }

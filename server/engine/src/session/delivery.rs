@@ -25,8 +25,8 @@ use althing_storage::Mailbox;
 use crate::core::faults::{self, Fault};
 use crate::core::message_entry::{self, CopyDirection, Entry};
 use crate::core::pipeline::Effects;
-use recent_ids::RecentIds;
 pub use althing_base::rules::queues::reorder_buffer;
+use recent_ids::RecentIds;
 use reorder_buffer::{Item, ReorderBuffer};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.

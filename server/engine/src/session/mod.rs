@@ -15,6 +15,7 @@
 //! | `eviction` | which disconnected sessions give way at a limit |
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
 //! | `member_lists` | the members of shared roster groups, once for all sessions |
+//! | `reception` | whether devices have received their alerts, for the push policy |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
 
 pub mod account_rates;
@@ -39,6 +40,8 @@ pub mod node_loss;
 pub mod outbox;
 pub mod overview;
 pub mod pressure;
+#[doc(hidden)]
+pub mod reception;
 pub mod recheck;
 pub mod sleepers;
 pub mod state;

@@ -8,6 +8,7 @@
 //! Other stanzas whose senders do not wait for the client, such as responses and those of a gateway, are a *burst*. They raise the
 //! limit until the client has caught up.
 
+pub(crate) mod alerts;
 mod attachment;
 mod carbon_copies;
 mod stored;

@@ -179,7 +179,7 @@ pub async fn describe_settled(node: &NodeContext, sessions: &[BindIndex]) -> Vec
     found
 }
 
-fn by_node(routes: impl IntoIterator<Item = Route>) -> HashMap<NodeId, Vec<BindIndex>> {
+pub(super) fn by_node(routes: impl IntoIterator<Item = Route>) -> HashMap<NodeId, Vec<BindIndex>> {
     let mut owned: HashMap<_, Vec<_>> = HashMap::new();
     for route in routes {
         owned.entry(route.node).or_default().push(route.index);

@@ -7,8 +7,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use althing_base::rules::push::Watch;
 use althing_base::runtime::wait;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
@@ -75,6 +77,7 @@ pub struct Pressure {
     unread_number: AtomicU64,
     /// Whether a message for this session arrived while the session was ending.
     missed_message: AtomicBool,
+    watch: Mutex<Watch>,
 }
 
 impl Pressure {
@@ -99,7 +102,13 @@ impl Pressure {
             abandoned: AtomicBool::new(false),
             unread_number: AtomicU64::new(0),
             missed_message: AtomicBool::new(false),
+            watch: Mutex::default(),
         }
+    }
+
+    /// Whether the client receives its alerts. Only the outbox changes it.
+    pub(crate) fn watch(&self) -> MutexGuard<'_, Watch> {
+        self.watch.lock()
     }
 
     /// Adds a stanza of `bytes` to the mailbox. Returns `false` and adds nothing if the limit is reached. An empty mailbox

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use althing_base::rules::own_xml;
+use althing_base::rules::push::{HOLD, Reading};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
@@ -16,7 +17,7 @@ use althing_storage::{
     GetInboxSummary, GetReadPosition, ItemChoice, ReadItems, ReleaseReadMessages, StorageError,
 };
 
-use super::unread::{ReadPositions, client_ids, is_content};
+use super::unread::{ReadPositions, Tally, client_ids, is_content};
 use crate::archive::results::archived_id;
 use crate::archive::search::{ArchiveOf, Words};
 
@@ -38,6 +39,11 @@ impl<'a> Reader<'a> {
     pub(crate) fn new(node: &'a NodeContext, user: &'a BareJid, with: &'a BareJid) -> Self {
         let kind = if is_room(node, with) { ConversationKind::Room } else { ConversationKind::Chat };
         Reader { node, user, with, kind }
+    }
+
+    /// In a room, reads the private messages, which are in the user's own archive.
+    pub(crate) fn of_private_messages(self) -> Self {
+        Reader { kind: ConversationKind::Chat, ..self }
     }
 
     pub(super) async fn positions(&self) -> Result<ReadPositions, StorageError> {
@@ -115,6 +121,60 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the user has read a recent message, or has replied to it. `room_id` is the id that its room has given it.
+    pub(crate) async fn find_reading(
+        &self,
+        is_message: &(dyn Fn(&Stanza) -> bool + Sync),
+        room_id: Option<&str>,
+    ) -> Result<Reading, StorageError> {
+        let positions = self.positions().await?;
+        // The archive of a remote room is not here.
+        if room_id.is_some() && positions.published.as_deref() == room_id {
+            return Ok(Reading::Read);
+        }
+        let mut tally = Tally::new(self.user, self.kind, positions);
+        let (mut before, mut is_retracted, mut oldest_unread) = (None, None, None);
+        let mut corrected = Vec::<String>::new();
+        'pages: for limit in SEARCH_PAGES {
+            let (user, with) = (self.user.clone(), self.with.clone());
+            let page =
+                self.node.storage.ask(CountUnread { user, with, kind: self.kind, before, limit }).await?;
+            for message in page.rows {
+                let ArchivedMessage { id, stamp, retracted, .. } = message.archived;
+                let stanza =
+                    is_retracted.is_none().then(|| own_xml::read_stanza(&message.archived.xml)).flatten();
+                let is_found = stanza.as_ref().is_some_and(is_message);
+                let element = stanza.as_ref().map(Stanza::element);
+                let replace = element.and_then(|it| it.children().find(|child| child.name() == "replace"));
+                corrected.extend(replace.and_then(|it| it.attr("id")).map(str::to_owned));
+                // A correction withdraws the text too.
+                let is_corrected =
+                    || corrected.iter().any(|id| stanza.as_ref().and_then(Stanza::id) == Some(id.as_str()));
+                (before, is_retracted) =
+                    (Some(id), is_retracted.or(is_found.then(|| retracted || is_corrected())));
+                let unread = tally.unread;
+                tally.add(message);
+                if is_retracted.is_some() && tally.has_reached_read {
+                    break 'pages;
+                }
+                // The message itself counts even if the list of conversations does not show it.
+                if is_found && !retracted || is_retracted.is_some() && tally.unread > unread {
+                    oldest_unread = Some(stamp);
+                }
+            }
+            if !page.more || oldest_unread.is_some_and(|stamp| self.node.now().since(stamp) >= HOLD) {
+                break;
+            }
+        }
+        Ok(match (is_retracted, oldest_unread) {
+            (None, _) => Reading::Unknown,
+            (Some(_), None) => Reading::Read,
+            (Some(is_retracted), Some(stamp)) => {
+                Reading::Unread { waited: self.node.now().since(stamp), is_retracted }
+            }
+        })
     }
 
     /// Marks a message of this conversation and all earlier ones as read. Returns whether the position has moved.

@@ -42,7 +42,7 @@ pub(super) struct Tally<'a> {
     /// The ids in the markers that the user has sent (XEP-0333). The walk meets a marker before its message.
     marked: HashSet<String>,
     /// Whether the walk has reached a message that is read. Then all older ones are read too.
-    has_reached_read: bool,
+    pub(super) has_reached_read: bool,
     pub(super) last: Option<ConversationMessage>,
     /// Whether `last` has the content of a correction.
     pub(super) is_edited: bool,

@@ -14,9 +14,9 @@ use althing_proto::roster::{
 use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_storage::{ChangeRoster, GetAccount, GetRosterItem, LoadRoster, StorageError};
 
-use crate::invitations;
 use crate::pubsub::last_items_for;
 use crate::roster::{changed_effects, notify_then, roster_error, storage_failed, subscription_stanza};
+use crate::{invitations, push};
 
 /// Processes a subscription stanza for its sender. First the roster of the sender changes, and then the stanza is
 /// routed between bare JIDs (§3.1.2).
@@ -164,6 +164,7 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
                     // Notify the sessions of the pending request before they get the stanza. Then a session that
                     // becomes available in between gets the request in at least one of the two ways.
                     effects.splice(0..0, changes);
+                    push::notify_of_request(&node, &owner);
                 } else {
                     effects.extend(changes);
                 }

@@ -8,26 +8,20 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::OnceCell;
 
-use althing_base::rules::alerts::{is_call, is_encrypted};
+use althing_base::rules::push::Urgency;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, MessageType};
-use althing_proto::xml::Element;
 use althing_storage::{GetRosterItem, StorageError};
 
-use super::notify::{MAX_TEXT, MessageSummary, PLACEHOLDER, Pushes};
+use super::Pushes;
+use super::news::{News, PLACEHOLDER, shown};
 use crate::{rooms, truncate_to_bytes, vcard};
 
 pub(super) const MAX_NAME_BYTES: usize = 100;
 /// How long names are remembered, so that the members of a room share one lookup.
 const NAME_LIFETIME: Duration = Duration::from_secs(10);
-
-/// XEP-0428.
-const FALLBACK: &str = "urn:xmpp:fallback:0";
-/// XEP-0461.
-const REPLY: &str = "urn:xmpp:reply:0";
 
 /// The content of a notification. Plug-ins get it as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -58,19 +52,20 @@ impl Content {
     pub(super) async fn of(
         node: &NodeContext,
         account: &BareJid,
-        news: &MessageSummary,
+        news: &News,
+        has_text: bool,
         pending: u32,
     ) -> Result<Self, StorageError> {
-        let title = if news.is_urgent { PLACEHOLDER } else { "" }.to_owned();
-        let unknown = Content { alert: news.is_urgent, title, pending, ..Content::default() };
-        let message = news.message.as_ref().filter(|_| news.is_urgent);
-        let Some((message, from)) = message.and_then(|it| Some((it, it.from()?))) else { return Ok(unknown) };
-        let (peer, text) = (from.to_bare(), describe(message.element()));
-        let is_group = message.kind() == Kind::Message(MessageType::Groupchat) || is_room(node, from);
+        let title = if news.is_alert() { PLACEHOLDER } else { "" }.to_owned();
+        let unknown = Content { alert: news.is_alert(), title, pending, ..Content::default() };
+        let Some(message) = shown(news).filter(|_| news.is_alert()) else { return Ok(unknown) };
+        let (from, peer) = (&message.from, message.from.to_bare());
+        let text = if has_text { message.preview.as_str() } else { PLACEHOLDER }.to_owned();
+        let is_group = message.is_groupchat || is_room(node, from);
         let (title, body) = if is_group {
             let room = public_name(node, &peer).await?;
             // The name of an account would reveal who is behind a nickname.
-            let author = match news.author.as_ref().filter(|_| room.reveals_authors) {
+            let author = match message.room.author.as_ref().filter(|_| room.reveals_authors) {
                 Some(author) => person_name(node, account, author).await?,
                 None => None,
             };
@@ -86,38 +81,10 @@ impl Content {
             conversation: Some(peer.to_string()),
             title,
             body,
-            call: is_call(message.element()),
+            call: news.urgency == Urgency::Call && has_text,
             ..unknown
         })
     }
-}
-
-/// PURE: the text of an alerting message, or a description of its content.
-fn describe(message: &Element) -> String {
-    let text = message.get_child("body", ns::CLIENT).map(Element::text).unwrap_or_default();
-    let file = message.get_child("x", "jabber:x:oob").and_then(|oob| oob.get_child("url", "jabber:x:oob"));
-    let is_invitation = message.has_child("x", ns::DIRECT_INVITATION)
-        || message.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER));
-    let own_text = without_quotation(message, &text);
-    let description = match own_text.trim() {
-        _ if is_call(message) => "Incoming call",
-        _ if is_encrypted(message) => "Encrypted message",
-        _ if is_invitation => "Invitation to a group",
-        text if file.is_some_and(|url| url.text() == text) => "File",
-        "" => PLACEHOLDER,
-        text => text,
-    };
-    let shown = truncate_to_bytes(description, MAX_TEXT);
-    format!("{shown}{}", if shown.len() < description.len() { "…" } else { "" })
-}
-
-/// PURE: a reply without the quoted message, which may have been deleted. Positions count code points (XEP-0426).
-fn without_quotation(message: &Element, text: &str) -> String {
-    let fallback =
-        message.children().find(|child| child.is("fallback", FALLBACK) && child.attr("for") == Some(REPLY));
-    let position = |name| fallback?.get_child("body", FALLBACK)?.attr(name)?.parse::<usize>().ok();
-    let quotation = position("start").zip(position("end")).map_or(0..0, |(start, end)| start..end);
-    text.chars().enumerate().filter(|(index, _)| !quotation.contains(index)).map(|(_, c)| c).collect()
 }
 
 /// The name that `account` knows a person by: from its roster, or else from the person's profile.
@@ -183,36 +150,4 @@ async fn public_name(node: &NodeContext, address: &BareJid) -> Result<PublicName
         Ok(PublicName { name: field("FN").or_else(|| field("NICKNAME")), reveals_authors: false })
     };
     node.state::<Pushes>().names.entry(address).get_or_try_init(read).await.cloned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_notification_shows_only_what_the_sender_wrote() {
-        let reply = |range| {
-            format!(
-                "<body>&gt; 🙂 old\nnew</body><fallback xmlns='{FALLBACK}' for='{REPLY}'><body {range}/></fallback>"
-            )
-        };
-        for (content, expected) in [
-            ("<body> hello </body>".to_owned(), "hello".to_owned()),
-            (reply("start='0' end='8'"), "new".to_owned()),
-            (reply("start='0' end='99'"), PLACEHOLDER.to_owned()),
-            (reply("start='9' end='-1'"), "> 🙂 old\nnew".to_owned()),
-            (
-                "<body>https://d/f</body><x xmlns='jabber:x:oob'><url>https://d/f</url></x>".to_owned(),
-                "File".to_owned(),
-            ),
-            (
-                "<body>use OMEMO</body><encryption xmlns='urn:xmpp:eme:0'/>".to_owned(),
-                "Encrypted message".to_owned(),
-            ),
-            (format!("<body>{}</body>", "€".repeat(200)), format!("{}…", "€".repeat(166))),
-        ] {
-            let message = format!("<message xmlns='jabber:client'>{content}</message>").parse().unwrap();
-            assert_eq!(describe(&message), expected);
-        }
-    }
 }

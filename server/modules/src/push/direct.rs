@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use ring::digest;
 
 use althing_base::rules::own_xml;
+use althing_base::rules::push::Failure;
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::form::{Field, Form};
@@ -20,10 +21,12 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::writer;
 
 use super::content::Content;
-use super::notify::Pushes;
 use super::room_texts::ClientType;
 use super::web::{self, SubscriptionError, WEB_PUSH};
-use super::{PUBLISH_OPTIONS, PushService};
+use super::{PUBLISH_OPTIONS, PushService, Pushes};
+
+/// Timeout for the response of any service.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const SERVICE_FIELD: &str = "service";
 const TOKEN_FIELD: &str = "device_id";
@@ -127,16 +130,16 @@ pub enum Delivery {
     Failed {
         /// The reason.
         detail: String,
-        /// How long the service has asked to get no notifications for this device.
-        retry_after: Option<Duration>,
+        /// Its type.
+        failure: Failure,
     },
 }
 
 impl Delivery {
-    /// A failure that is retried with the usual backoff.
+    /// A failure that may be the operator's mistake, and is retried with the usual backoff.
     #[must_use]
     pub fn failed(reason: impl std::fmt::Display) -> Self {
-        Delivery::Failed { detail: reason.to_string(), retry_after: None }
+        Delivery::Failed { detail: reason.to_string(), failure: Failure::Suspect { backoff: Duration::ZERO } }
     }
 
     pub(super) fn timed_out(limit: Duration) -> Self {
@@ -182,6 +185,9 @@ pub(super) async fn deliver(
     }
     match plugin_services(node) {
         Some(services) => services.deliver(node, account, device, content).await,
-        None => Delivery::failed("the plug-ins are not loaded yet"),
+        None => Delivery::Failed {
+            detail: "the plug-ins are not loaded yet".to_owned(),
+            failure: Failure::Passing,
+        },
     }
 }

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use tracing::debug;
+
+use althing_base::metrics::Pushed;
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::SessionHandle;
 use althing_proto::jid::BareJid;
@@ -11,13 +15,12 @@ use althing_storage::{
 };
 
 use super::direct::Device;
-use super::notify::Pushes;
 use super::registrations::{Registered, Registrations, end_earlier_session, settle};
 use super::revocation::undo_if_revoked;
-use super::{MAX_OPTIONS, PUSH, PushService, Registration};
+use super::{MAX_OPTIONS, PUSH, PushService, Pushes, Registration};
 
-/// Stores a registration, which replaces an earlier one for the same service and node, or for the same device. Some clients
-/// register after every resumption, so only changes are committed.
+/// Stores a registration, which replaces an earlier one for the same service and node, or for the same device. At
+/// `push.registrations`, it replaces the least useful one. Some clients register after every resumption, so only changes are committed.
 pub(super) async fn register(
     node: &Arc<NodeContext>,
     owner: &BareJid,
@@ -27,21 +30,38 @@ pub(super) async fn register(
 ) -> Result<PushServiceId, StorageError> {
     let too_large =
         StorageError::TooLarge { what: "value", size: registration.options.len(), limit: MAX_OPTIONS };
-    let (key, row) = (to.key(), registration.encode().map_err(|_| too_large)?);
+    let row = match node.storage.engine.supports(Feature::PushPolicy) {
+        true => registration.encode_with_time(node.now()),
+        false => registration.encode(),
+    };
+    let (key, row) = (to.key(), row.map_err(|_| too_large)?);
     let (service, device) = (PushServiceId::of(owner, &key), Device::of(owner, to, &registration.options));
-    let existing = Registrations::read(node, owner).await?;
+    let mut existing = Registrations::read(node, owner).await?;
     existing.delete_revoked(node).await?;
-    let earlier = existing.services.iter().find(|it| it.id == service);
-    let unchanged = earlier.filter(|it| it.row == row);
+    let earlier = existing.services.extract_if(.., |it| it.id == service).next();
+    let earlier = earlier.as_ref();
+    let unchanged = earlier.filter(|it| it.registration == registration);
     if unchanged.is_none() {
         // Apps for MongooseIM choose a new node for each registration.
         let is_same_device =
-            |it: &&Registered| it.device.as_ref().zip(device.as_ref()).is_some_and(|(a, b)| a.is_same(b));
-        let duplicates: Vec<_> =
-            existing.services.iter().filter(is_same_device).filter(|it| it.id != service).collect();
-        for duplicate in duplicates {
+            |it: &mut Registered| it.device.as_ref().zip(device.as_ref()).is_some_and(|(a, b)| a.is_same(b));
+        let mut replaced: Vec<_> = existing.services.extract_if(.., is_same_device).collect();
+        let excess = (existing.services.len() + 1).saturating_sub(node.config().push.registrations);
+        if excess > 0 {
+            // A session with a login token may be one of a page's visitors, and must not displace the user's own devices.
+            let key = session.and(registration.origin.key);
+            existing.services.retain(|it| key.is_none() || it.registration.origin.key == key);
+            existing.look(node).await;
+            existing.services.sort_by_key(usefulness);
+            for oldest in existing.services.into_iter().take(excess) {
+                debug!(jid = %owner, "a push registration has made way for a new one");
+                node.metrics.pushed(Pushed::Disabled);
+                replaced.push(oldest);
+            }
+        }
+        for old in replaced {
             let (user, namespace) = (owner.clone(), PUSH.to_owned());
-            node.storage.run(DeletePrivate { user, namespace, key: duplicate.service.key() }).await?;
+            node.storage.run(DeletePrivate { user, namespace, key: old.service.key() }).await?;
         }
         let rows = u32::try_from(node.config().push.registrations).unwrap_or(u32::MAX);
         let bound = RowQuota { rows, bytes: u64::from(rows) * 16 * 1024 };
@@ -64,4 +84,10 @@ pub(super) async fn register(
     }
     node.state::<Pushes>().unregistered.forget(owner);
     Ok(service)
+}
+
+/// PURE: the oldest registration goes first, but that of a phone in daily use can be older than many abandoned ones.
+fn usefulness(it: &Registered) -> impl Ord + use<> {
+    let is_working = it.record.as_ref().is_none_or(|record| record.failure.is_none());
+    (it.is_connected(), is_working, it.route.is_some(), it.created)
 }

@@ -6,24 +6,28 @@
 //! to be resumed, only those of its resource are notified. If another device gets the message, those of resources
 //! without a session are notified.
 //!
+//! `althing_base::rules::push` decides when a device is notified, and these files carry that out:
+//!
 //! | file | content |
 //! |---|---|
-//! | `enabling.rs` | stores a registration |
-//! | `direct.rs`, `web/` | the services that the server calls itself: those of plug-ins, and Web Push |
-//! | `content.rs` | the names and the text in their notifications |
-//! | `operator.rs` | registrations through the API, and test notifications |
+//! | `notify.rs` | chooses the devices for a message |
 //! | `room_texts.rs` | which texts of rooms alert a user, by mentions and the user's setting (XEP-0492) |
-//! | `notify.rs` | sends notifications, and records their results |
-//! | `failures.rs` | PURE: when a failed one is repeated, and when its registration ends |
-//! | `owed.rs` | sends those that the store still has as owed |
-//! | `registrations.rs` | reads the registrations of an account |
-//! | `revocation.rs` | ends registrations together with their credentials |
-//! | `recent.rs` | remembers queries that have found nobody to notify |
+//! | `confirmation.rs` | checks that connected devices have received a message |
+//! | `sender.rs` | runs the queue of each device, and records the results |
+//! | `owed.rs` | sends the notifications that the store still has as owed |
+//! | `news.rs`, `content.rs` | the summary of a message, and the names that a direct service shows with it |
+//! | `xmpp.rs` | the services of XMPP apps |
+//! | `direct.rs`, `web/` | the services that the server calls itself: those of plug-ins, and Web Push |
+//! | `enabling.rs`, `registrations.rs`, `revocation.rs` | store, read and end registrations |
+//! | `operator.rs` | registrations through the API, and test notifications |
+//! | `recent.rs`, `batches.rs` | keep the cost of a burst low |
 
+pub(crate) mod batches;
+pub(crate) mod confirmation;
 mod content;
 mod direct;
 mod enabling;
-mod failures;
+mod news;
 mod notify;
 mod operator;
 mod owed;
@@ -31,7 +35,10 @@ mod recent;
 mod registrations;
 mod revocation;
 mod room_texts;
+mod sender;
+mod state;
 mod web;
+mod xmpp;
 
 use std::sync::Arc;
 
@@ -57,14 +64,15 @@ use althing_storage::{
 
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
-use notify::Pushes;
 use registrations::{can_be_woken, settle};
+use state::Pushes;
 
 pub(crate) use althing_base::rules::alerts::is_alert;
+pub(crate) use notify::notify_of_request;
 pub use owed::supervise;
 pub use registrations::{PushState, states};
 pub(crate) use revocation::on_life_cycle;
-pub(crate) use room_texts::{AbsentDevices, Setting};
+pub(crate) use room_texts::{AbsentDevices, ConnectedDevice, Setting, Text};
 #[doc(hidden)]
 pub use {
     content::Content,

@@ -6,9 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use althing_base::rules::push::{Notice, Urgency};
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::effect::Effect;
-use althing_engine::routing::drive;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::{PushOrigin, PushServiceId, StorageError};
@@ -16,9 +15,8 @@ use althing_storage::{PushOrigin, PushServiceId, StorageError};
 use super::content::Content;
 use super::direct::{self, Delivery, Device};
 use super::enabling::register;
-use super::notify::{MessageSummary, begin_request, interpret_answer};
 use super::registrations::{PushState, Registered, Registrations};
-use super::{MAX_OPTIONS, Registration};
+use super::{MAX_OPTIONS, Registration, xmpp};
 
 /// Shorter than the time limit of an operation.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -80,11 +78,6 @@ async fn test(node: &Arc<NodeContext>, account: &BareJid, registered: &Registere
     if let Some(device) = &registered.device {
         return direct::deliver(node, account, device, &Content { pending, ..Content::of_test() }).await;
     }
-    match begin_request(node, account, registered, &MessageSummary::of(account, None), pending) {
-        Ok((request, answer)) => {
-            drive(node, vec![Effect::Route(request)]).await;
-            interpret_answer(answer.wait().await)
-        }
-        Err(error) => Delivery::failed(error),
-    }
+    let summary = xmpp::summary(&node.config().push, pending, &Notice::generic(Urgency::Alert), false);
+    xmpp::deliver(node, account, registered, &summary).await
 }

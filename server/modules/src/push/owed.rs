@@ -10,22 +10,26 @@ use futures_util::{StreamExt, stream};
 use tracing::debug;
 
 use althing_base::rules::own_xml;
+use althing_base::rules::push::{MAX_RETRY_DELAY, Notice, Urgency};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_engine::routing::drive;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{ListPushBuckets, ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageError};
 
-use super::failures::MAX_RETRY_DELAY;
-use super::notify::{MessageSummary, Pushes, SERVICE_ANSWER_TIMEOUT, send};
+use super::Pushes;
+use super::direct::RESPONSE_TIMEOUT;
+use super::news::{News, RoomFacts, news_of};
 use super::registrations::{Registrations, settle};
+use super::sender::enqueue;
 
 /// Without a membership change, the marks are read at this interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// While no node fails, a message is left to the node that has learned of it for this long.
-const GRACE_PERIOD: Duration = SERVICE_ANSWER_TIMEOUT.saturating_add(Duration::from_secs(10));
+const GRACE_PERIOD: Duration = RESPONSE_TIMEOUT.saturating_add(Duration::from_secs(10));
+/// A retry is left this long to the node whose attempt has failed, which still knows the conversations.
+const RETRY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How many accounts are examined at the same time.
 const CONCURRENT_ACCOUNTS: usize = 16;
 
@@ -40,8 +44,9 @@ pub(super) struct Clock {
 impl Clock {
     fn is_due(self, mark: PushMark) -> bool {
         // A time from a wrong clock must not postpone the notification.
-        mark.retry_at.is_some_and(|at| at <= self.now || at.is_future(self.now.after(MAX_RETRY_DELAY)))
-            || mark.owed_since.is_some_and(|at| at.is_future(self.now))
+        mark.retry_at.is_some_and(|at| {
+            at.after(RETRY_GRACE_PERIOD) <= self.now || at.is_future(self.now.after(MAX_RETRY_DELAY))
+        }) || mark.owed_since.is_some_and(|at| at.is_future(self.now))
             || mark.owed_since.is_some_and(|at| at <= self.last_loss || self.now.since(at) >= GRACE_PERIOD)
     }
 }
@@ -57,6 +62,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
             last_loss = node.now();
             node.state::<Pushes>().node_losses.send_replace(());
         }
+        node.state::<Pushes>().queues.prune();
         if !node.config().push.enabled || !node.storage.has_push_ledgers() {
             return Ok(Next::NotReady);
         }
@@ -111,19 +117,23 @@ async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> R
     let has_no_services = due.services.is_empty();
     due.services.retain(|it| {
         it.record.as_ref().is_some_and(|record| clock.is_due(record.mark()))
-            && !node.state::<Pushes>().is_waiting_for(account, it.id)
+            && !node.state::<Pushes>().queues.is_busy(account, it.id)
     });
     let mut unneeded = std::mem::take(&mut due.lost);
-    unneeded.extend(due.take_connected(node).await.iter().map(|it| it.id));
-    for registered in std::mem::take(&mut due.services) {
-        let Some(record) = &registered.record else { continue };
-        match find_news(node, account, record, due.position.message).await? {
-            Some(news) => {
-                drive(node, send(node, account, vec![registered], &news, Some(due.position), due.pending))
-                    .await;
-            }
-            None => unneeded.push(registered.id),
+    due.look(node).await;
+    // Its session alerts a connected device if it falls silent. Until it has acknowledged everything, the alert stays owed.
+    let connected = due.services.extract_if(.., |it| it.is_connected());
+    unneeded.extend(
+        connected.filter(|it| it.reception.is_some_and(|it| it.unconfirmed.is_none())).map(|it| it.id),
+    );
+    for target in due.split_off(|_| true).into_targets() {
+        let Some(record) = &target.registered.record else { continue };
+        let mut news = find_news(node, account, record, target.position.message).await?;
+        news.retain(|news| news.is_alert() || !target.registered.is_browser());
+        for news in &mut news {
+            (news.is_overdue, news.position) = (true, Some(target.position));
         }
+        if news.is_empty() { unneeded.push(target.registered.id) } else { enqueue(node, target, news) }
     }
     if unneeded.is_empty() && !has_no_services {
         return Ok(());
@@ -138,24 +148,27 @@ async fn find_news(
     account: &BareJid,
     record: &PushRecord,
     last: u64,
-) -> Result<Option<MessageSummary>, StorageError> {
-    let unknown = |is_urgent| MessageSummary { is_urgent, ..MessageSummary::default() };
-    if record.last_room_text.is_some() {
-        return Ok(Some(unknown(true)));
-    }
+) -> Result<Vec<News>, StorageError> {
+    // The store knows no more of a room's text than that it is owed.
+    let mut has_unknown_alert = record.last_room_text.is_some();
+    let mut news = Vec::new();
     if let Some(first) = record.first_message {
         let page = node.storage.ask(ReadNumbers { user: account.clone(), first, last }).await?;
-        if page.through < last {
-            return Ok(Some(unknown(true)));
+        has_unknown_alert |= page.through < last;
+        for message in page.messages.iter().filter(|message| !message.sent) {
+            match own_xml::read_stanza(&message.xml) {
+                Some(message) => news.push(news_of(account, &message, RoomFacts::default())),
+                None => has_unknown_alert = true,
+            }
         }
-        let received = page.messages.iter().rev().filter(|message| !message.sent);
-        let mut summaries =
-            received.map(|it| MessageSummary::of(account, own_xml::read_stanza(&it.xml).as_ref()));
-        if let Some(news) = summaries.find(|news| news.is_urgent) {
-            return Ok(Some(news));
-        }
+        news.retain(Notice::is_alert);
     }
-    Ok(record.failure.map(|failure| unknown(failure.is_urgent)))
+    if has_unknown_alert || record.failure.is_some_and(|failure| failure.is_urgent) {
+        news.insert(0, Notice::generic(Urgency::Alert));
+    } else if news.is_empty() && record.failure.is_some() {
+        news.push(Notice::generic(Urgency::Silent));
+    }
+    Ok(news)
 }
 
 #[cfg(test)]

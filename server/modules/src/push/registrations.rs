@@ -1,19 +1,17 @@
 //! Reads the registrations of an account together with what is owed to them, and finds the devices that are connected.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use tracing::warn;
 
-use althing_cluster::node_id::NodeId;
-use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{DescribeSessions, SessionDetails, TaskReply};
+use althing_base::rules::push::{Channel, is_in_use};
+use althing_cluster::routes::Route;
+use althing_cluster::task::added::{DeviceState, Reception};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::ending::{Ending, end_session};
-use althing_engine::session::overview::describe_here;
+use althing_engine::session::reception;
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::time::Timestamp;
 use althing_storage::{
     GetInboxSummary, GetPushLedger, GetPushStatus, ListPrivate, PushMark, PushOrigin, PushOutcome,
     PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus, RecordPushResults,
@@ -21,12 +19,9 @@ use althing_storage::{
 };
 
 use super::direct::Device;
-use super::notify::Pushes;
 use super::room_texts::ClientType;
-use super::{MOST, PUSH, PushService, Registration};
-
-/// A device counts as absent if the node of its session does not answer in this time.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+use super::sender::Target;
+use super::{MOST, PUSH, PushService, Pushes, Registration};
 
 /// One registration.
 #[derive(Clone)]
@@ -40,6 +35,14 @@ pub(super) struct Registered {
     pub(super) row: Vec<u8>,
     /// `None` if the ledger does not have it yet.
     pub(super) record: Option<PushRecord>,
+    /// When it was made. `None` for one from an earlier release.
+    pub(super) created: Option<Timestamp>,
+    /// The session of the resource that has registered. [`Registrations::look`] sets this and the following.
+    pub(super) route: Option<Route>,
+    /// `None` without a session, or if its node does not respond.
+    pub(super) reception: Option<Reception>,
+    /// Whether the user is at another device.
+    pub(super) is_user_elsewhere: bool,
 }
 
 impl Registered {
@@ -53,59 +56,23 @@ impl Registered {
         self.device.as_ref().is_some_and(|device| device.client_type() == ClientType::Browser)
     }
 
-    /// The session of the resource that has registered.
-    pub(super) fn route(&self, node: &NodeContext, account: &BareJid) -> Option<Route> {
-        node.routes.locate(&account.with_resource_str(self.registration.resource.as_deref()?).ok()?)
-    }
-}
-
-/// The state of a session that has a route.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SessionState {
-    Connected,
-    /// It waits to be resumed, and asks for its notifications itself.
-    Detached,
-    /// It ends or leaves its node, and the route has not followed yet.
-    Leaving,
-}
-
-impl SessionState {
-    fn of(details: &SessionDetails) -> Self {
-        match (&details.address, details.is_detached) {
-            (Some(_), _) => SessionState::Connected,
-            (None, true) => SessionState::Detached,
-            (None, false) => SessionState::Leaving,
+    pub(super) fn channel(&self) -> Channel {
+        match &self.device {
+            None => Channel::Xmpp,
+            Some(_) if self.is_browser() => Channel::Browser,
+            Some(_) => Channel::App,
         }
     }
-}
 
-/// Sessions of a node that does not respond are left out.
-type SessionStates = HashMap<BindIndex, SessionState>;
-
-/// The states of the sessions that have made these registrations. It takes one task for each other node.
-async fn find_states(node: &NodeContext, all: &[Registrations]) -> SessionStates {
-    let mut owned = HashMap::<NodeId, Vec<BindIndex>>::new();
-    for found in all {
-        for route in found.services.iter().filter_map(|it| it.route(node, &found.account)) {
-            owned.entry(route.node).or_default().push(route.index);
-        }
+    pub(super) fn state(&self) -> Option<DeviceState> {
+        self.reception.map(|reception| reception.state)
     }
-    let asked: Vec<_> = owned.into_iter().map(|(owner, sessions)| describe(node, owner, sessions)).collect();
-    join_all(asked).await.into_iter().flatten().collect()
-}
 
-async fn describe(node: &NodeContext, owner: NodeId, sessions: Vec<BindIndex>) -> SessionStates {
-    let mut states: SessionStates = sessions.iter().map(|index| (*index, SessionState::Leaving)).collect();
-    let found = if owner == node.node_id {
-        describe_here(node, &sessions)
-    } else {
-        match node.links.ask(owner, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
-            Ok(TaskReply::DescribeSessions(details)) => details,
-            _ => return SessionStates::new(),
-        }
-    };
-    states.extend(found.iter().map(|details| (details.owner, SessionState::of(details))));
-    states
+    /// Whether the device is connected and shows signs of life. If that changes, its session asks for a notification of the
+    /// unacknowledged messages.
+    pub(super) fn is_connected(&self) -> bool {
+        self.state() == Some(DeviceState::Connected)
+    }
 }
 
 /// Whether this resource has registered a service that can wake it silently.
@@ -154,8 +121,7 @@ pub async fn states(node: &NodeContext, account: &BareJid) -> Result<Vec<PushSta
 /// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.
 pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid) {
     if let Some(route) = node.routes.locate(&session)
-        && describe(&node, route.node, vec![route.index]).await.get(&route.index)
-            != Some(&SessionState::Connected)
+        && reception::check(&node, vec![route]).await.values().all(|it| it.state != DeviceState::Connected)
     {
         end_session(&node, &session, Ending::Administrator, Some("the device has a new session")).await;
     }
@@ -235,7 +201,8 @@ impl Registrations {
     fn of_rows(account: &BareJid, rows: Vec<(String, Vec<u8>)>, pending: u32) -> Self {
         let mut services = Vec::new();
         for (key, row) in rows {
-            let (Some(service), Ok(registration)) = (PushService::of_key(&key), Registration::decode(&row))
+            let (Some(service), Ok((registration, created))) =
+                (PushService::of_key(&key), Registration::decode_with_time(&row))
             else {
                 warn!(jid = %account, "a push registration is damaged");
                 continue;
@@ -247,6 +214,10 @@ impl Registrations {
                 registration,
                 row,
                 record: None,
+                created,
+                route: None,
+                reception: None,
+                is_user_elsewhere: false,
             });
         }
         let (position, lost, suspended, revoked_keys) = Default::default();
@@ -281,30 +252,59 @@ impl Registrations {
         Ok(())
     }
 
-    /// Removes the services of the devices that are connected, and returns them. If such a device loses its connection, its session
-    /// asks for a notification of the unacknowledged messages.
-    pub(super) async fn take_connected(&mut self, node: &NodeContext) -> Vec<Registered> {
-        Self::take_connected_of(node, std::slice::from_mut(self)).await
+    /// Whether the account has no registration, not even one that may not be notified at the moment.
+    pub(super) fn is_empty(&self) -> bool {
+        self.services.is_empty() && self.lost.is_empty()
     }
 
-    /// As [`take_connected`](Self::take_connected), for several accounts.
-    pub(super) async fn take_connected_of(node: &NodeContext, all: &mut [Self]) -> Vec<Registered> {
-        let states = find_states(node, all).await;
-        all.iter_mut().flat_map(|found| found.extract_connected(node, &states)).collect()
+    pub(super) fn has_direct_service(&self) -> bool {
+        self.services.iter().any(|it| it.device.is_some())
     }
 
-    /// Keeps the services that no session will notify. Returns those of connected devices.
-    pub(super) async fn keep_absent(&mut self, node: &NodeContext) -> Vec<Registered> {
-        let states = find_states(node, std::slice::from_ref(self)).await;
-        let connected = self.extract_connected(node, &states);
-        let is_leaving = |route: Route| states.get(&route.index) == Some(&SessionState::Leaving);
-        self.services.retain(|it| it.route(node, &self.account).is_none_or(is_leaving));
-        connected
+    /// Finds out what the devices are doing.
+    pub(super) async fn look(&mut self, node: &NodeContext) {
+        Self::look_at_each(node, std::slice::from_mut(self)).await;
     }
 
-    fn extract_connected(&mut self, node: &NodeContext, states: &SessionStates) -> Vec<Registered> {
-        let is_connected = |route: Route| states.get(&route.index) == Some(&SessionState::Connected);
-        self.services.extract_if(.., |it| it.route(node, &self.account).is_some_and(is_connected)).collect()
+    /// As [`look`](Self::look), for several accounts. It takes one task for each other node.
+    pub(super) async fn look_at_each(node: &NodeContext, all: &mut [Self]) {
+        let routes: Vec<_> = all.iter_mut().map(|found| found.locate(node)).collect();
+        let receptions = reception::check(node, routes.concat()).await;
+        for (found, routes) in all.iter_mut().zip(routes) {
+            for it in &mut found.services {
+                let own = it.route.map(|route| route.index);
+                let mut others = routes.iter().filter(|route| Some(route.index) != own);
+                it.is_user_elsewhere =
+                    others.any(|route| receptions.get(&route.index).is_some_and(is_in_use));
+                it.reception = own.and_then(|index| receptions.get(&index).copied());
+            }
+        }
+    }
+
+    /// Sets the routes of the devices. Returns the sessions that have to be asked.
+    fn locate(&mut self, node: &NodeContext) -> Vec<Route> {
+        let (wants_all, mut routes) = (self.has_direct_service(), Vec::new());
+        node.routes.visit_account(&self.account, &mut |jid, route| {
+            let mut is_wanted = wants_all;
+            for it in &mut self.services {
+                if it.registration.resource.as_deref() == Some(jid.resource().as_str()) {
+                    (it.route, is_wanted) = (Some(*route), true);
+                }
+            }
+            routes.extend(is_wanted.then_some(*route));
+        });
+        routes
+    }
+
+    /// The services, each ready to be notified.
+    pub(super) fn into_targets(self) -> impl Iterator<Item = Target> {
+        let Registrations { account, position, pending, services, .. } = self;
+        services.into_iter().map(move |registered| Target {
+            account: account.clone(),
+            registered,
+            position,
+            pending,
+        })
     }
 
     /// Moves the selected services to a value of their own.

@@ -2,30 +2,32 @@
 //! in a public one.
 //!
 //! A members-only room of this server notifies its members itself (`rooms/followers.rs`). For other rooms, the session of a sleeping
-//! occupant asks for the notification.
+//! or silent occupant asks for the notification.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::future::join_all;
 use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
 
 use althing_base::rules::alerts::{is_alert, is_encrypted};
 use althing_base::rules::own_xml;
+use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::RoomText;
 use althing_engine::core::pipeline::Effects;
-use althing_engine::routing::drive;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::xml::Element;
-use althing_storage::{ItemChoice, ListPrivate, OweRoomPush, PushPosition, ReadItems, StorageError};
+use althing_storage::{ItemChoice, ListPrivate, OweRoomPush, PushServiceId, ReadItems, StorageError};
 
-use super::PUSH;
-use super::notify::{MessageSummary, Pushes, Services, notify_at, send, submit};
+use super::news::{News, RoomFacts, news_of};
+use super::notify::{Services, notify_at, submit};
 use super::registrations::{Registered, Registrations};
+use super::sender::{Target, enqueue};
+use super::{PUSH, Pushes};
 use crate::pubsub::bookmarks::NODE as BOOKMARKS;
 
 /// XEP-0492 0.2 and 0.1.
@@ -145,24 +147,28 @@ fn has_word(text: &str, word: &str) -> bool {
     !word.is_empty() && text.match_indices(word).any(is_alone)
 }
 
-/// Whether the user's setting for a type of client rules out an alert for this message. Sessions do not know the type, and check no
-/// setting for the messages that a client has left unacknowledged.
-pub(super) async fn is_muted(
-    node: &NodeContext,
-    account: &BareJid,
-    client: ClientType,
-    news: &MessageSummary,
-) -> bool {
-    let is_unchecked =
-        |it: &&Stanza| news.author.is_none() && it.kind() == Kind::Message(MessageType::Groupchat);
-    let Some((text, from)) = news.message.as_ref().filter(is_unchecked).and_then(|it| Some((it, it.from()?)))
+/// PURE: the facts about a message that a session has announced, which does not know the type of its client.
+pub(super) fn unchecked(message: &Stanza, account: &BareJid, nick: &str) -> RoomFacts {
+    let is_text = message.kind() == Kind::Message(MessageType::Groupchat);
+    let is_mention = is_text.then(|| Setting::OnMention.admits(message, account, nick));
+    RoomFacts { is_mention, ..RoomFacts::default() }
+}
+
+/// Whether the user's setting for the type of a direct service's device rules out an alert for such a message.
+pub(super) async fn is_muted(node: &NodeContext, target: &Target, news: &News) -> bool {
+    let is_mention = news.message.as_ref().and_then(|message| message.room.is_mention);
+    let (Some(device), Some(is_mention), Some(room)) =
+        (&target.registered.device, is_mention, &news.conversation)
     else {
         return false;
     };
-    let nick = news.nick.as_deref().or(account.node().map(|name| name.as_str())).unwrap_or_default();
     // A missing alert is worse than a needless one.
-    let settings = Setting::read_each(node, &[(account, client)], &from.to_bare()).await.unwrap_or_default();
-    settings.into_iter().flatten().any(|setting| !setting.admits(text, account, nick))
+    let settings = Setting::read_each(node, &[(&target.account, device.client_type())], room).await;
+    match settings.unwrap_or_default().pop().flatten() {
+        Some(Setting::Never) => true,
+        Some(Setting::OnMention) => !is_mention,
+        Some(Setting::Always) | None => false,
+    }
 }
 
 /// A resource in a room.
@@ -193,8 +199,7 @@ pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
     let job = async move {
         if setting_of(&own, &key).await.admits(&text, &key.account, &nick) {
             own.state::<Pushes>().quiet.forget(&key);
-            let news =
-                MessageSummary { message: Some(text), author: None, nick: Some(nick), is_urgent: true };
+            let news = news_of(&key.account, &text, unchecked(&text, &key.account, &nick));
             notify_at(&own, (key.account, Services::Of(key.resource)), news);
         }
         Effects::new()
@@ -219,24 +224,51 @@ async fn setting_of(node: &NodeContext, Sleeper { account, room, .. }: &Sleeper)
     Setting::read(node, account, room).await.ok().flatten().unwrap_or(default)
 }
 
-/// The devices of an account that have a push service and no connection, and are of one type.
+/// A message to all occupants that alerts a room's followers.
+pub(crate) struct Text {
+    /// Its number, if it is stored.
+    pub(crate) number: Option<u64>,
+    pub(crate) author: BareJid,
+    pub(crate) message: Stanza,
+    /// Whether notifications may contain it. A follower may not know the present password of the room.
+    pub(crate) is_shown: bool,
+}
+
+/// The devices of an account that have a push service and no connection or no sign of life, and are of one type.
 pub(crate) struct AbsentDevices(Registrations, ClientType);
 
+/// A device that gets a room's messages over its connection.
+pub(crate) struct ConnectedDevice {
+    pub(crate) account: BareJid,
+    pub(crate) service: PushServiceId,
+    pub(crate) route: Route,
+}
+
 impl AbsentDevices {
-    /// Accounts without such devices are left out.
-    pub(crate) async fn find(node: &NodeContext, accounts: &[&BareJid]) -> Result<Vec<Self>, StorageError> {
+    /// Sorts the `selected` devices of these accounts into absent and connected ones. Accounts without any are left out.
+    pub(crate) async fn find(
+        node: &NodeContext,
+        accounts: &[&BareJid],
+        is_selected: impl Fn(PushServiceId) -> bool,
+    ) -> Result<(Vec<Self>, Vec<ConnectedDevice>), StorageError> {
         // On many servers, most members have no registration. This finds them with a third of the lookups.
         let queries = Vec::from_iter(accounts.iter().map(|account| ListPrivate::of(account, PUSH, 1)));
         let pages = node.storage.ask(queries).await?;
         let registered = accounts.iter().zip(pages).filter(|(_, page)| !page.rows.is_empty());
         let accounts = Vec::from_iter(registered.map(|(account, _)| *account));
         if accounts.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         }
         let mut found = Registrations::read_each(node, &accounts).await?;
-        Registrations::take_connected_of(node, &mut found).await;
-        let mut absent = Vec::new();
+        found.iter_mut().for_each(|found| found.services.retain(|it| is_selected(it.id)));
+        Registrations::look_at_each(node, &mut found).await;
+        let (mut absent, mut connected) = (Vec::new(), Vec::new());
         for mut phones in found {
+            for it in phones.services.extract_if(.., |it| it.is_connected()) {
+                let device =
+                    |route| ConnectedDevice { account: phones.account.clone(), service: it.id, route };
+                connected.extend(it.route.map(device));
+            }
             let browsers = phones.split_off(Registered::is_browser);
             absent.extend([
                 AbsentDevices(phones, ClientType::Phone),
@@ -244,7 +276,11 @@ impl AbsentDevices {
             ]);
         }
         absent.retain(|it| !it.0.services.is_empty());
-        Ok(absent)
+        Ok((absent, connected))
+    }
+
+    pub(crate) fn services(&self) -> impl Iterator<Item = PushServiceId> {
+        self.0.services.iter().map(|it| it.id)
     }
 
     pub(crate) fn client_type(&self) -> ClientType {
@@ -255,23 +291,24 @@ impl AbsentDevices {
         &self.0.account
     }
 
-    /// Stores in one commit that these devices are owed an alert, and sends the alerts. A text comes with its author, and is `None`
-    /// if the services must not learn anything of it. After an error nothing is sent, so the call can be retried.
+    /// Stores in one commit that these devices are owed an alert, and sends the alerts. After an error nothing is sent, so the
+    /// call can be retried.
     pub(crate) async fn alert(
         node: &Arc<NodeContext>,
-        alerts: Vec<(Self, Option<(BareJid, Stanza)>)>,
+        alerts: Vec<(Self, &Text)>,
+        is_overdue: bool,
     ) -> Result<(), StorageError> {
         let Some(last) = alerts.len().checked_sub(1) else { return Ok(()) };
         let owing: Vec<_> =
             alerts.iter().enumerate().map(|(index, (it, _))| it.owe(node, index == last)).collect();
         let numbers: Vec<_> = join_all(owing).await.into_iter().collect::<Result<_, _>>()?;
-        for (index, (devices, text)) in alerts.into_iter().enumerate() {
-            let Some(room_text) = numbers[index] else { continue };
-            let Registrations { account, position, services, pending, .. } = devices.0;
-            let through = Some(PushPosition { room_text, ..position });
-            let (author, message) = text.unzip();
-            let news = MessageSummary { message, author, nick: None, is_urgent: true };
-            drive(node, send(node, &account, services, &news, through, pending)).await;
+        for ((mut devices, text), number) in alerts.into_iter().zip(numbers) {
+            let Some(number) = number else { continue };
+            devices.0.position.room_text = number;
+            let facts =
+                RoomFacts { author: Some(text.author.clone()), is_hidden: !text.is_shown, is_mention: None };
+            let news = News { is_overdue, ..news_of(devices.account(), &text.message, facts) };
+            devices.0.into_targets().for_each(|target| enqueue(node, target, vec![news.clone()]));
         }
         Ok(())
     }
@@ -279,7 +316,7 @@ impl AbsentDevices {
     /// The changes of a page wait for its last one. They stay separate, because one change for many accounts would rarely get all
     /// its locks in PostgreSQL. Returns `None` if the account has been deleted.
     async fn owe(&self, node: &NodeContext, is_last: bool) -> Result<Option<u64>, StorageError> {
-        let services = self.0.services.iter().map(|it| it.id).collect();
+        let services = self.services().collect();
         let change = OweRoomPush { user: self.account().clone(), services, now: node.now() };
         let owed =
             if is_last { node.storage.run(change).await } else { node.storage.run_unhurried(change).await };

@@ -1,18 +1,17 @@
 //! Notifies the absent followers of a members-only room of its texts (XEP-0357). `room/followers.rs` says who they are.
 //!
 //! A task beside the room works in rounds. Each covers all texts since the previous one, so a busy room causes no more work than
-//! the store can do. A round stores in each account that an alert is owed, and then in the room how far it has come. The next node of
-//! the room continues there.
+//! the store can do. A round stores in each account with an absent device that an alert is owed. A second task does the same a few
+//! seconds later for the connected devices that have not acknowledged the texts, and then stores in the room how far it has come. The
+//! next node of the room continues there.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use althing_base::metrics::Pushed;
@@ -21,13 +20,15 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ArchiveQuery, GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower, StorageError,
+    ArchiveQuery, GetUnnotified, ListRoomFollowers, PushServiceId, RecordRoomNotified, RoomFollower,
+    StorageError,
 };
 
 use super::mentions::{Addressed, are_accepted};
-use super::room::Text;
 use super::stored;
-use crate::push::{self, AbsentDevices, Setting};
+use crate::push::batches::Batches;
+use crate::push::confirmation::{self, Awaited, Awaiting, Checked};
+use crate::push::{self, AbsentDevices, ConnectedDevice, Setting, Text};
 
 /// A round examines this many texts, the latest ones.
 const MAX_TEXTS: usize = 64;
@@ -53,16 +54,40 @@ struct Round {
     is_taken_over: bool,
 }
 
-/// The rooms of this node whose task runs, each with its next round.
+/// The work that remains of some rounds.
+#[derive(Default)]
+struct Check {
+    texts: Vec<Text>,
+    through: Option<u64>,
+    devices: Devices,
+}
+
+/// The followers' devices, as rounds have found them.
+#[derive(Default)]
+struct Devices {
+    connected: Awaiting<RoomFollower>,
+    alerted: HashSet<PushServiceId>,
+}
+
+/// The next round and the next check of each room on this node.
 pub(super) struct Rounds {
-    next: Mutex<HashMap<BareJid, Option<Round>>>,
+    next: Batches<Round>,
+    checks: Batches<Check>,
     permits: Semaphore,
 }
 
 impl Default for Rounds {
     fn default() -> Self {
-        Rounds { next: Mutex::default(), permits: Semaphore::new(CONCURRENT_PER_NODE) }
+        Rounds {
+            next: Batches::default(),
+            checks: Batches::default(),
+            permits: Semaphore::new(CONCURRENT_PER_NODE),
+        }
     }
+}
+
+fn keep_latest(texts: &mut Vec<Text>) {
+    texts.drain(..texts.len().saturating_sub(MAX_TEXTS));
 }
 
 /// Notifies the followers of committed texts, in the background.
@@ -71,7 +96,7 @@ pub(super) fn notify(node: &Arc<NodeContext>, room: &BareJid, texts: Vec<Text>) 
         schedule(node, room, |round| {
             round.through = texts.iter().filter_map(|text| text.number).max().max(round.through);
             round.texts.extend(texts);
-            round.texts.drain(..round.texts.len().saturating_sub(MAX_TEXTS));
+            keep_latest(&mut round.texts);
         });
     }
 }
@@ -82,48 +107,73 @@ pub(super) fn take_over(node: &Arc<NodeContext>, room: &BareJid) {
 }
 
 fn schedule(node: &Arc<NodeContext>, room: &BareJid, add: impl FnOnce(&mut Round)) {
-    let mut next = node.state::<Rounds>().next.lock();
-    let round = next.entry(room.clone());
-    if matches!(round, Entry::Vacant(_)) {
+    if node.state::<Rounds>().next.add(room, add) {
         let room = room.clone();
         tokio::spawn(node.restarting("room_push", move |node| run(node, room.clone())));
     }
-    add(round.or_default().get_or_insert_default());
-}
-
-/// Takes the next round. If there is none, the task of the room has to end.
-fn take_round(node: &NodeContext, room: &BareJid) -> Option<Round> {
-    let mut next = node.state::<Rounds>().next.lock();
-    let round = next.get_mut(room)?.take();
-    if round.is_none() {
-        next.remove(room);
-    }
-    round
 }
 
 async fn run(node: Arc<NodeContext>, room: BareJid) {
-    while let Some(round) = take_round(&node, &room) {
+    while let Some(round) = node.state::<Rounds>().next.take(&room) {
         let began = Instant::now();
-        let played = Box::pin(play(&node, &room, round)).await;
-        let next = Instant::now() + began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
-        let recorded = match played {
-            Ok(Some(through)) => {
-                retry(&node, &room, || {
-                    node.storage.run_unhurried(RecordRoomNotified { room: room.clone(), through })
-                })
-                .await
-            }
-            other => other.map(drop),
-        };
-        if let Err(error) = recorded {
-            debug!(
-                jid = %room,
-                %error,
-                "cannot record push progress: the room's next node will notify its members"
-            );
+        match Box::pin(play(&node, &room, round)).await {
+            Ok(check) => schedule_check(&node, &room, check),
+            Err(error) => log_unrecorded(&room, &error),
         }
-        sleep_until(next).await;
+        sleep(began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE)).await;
     }
+}
+
+fn schedule_check(node: &Arc<NodeContext>, room: &BareJid, Check { texts, through, devices }: Check) {
+    let add = |next: &mut Check| {
+        next.texts.extend(texts);
+        keep_latest(&mut next.texts);
+        next.through = next.through.max(through);
+        next.devices.connected.retain(|service, _| !devices.alerted.contains(service));
+        next.devices.connected.extend(devices.connected);
+        next.devices.alerted.extend(devices.alerted);
+    };
+    if node.state::<Rounds>().checks.add(room, add) {
+        let room = room.clone();
+        tokio::spawn(node.restarting("room_push", move |node| run_checks(node, room.clone())));
+    }
+}
+
+async fn run_checks(node: Arc<NodeContext>, room: BareJid) {
+    while let Some(work) = node.state::<Rounds>().checks.take(&room) {
+        if let Err(error) = Box::pin(check(&node, &room, work)).await {
+            log_unrecorded(&room, &error);
+        }
+    }
+}
+
+fn log_unrecorded(room: &BareJid, error: &StorageError) {
+    debug!(jid = %room, %error, "cannot record push progress: the room's next node will notify its members");
+}
+
+/// Alerts the devices that were connected and have not received the texts. Records the progress unless some are undecided.
+async fn check(node: &Arc<NodeContext>, room: &BareJid, work: Check) -> Result<(), StorageError> {
+    let (Check { texts, through, devices }, checks) = (work, &node.state::<Rounds>().checks);
+    let Checked { mut missing, pending, .. } = confirmation::check(node, devices.connected).await;
+    if !missing.is_empty() {
+        // A later round has alerted these of a newer text.
+        checks.add(room, |next| missing.retain(|service, _| !next.devices.alerted.contains(service)));
+        let followers: HashMap<_, _> = missing.values().map(|it| (it.user.clone(), it.clone())).collect();
+        let followers = Vec::from_iter(followers.into_values());
+        alert_in_pages(node, room, &followers, &texts, Some(&missing), &mut Devices::default()).await?;
+    }
+    if !pending.is_empty() {
+        checks.add(room, |next| {
+            confirmation::carry_over(pending, &mut next.devices.connected);
+            next.texts.splice(..0, texts);
+            keep_latest(&mut next.texts);
+            next.through = next.through.max(through);
+        });
+    } else if let Some(through) = through {
+        retry(node, room, || node.storage.run_unhurried(RecordRoomNotified { room: room.clone(), through }))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Repeats `attempt` while the store is unavailable and the room belongs to this node.
@@ -142,8 +192,8 @@ async fn retry<T, F: Future<Output = Result<T, StorageError>>>(
     }
 }
 
-/// Returns the number of the last text whose alerts are all stored as owed.
-async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<Option<u64>, StorageError> {
+/// Stores the alerts of absent devices as owed, and sends them.
+async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<Check, StorageError> {
     let Round { mut texts, mut through, is_taken_over } = round;
     if is_taken_over
         && let Some(numbers) =
@@ -154,33 +204,52 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<O
         let earlier = retry(node, room, || read_texts(node, room, numbers.start..first_known)).await?;
         texts.splice(..0, earlier);
     }
-    let (mut after, mut has_more) = (None, !texts.is_empty());
+    let (mut after, mut has_more, mut devices) = (None, !texts.is_empty(), Devices::default());
     while has_more {
         let question = ListRoomFollowers { room: room.clone(), after };
         let page = retry(node, room, || node.storage.ask(question.clone())).await?;
         (after, has_more) = (page.rows.last().map(|follower| follower.user.clone()), page.more);
         let mut followers = page.rows;
         followers.retain(|follower| texts.iter().any(|text| text.author != follower.user));
-        let mut pages: Vec<_> = followers.chunks(PAGE_FOLLOWERS).rev().collect();
-        while let Some(page) = pages.pop() {
-            let _permits = node.state::<Rounds>().permits.acquire_many(page.len() as u32).await;
-            match retry(node, room, || alert(node, room, page, &texts)).await {
-                Ok(()) => {}
-                Err(error) if error.is_transient() || error == StorageError::Closed => return Err(error),
-                // A damaged row of one member must not silence the others.
-                Err(_) if page.len() > 1 => pages.extend(page.chunks(1)),
-                Err(error) => {
-                    warn!(
-                        jid = %room,
-                        %error,
-                        "cannot notify a room member of a message: the push notification is dropped"
-                    );
-                    node.metrics.pushed(Pushed::Dropped);
-                }
+        alert_in_pages(node, room, &followers, &texts, None, &mut devices).await?;
+    }
+    Ok(Check { texts, through, devices })
+}
+
+/// The followers whose devices have missed the texts, by device. `None` in a round, which examines all devices.
+type Selection<'a> = Option<&'a HashMap<PushServiceId, RoomFollower>>;
+
+/// Adds the devices that it finds to `devices`.
+async fn alert_in_pages(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    followers: &[RoomFollower],
+    texts: &[Text],
+    selection: Selection<'_>,
+    devices: &mut Devices,
+) -> Result<(), StorageError> {
+    let mut pages: Vec<_> = followers.chunks(PAGE_FOLLOWERS).rev().collect();
+    while let Some(page) = pages.pop() {
+        let _permits = node.state::<Rounds>().permits.acquire_many(page.len() as u32).await;
+        match retry(node, room, || alert(node, room, page, texts, selection)).await {
+            Ok(found) => {
+                devices.connected.extend(found.connected);
+                devices.alerted.extend(found.alerted);
+            }
+            Err(error) if error.is_transient() || error == StorageError::Closed => return Err(error),
+            // A damaged row of one member must not silence the others.
+            Err(_) if page.len() > 1 => pages.extend(page.chunks(1)),
+            Err(error) => {
+                warn!(
+                    jid = %room,
+                    %error,
+                    "cannot notify a room member of a message: the push notification is dropped"
+                );
+                node.metrics.pushed(Pushed::Dropped);
             }
         }
     }
-    Ok(through)
+    Ok(())
 }
 
 /// The latest texts with these numbers, oldest first.
@@ -216,17 +285,24 @@ async fn alert(
     room: &BareJid,
     followers: &[RoomFollower],
     texts: &[Text],
-) -> Result<(), StorageError> {
+    selection: Selection<'_>,
+) -> Result<Devices, StorageError> {
     let users: Vec<_> = followers.iter().map(|follower| &follower.user).collect();
-    let absent = AbsentDevices::find(node, &users).await?;
+    let is_selected = |service| selection.is_none_or(|selected| selected.contains_key(&service));
+    let (absent, connected) = AbsentDevices::find(node, &users, is_selected).await?;
+    let follower_of = |user: &BareJid| followers.iter().find(|it| it.user == *user);
+    let awaited = connected.into_iter().filter_map(|ConnectedDevice { account, service, route }| {
+        Some((service, Awaited { route, since: Instant::now(), value: follower_of(&account)?.clone() }))
+    });
+    let mut found = Devices { connected: awaited.collect(), alerted: HashSet::new() };
     if absent.is_empty() {
-        return Ok(());
+        return Ok(found);
     }
     let users: Vec<_> = absent.iter().map(|it| (it.account(), it.client_type())).collect();
     let settings = Setting::read_each(node, &users, room).await?;
     let (mut undecided, mut alerts) = (Vec::new(), Vec::new());
     for (devices, setting) in absent.into_iter().zip(settings) {
-        let Some(follower) = followers.iter().find(|it| it.user == *devices.account()) else { continue };
+        let Some(follower) = follower_of(devices.account()) else { continue };
         let mut earlier = unmuted(follower, setting.unwrap_or(Setting::Always), texts).into_iter();
         if let Some(text) = earlier.next() {
             undecided.push(Candidate { devices, text, earlier });
@@ -241,13 +317,15 @@ async fn alert(
             std::mem::take(&mut undecided).into_iter().zip(accepted)
         {
             if is_accepted {
-                alerts.push((devices, text.is_shown.then(|| (text.author.clone(), text.message.clone()))));
+                found.alerted.extend(devices.services());
+                alerts.push((devices, text));
             } else if let Some(text) = earlier.next() {
                 undecided.push(Candidate { devices, text, earlier });
             }
         }
     }
-    AbsentDevices::alert(node, alerts).await
+    AbsentDevices::alert(node, alerts, selection.is_some()).await?;
+    Ok(found)
 }
 
 /// PURE: the latest text of each other author that the setting admits, newest first.

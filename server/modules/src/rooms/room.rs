@@ -77,7 +77,7 @@ use super::stored::Interruption;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
 pub use erasure::Erasure;
-pub(super) use followers::Text;
+pub(super) use crate::push::Text;
 pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;

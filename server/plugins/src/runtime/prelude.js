@@ -268,8 +268,11 @@
         if (!["delivered", "gone"].includes(outcome)) throw new TypeError('a push service must return "delivered" or "gone", or throw for a retry');
         return { outcome, detail: String(detail) };
       },
-      // A rate limit is not a failure of the plug-in.
-      recover: (error) => (error?.retryAfter > 0 ? { outcome: "throttled", detail: String(error.message), seconds: Math.ceil(Math.min(error.retryAfter, 86400)) } : undefined),
+      // A rate limit or a provider's outage is not a failure of the plug-in.
+      recover(error) {
+        const [outcome, seconds] = error?.retryAfter > 0 ? ["throttled", error.retryAfter] : ["failed", error?.backoff];
+        return seconds > 0 ? { outcome, detail: String(error.message), seconds: Math.ceil(Math.min(seconds, 86400)) } : undefined;
+      },
     },
     route: {
       argument: (input) => ({

@@ -39,7 +39,7 @@ export interface Plugin {
   /** Serves a path such as "/notes/:id" below /plugins/NAME. It is public unless it names a scope. */
   route(method: Method, path: string, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
   route(method: Method, path: string, options: { scope?: string }, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
-  /** Delivers the notifications of the devices that register for the service `name`. Throw for a retry, optionally with `error.retryAfter` in seconds. */
+  /** Delivers the notifications of the devices that register for the service `name`. Throw for a retry, optionally with `error.retryAfter` (a rate limit) or `error.backoff` in seconds. */
   pushService(name: string, handler: (push: Push) => PushResult | Promise<PushResult>): void;
   /** Signs a JSON Web Token with a PKCS #8 key in PEM: with ES256 for a P-256 key, or RS256 for an RSA key. */
   signJwt(options: { key: string; header?: Record<string, unknown>; claims: Record<string, unknown> }): string;
@@ -67,7 +67,7 @@ export interface Push {
   options: Record<string, string>;
   /** Whether to alert the user. Otherwise, only wake the app. */
   alert: boolean;
-  /** The address of the contact or room. It is null if the message is unknown, as for most retries. */
+  /** The address of the contact or room. It is null if the message is unknown, as after a node failure. */
   conversation: string | null;
   /** The name of the contact or room, or "New message". */
   title: string;

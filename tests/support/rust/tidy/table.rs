@@ -143,6 +143,7 @@ const FAULT_PLACES: &[&str] = &[
     "server/engine/src/routing/messages/stored_messages.rs",
     "server/engine/src/session/delivery.rs",
     "server/engine/src/session/inbox_reads.rs",
+    "server/engine/src/session/outbox/alerts.rs",
     "server/engine/src/session/tests/",
     "server/engine/src/session/stream/acknowledgements",
 ];

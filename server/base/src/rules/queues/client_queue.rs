@@ -191,13 +191,7 @@ impl<T> Queue<T> {
 
     /// Adds an item of `length` bytes. `pressed` says whether the queue is long. Returns an older item that was replaced, with its
     /// length.
-    pub fn push(
-        &mut self,
-        entry: Entry<'_>,
-        piece: T,
-        length: usize,
-        pressed: bool,
-    ) -> Option<(T, usize)> {
+    pub fn push(&mut self, entry: Entry<'_>, piece: T, length: usize, pressed: bool) -> Option<(T, usize)> {
         let mut older = None;
         match (entry.replaceable(), entry) {
             (Some((sort, from)), _)

@@ -41,10 +41,7 @@ impl Session {
     pub(crate) fn write(&mut self, stanza: &Stanza) {
         let replacement = self.replace_excess_response(stanza);
         let stanza = replacement.as_ref().unwrap_or(stanza);
-        match stanza.kind() {
-            Kind::Message(MessageType::Groupchat) => self.announce_room_text(stanza),
-            _ => self.push_if_away(stanza),
-        }
+        self.push_if_away(stanza);
         let (config, domain) = (self.node.config(), self.state.account().domain().as_str());
         let default = config.settings_of(domain).archive.then(|| config.archive.default.into());
         // Removes the `<stanza-id/>` if the message is not in the archive. A client that sends receipts needs it in every case.
@@ -54,7 +51,6 @@ impl Session {
         };
         let bytes = promised.as_ref().unwrap_or(stanza).to_bytes();
         debug!(stop = "stream.connection", direction = "out", bytes = bytes.len());
-        self.watch_call(stanza, &bytes);
         let entry = self.choose_entry(stanza);
         self.admit_burst(stanza);
         let pushed = match self.inbox_id(stanza) {
@@ -78,6 +74,7 @@ impl Session {
                 }
                 self.node.metrics.stanza(stanza.kind(), Direction::Out);
                 self.see(stanza);
+                self.outbox.watch_stanza(stanza);
                 self.record_queued(stanza, entry);
             }
             Err(Full) if matches!(entry, Entry::Occupant(..) | Entry::OccupantEvent { .. }) => {
@@ -257,6 +254,7 @@ impl Session {
     /// Counts a stanza of the client. Processes elements of XEP-0198 and XEP-0352, which are not counted (§4), and returns all
     /// others.
     pub(crate) fn counted(&mut self, element: Element) -> Option<Element> {
+        self.outbox.note_sign_of_life();
         if element.is_ns(ns::STREAM_MANAGEMENT) {
             self.manage(&element);
             return None;
@@ -413,6 +411,7 @@ impl Session {
         }
         let stanza = stanza.without_forgeries(|domain| self.node.serves(domain));
         self.node.metrics.stanza(stanza.kind(), Direction::In);
+        self.outbox.note_use(&stanza);
         if !matches!(stanza.kind(), Kind::Iq(_)) {
             self.shown.set_last_active(self.node.now());
         }

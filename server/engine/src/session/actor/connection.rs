@@ -84,7 +84,7 @@ impl Session {
             }
             Action::Displace => {}
             Action::AnnounceUnreceived => {
-                self.push_unacknowledged();
+                self.push_unacknowledged(self.outbox.end_watch());
                 if self.outbox.has_unreceived() || self.delivery.has_pending() || !self.receipts.is_empty() {
                     self.offer_chats(&[self.state.index()]);
                 }

@@ -59,6 +59,11 @@ impl Session {
         };
         let condition = error.map(|error| error.condition.name());
         debug!(jid = %self.state.jid(), condition, "session ended");
+        // After a conflict, the device has a new session.
+        let is_replaced = error.is_some_and(|error| error.condition == StreamCondition::Conflict);
+        if !is_replaced && !self.lifecycle.is_detached() && !self.outbox.pressure().watch().is_confirmed() {
+            self.push_unacknowledged(self.outbox.end_watch());
+        }
         self.transition(Event::Ended);
         let recorded = self.end_record(reason);
         let mut left = std::mem::take(&mut self.unsent);

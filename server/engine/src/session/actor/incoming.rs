@@ -12,13 +12,13 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 
 use super::Session;
-use super::push::is_incoming_call;
 use crate::core::effect::stanza_span;
 use crate::core::message_entry;
 use crate::core::pipeline::{self, Effects, Packet, Pass};
 use crate::routing::messages::stored_messages;
 use crate::session::delivery::{IncomingStanza, MAX_QUEUED_STANZAS};
 use crate::session::lifecycle::Event;
+use crate::session::outbox::alerts::is_incoming_call;
 use crate::session::pressure::is_bulk;
 
 impl Session {

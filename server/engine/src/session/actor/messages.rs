@@ -235,15 +235,19 @@ impl Session {
         {
             self.offer_chats(&entry.owed);
         }
-        if self.leaves_messages_in_store() {
+        let is_left_in_store = self.leaves_messages_in_store();
+        // The message or its copy is not written before the client is back, or has caught up.
+        if is_left_in_store || self.is_client_behind() {
             if let Some(stanza) = entry.with_stanza_id().filter(|_| entry.is_pending && is_recipient) {
                 self.push_if_allowed(&stanza);
-                self.leave_in_store(stanza);
+                if is_left_in_store {
+                    self.leave_in_store(stanza);
+                }
             } else if let Some(copy) =
                 entry.carbon_for(self.state.jid()).filter(|_| self.state.wants_carbons())
             {
-                // The copy is not written before the client is back.
                 self.push_if_away(&copy);
+                self.outbox.watch_stanza(&copy);
             }
         }
         let (delivery, around) = self.delivery_mut();

@@ -21,7 +21,6 @@ use althing_storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 
 use super::Session;
 use crate::core::context::NodeContext;
-use crate::core::module::RoomText;
 use crate::core::pipeline::Effects;
 use crate::routing::rooms::{MAX_PAUSE, delay_for, is_from_occupant, is_room, requests};
 use crate::session::delivery::{IncomingStanza, Surroundings};
@@ -175,14 +174,6 @@ impl Session {
         }
         let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
         self.perform_in_order(effects);
-    }
-
-    /// Tells the modules of a message to all occupants, if the client has no connection.
-    pub(super) fn announce_room_text(&self, message: &Stanza) {
-        let Some(from) = message.from().filter(|_| self.shown.is_detached()) else { return };
-        let (account, resource) = (self.state.account(), self.state.jid().resource().as_str());
-        let text = RoomText { account, resource, nick: self.state.nick_in(&from.to_bare()), message };
-        self.node.modules.modules().for_each(|module| module.on_room_text(&self.node, &text));
     }
 
     /// Keeps a private message out of the crowded outbox of a client that has no connection, as any other chat message: it stays

@@ -19,6 +19,9 @@ pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
 /// A walk over all sessions reads this many under one lock. While a bind waits for that lock, all deliveries wait too.
 const SESSIONS_PER_PAGE: usize = 1_024;
 
+/// At least this many ended sessions are remembered, which covers the seconds in which their last alerts are checked.
+const MIN_REMEMBERED: usize = 20_000;
+
 /// All sessions of this node.
 #[derive(Default)]
 pub struct SessionRegistry {
@@ -33,6 +36,8 @@ pub struct SessionRegistry {
     /// The accounts of which a session has begun, ended, lost its connection or resumed, while `is_watched`.
     changed: Mutex<HashSet<BareJid>>,
     is_watched: AtomicBool,
+    /// The latest sessions that have ended with all their alerts acknowledged, and those before them.
+    confirmed: Mutex<[HashSet<BindIndex>; 2]>,
 }
 
 impl SessionRegistry {
@@ -97,11 +102,23 @@ impl SessionRegistry {
 
     /// Removes the session of the bind `index`.
     pub fn remove(&self, index: BindIndex) {
+        if self.get(index).is_some_and(|session| session.pressure().watch().is_confirmed()) {
+            let mut confirmed = self.confirmed.lock();
+            if confirmed[0].len() >= MIN_REMEMBERED {
+                confirmed[1] = std::mem::take(&mut confirmed[0]);
+            }
+            confirmed[0].insert(index);
+        }
         let removed = self.sessions.write().remove(&index);
         if let Some(session) = removed {
             self.note_change(&session.jid);
         }
         self.removed.notify_waiters();
+    }
+
+    /// Whether a session has recently ended here, and its client had acknowledged all alerts.
+    pub(crate) fn has_ended_confirmed(&self, index: BindIndex) -> bool {
+        self.confirmed.lock().iter().any(|sessions| sessions.contains(&index))
     }
 
     /// The session of the bind `index`.

@@ -49,7 +49,7 @@ pub struct HandedOver {
 #[derive(Debug)]
 pub(super) struct Managed {
     received: Arc<ReceivedStanzas>,
-    sent: SentStanzas<UnacknowledgedStanza>,
+    pub(super) sent: SentStanzas<UnacknowledgedStanza>,
     /// Whether `<enabled/>` was written. Stanzas are counted from then on.
     counting: bool,
     /// The limits for unacknowledged stanzas and their bytes.
@@ -194,6 +194,7 @@ impl Outbox {
         if waiting > self.limit.get() / 2 {
             self.pressure.set_congested(true);
         }
+        self.pressure.watch().on_resumed(self.line(), now);
         self.filled.notify_one();
     }
 
@@ -243,6 +244,12 @@ impl Outbox {
     /// # Errors
     /// [`TooHigh`].
     pub fn acknowledged(&self, handled: Count) -> Result<Acknowledged, TooHigh> {
+        let acknowledged = self.release_acknowledged(handled)?;
+        self.note_sign_of_life();
+        Ok(acknowledged)
+    }
+
+    fn release_acknowledged(&self, handled: Count) -> Result<Acknowledged, TooHigh> {
         let mut managed = self.managed.borrow_mut();
         let Some(managed) = managed.as_mut() else { return Ok(Acknowledged { stanzas: 0 }) };
         let was_full = managed.is_full();
@@ -372,17 +379,7 @@ impl Outbox {
     /// As [`unacknowledged_messages`](Self::unacknowledged_messages), including IQs.
     #[must_use]
     pub fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
-        let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
-        let sent = managed.iter().flat_map(|managed| managed.sent.unread());
-        let waiting = queue.ready().filter_map(|piece| match piece {
-            Piece::Stanza(stanza) => Some(stanza),
-            _ => None,
-        });
-        sent.chain(waiting)
-            .map(|stanza| &stanza.bytes)
-            .filter(|bytes| !bytes.starts_with(b"<presence"))
-            .cloned()
-            .collect()
+        self.read_unacknowledged(|all| all.map(|stanza| stanza.bytes.clone()).collect())
     }
 
     /// Removes the stanzas that the client has not acknowledged or was not sent and that can be delivered elsewhere. Returns them

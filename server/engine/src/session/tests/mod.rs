@@ -3,16 +3,20 @@
 //! | file | content |
 //! |---|---|
 //! | `account` | the store and the route table |
+//! | `alerts` | a second model: one phone with the real outbox and the push policy |
 //! | `device` | a session around the two real state machines, and its client |
 //! | `ledger` | the promises: what each stream is owed, and what it has received |
 //! | `world` | the random steps, and the calm at the end |
 
 mod account;
+mod alerts;
 mod device;
 mod ledger;
 mod world;
 
 use std::ops::Range;
+
+use althing_base::config::Config;
 
 use crate::core::faults::{ACTIVE, Fault};
 use world::{Fixtures, World};
@@ -30,16 +34,51 @@ fn find_violation(seeds: Range<u64>) -> Option<String> {
     None
 }
 
+/// The same for the model of alerts. It needs a paused clock.
+async fn find_missed_alert(seeds: Range<u64>) -> Option<String> {
+    let config = Config::default();
+    for seed in seeds {
+        if let Err(violation) = alerts::Phone::new(seed, &config).run().await {
+            return Some(format!("seed {seed}: {violation}"));
+        }
+    }
+    None
+}
+
 /// `make session-model` sets the variables.
-#[test]
-fn promises_hold_in_every_order() {
+fn seeds() -> Range<u64> {
     let number = |name, default| match std::env::var(name) {
         Ok(text) if !text.is_empty() => text.parse().expect(name),
         _ => default,
     };
     let (first, count) = (number("ALTHING_MODEL_SEED", 0), number("ALTHING_MODEL_RUNS", 1_000));
-    if let Some(report) = find_violation(first..first + count) {
+    first..first + count
+}
+
+#[test]
+fn promises_hold_in_every_order() {
+    if let Some(report) = find_violation(seeds()) {
         panic!("{report}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn promises_about_alerts_hold_in_every_order() {
+    let Range { start, end } = seeds();
+    // A run takes several times as long as one of the other model.
+    assert_eq!(find_missed_alert(start..start + (end - start).div_ceil(5)).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_model_of_alerts_finds_fixed_bugs_when_they_are_put_back() {
+    for (bug, symptom) in [
+        (Fault::SilenceIgnored, "does not alert"),
+        (Fault::ActivityUnwatched, "team@rooms.d does not alert"),
+        (Fault::UseIgnored, "rings while the user is at the desk"),
+    ] {
+        ACTIVE.set(Some(bug));
+        let report = find_missed_alert(0..200).await.unwrap_or_else(|| panic!("{bug:?} is not found"));
+        assert!(report.contains(symptom), "{bug:?}: {report}");
     }
 }
 

@@ -24,7 +24,7 @@ const STEPS: usize = 160;
 /// More messages than the reorder buffer holds.
 const BURST_MESSAGES: usize = 70;
 const MAILBOX_INPUTS: usize = 80;
-const TICKET: Ticket = Ticket { hash: [7; 32], seconds: 60 };
+pub(super) const TICKET: Ticket = Ticket { hash: [7; 32], seconds: 60 };
 const CLAIM: Claim = Claim { hash: TICKET.hash, handled: Count(0) };
 
 /// The data that all runs share, because it is slow to create.
@@ -75,6 +75,14 @@ pub(super) struct World<'a> {
     trace: Option<Vec<String>>,
 }
 
+/// A random number by SplitMix64, whose sequences are unrelated even for consecutive seeds.
+pub(super) fn below(state: &mut u64, end: usize) -> usize {
+    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    usize::try_from((mixed ^ (mixed >> 31)) % end as u64).unwrap()
+}
+
 macro_rules! note {
     ($world:ident, $($text:tt)*) => {
         if let Some(trace) = &mut $world.trace {
@@ -111,12 +119,8 @@ impl<'a> World<'a> {
         self.trace.as_deref().unwrap_or_default().join("\n")
     }
 
-    /// SplitMix64, whose sequences are unrelated even for consecutive seeds.
     fn below(&mut self, end: usize) -> usize {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % end as u64).unwrap()
+        below(&mut self.random, end)
     }
 
     pub(super) fn run(&mut self) -> Checked {

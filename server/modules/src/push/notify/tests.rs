@@ -1,16 +1,29 @@
 //! Tests of the content of notifications, and of the effects of answers on registrations.
 
+use tokio::sync::{mpsc, oneshot};
+
+use althing_base::config;
+use althing_base::rules::push::{Channel, DeviceQueue, Facts, Next, Verdict};
+use althing_engine::core::effect::Effect;
+use althing_engine::core::own_requests::NoAnswer;
 use althing_engine::routing::drive;
 use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetPrivate, InboxDelivery, InboxQuota, ListPushBuckets, MessageOwner, PutPrivate, PutPrivateWithQuota,
-    RowQuota, StoreMessage,
+    GetPrivate, InboxDelivery, InboxQuota, ListPushBuckets, MessageOwner, PushServiceId, PutPrivate,
+    PutPrivateWithQuota, RowQuota, StoreMessage,
 };
 
 use super::*;
+use crate::push::direct::RESPONSE_TIMEOUT;
+use crate::push::news::PLACEHOLDER;
 use crate::push::owed::{Clock, scan};
+use crate::push::registrations::settle;
+use crate::push::xmpp::{interpret_answer, summary};
+use crate::push::{
+    Content, Delivery, Device, PUSH, PluginServices, Registration, provide_services, register_device,
+};
 
 /// The pubsub service does not have this node, so it refuses each notification that reaches it.
 const KEY: &str = "pubsub.localhost\u{0}n";
@@ -18,6 +31,10 @@ const KEY: &str = "pubsub.localhost\u{0}n";
 fn message() -> Stanza {
     let xml = "<message xmlns='jabber:client' type='chat' from='bob@localhost/r' to='alice@localhost'><body>secret</body></message>";
     Stanza::parse(xml.parse().unwrap()).unwrap()
+}
+
+fn news(message: &Stanza) -> News {
+    news_of(&alice(), message, RoomFacts::default())
 }
 
 async fn registered(node: &NodeContext) -> bool {
@@ -63,7 +80,7 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
     let message = message();
     let says = |sender, body| {
         let config = config::Push { sender, body, ..config::Push::default() };
-        String::from(&summary(&config, Some(3), &MessageSummary::of(&alice(), Some(&message))).to_element())
+        String::from(&summary(&config, 3, &news(&message), true).to_element())
     };
     let plain = says(false, false);
     assert!(
@@ -77,19 +94,26 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
 #[test]
 fn a_queued_alert_loses_its_text_to_a_retraction() {
     let xml = "<message xmlns='jabber:client' from='bob@localhost/r'><retract xmlns='urn:xmpp:message-retract:1' id='1'/></message>";
-    let mut news = MessageSummary::of(&alice(), Some(&message()));
-    news.add(MessageSummary::of(&alice(), Some(&Stanza::parse(xml.parse().unwrap()).unwrap())));
-    assert!(news.is_urgent && news.message.is_none());
+    let (next, has_text) =
+        next_after([news(&message()), news(&Stanza::parse(xml.parse().unwrap()).unwrap())]);
+    assert!(next.is_alert() && !has_text);
+}
+
+/// The notification that an XMPP service gets after these news, and whether it has its text.
+fn next_after<const N: usize>(all: [News; N]) -> (News, bool) {
+    let (mut collected, now) = (Vec::new(), Instant::now());
+    all.into_iter().for_each(|news| collect(&mut collected, news));
+    let mut queue = DeviceQueue::new(Channel::Xmpp, now);
+    collected.into_iter().for_each(|news| queue.add(news, false, MAX_CONVERSATIONS, now));
+    let Next::Examine(candidate) = queue.poll(now) else { panic!("nothing is due") };
+    (candidate.notice, queue.decide(Facts::default(), now) == Verdict::Send { has_text: true, settles: true })
 }
 
 /// Records an answer to an alert.
 async fn record(node: &NodeContext, row: &[u8], answer: Result<Stanza, NoAnswer>) {
-    let mut registered = Registrations::read(node, &alice()).await.unwrap().services.remove(0);
-    registered.row = row.to_vec();
-    Attempt { account: alice(), registered, is_urgent: true, through: None }
-        .record(node, interpret_answer(answer), None)
-        .await
-        .unwrap();
+    let mut target = Registrations::read(node, &alice()).await.unwrap().into_targets().next().unwrap();
+    target.registered.row = row.to_vec();
+    target.record_delivery(node, &Notice::generic(Urgency::Alert), &interpret_answer(answer)).await;
 }
 
 async fn is_owed(node: &NodeContext) -> bool {
@@ -119,7 +143,8 @@ async fn a_message_of_a_failed_node_is_notified_from_the_store() {
     let at = Timestamp::from_millis;
     scan(&node, Clock { now: at(2), last_loss: at(0) }).await.unwrap();
     assert!(
-        node.state::<Pushes>().asked.lock().is_empty() && registered(&node).await,
+        !node.state::<Pushes>().queues.is_busy(&alice(), PushServiceId::of(&alice(), KEY))
+            && registered(&node).await,
         "its node may still run"
     );
     scan(&node, Clock { now: at(2), last_loss: at(2) }).await.unwrap();
@@ -129,7 +154,7 @@ async fn a_message_of_a_failed_node_is_notified_from_the_store() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, refused).await.expect("the service is notified");
+    tokio::time::timeout(RESPONSE_TIMEOUT, refused).await.expect("the service is notified");
 }
 
 #[tokio::test]
@@ -148,91 +173,108 @@ async fn who_waits_to_be_told_of_is_told_of_once() {
 
 #[test]
 fn an_alert_stays_one_if_a_receipt_follows_it() {
-    let service = PushServiceId::of(&alice(), KEY);
-    let (alert, silent) = (MessageSummary::of(&alice(), Some(&message())), MessageSummary::default());
-    let pushes = Pushes::default();
-    assert_eq!(
-        [&silent, &alert, &silent].map(|news| pushes.begin(&alice(), service, news)),
-        [true, false, false]
-    );
-    let next = pushes.end(&alice(), service).unwrap();
-    let form = String::from(&summary(&config::Push::default(), None, &next).to_element());
+    let silent = || Notice::generic(Urgency::Silent);
+    let (next, has_text) = next_after([silent(), news(&message()), silent()]);
+    let form = String::from(&summary(&config::Push::default(), 0, &next, has_text).to_element());
     assert!(form.contains(PLACEHOLDER), "{form}");
+}
+
+/// A plug-in's service that passes each notification to the test, as its device and the way to accept it.
+struct Service(mpsc::UnboundedSender<(String, oneshot::Sender<()>)>);
+
+impl PluginServices for Service {
+    fn has(&self, _: &NodeContext, _: &BareJid, _: &str) -> bool {
+        true
+    }
+
+    fn deliver<'a>(
+        &'a self,
+        _: &'a Arc<NodeContext>,
+        _: &'a BareJid,
+        device: &'a Device,
+        _: &'a Content,
+    ) -> BoxFuture<'a, Delivery> {
+        let (accept, accepted) = oneshot::channel();
+        self.0.send((device.token.clone(), accept)).unwrap();
+        Box::pin(async {
+            accepted.await.map_or_else(Delivery::failed, |()| Delivery::Accepted(String::new()))
+        })
+    }
+}
+
+/// Alice with devices of these names.
+struct Phones {
+    node: Arc<NodeContext>,
+    ids: Vec<PushServiceId>,
+    notified: mpsc::UnboundedReceiver<(String, oneshot::Sender<()>)>,
+}
+
+impl Phones {
+    async fn new(names: &[&str]) -> Self {
+        let (node, (sender, notified)) = (Arc::new(crate::testing::context()), mpsc::unbounded_channel());
+        node.has_account(&alice()).await;
+        provide_services(&node, Arc::new(Service(sender)));
+        let mut ids = Vec::new();
+        for name in names {
+            let device = Device { service: "test".to_owned(), token: (*name).to_owned(), options: [].into() };
+            ids.push(register_device(&node, &alice(), &device, None, None).await.unwrap());
+        }
+        Phones { node, ids, notified }
+    }
+
+    async fn tell(&self) {
+        let found = Registrations::read(&self.node, &alice()).await.unwrap();
+        distribute(&self.node, found, &Services::All, vec![news(&message())]).await;
+    }
+
+    async fn next(&mut self) -> (String, oneshot::Sender<()>) {
+        tokio::time::timeout(RESPONSE_TIMEOUT, self.notified.recv()).await.expect("a notification").unwrap()
+    }
+
+    /// Waits until a device's queue is empty, and asserts that no other notification has been sent.
+    async fn expect_rest(&mut self, device: usize) {
+        while self.node.state::<Pushes>().queues.is_busy(&alice(), self.ids[device])
+            && self.notified.is_empty()
+        {
+            tokio::task::yield_now().await;
+        }
+        assert!(self.notified.is_empty(), "one push too many");
+    }
 }
 
 /// While a service has not answered, it gets no further notification. After its answer, it gets one for all new messages.
 #[tokio::test]
 async fn a_service_is_told_of_more_when_it_has_answered() {
-    let (node, _row) = with_registration().await;
-    let told = async || {
-        let waiting = Waiting { node: Arc::clone(&node), who: (alice(), Services::All), taken: false };
-        publish(waiting).await
-    };
-    let first = told().await;
-    let [Effect::Route(iq)] = &first[..] else { panic!("{first:?}") };
-    assert!(told().await.is_empty() && told().await.is_empty(), "it has not answered");
-    assert_eq!(node.requests.pending(), 1);
-    wait_for_alice(&node).await;
-    node.requests.answered(&iq.result(None));
-    let again = async {
-        // The service refuses the next notification, which removes the registration.
-        while registered(&node).await {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, again).await.expect("it is told of the rest");
+    let mut phones = Phones::new(&["only"]).await;
+    phones.tell().await;
+    let (_, first) = phones.next().await;
+    phones.tell().await;
+    phones.tell().await;
+    assert!(phones.notified.is_empty(), "it has not answered");
+    first.send(()).unwrap();
+    phones.next().await.1.send(()).unwrap();
+    phones.expect_rest(0).await;
 }
 
 /// If one of two services answers late, only this one gets a further notification. The other one already knows of all messages.
 #[tokio::test]
 async fn what_one_service_lacks_is_told_to_no_other() {
-    let (node, row) = with_registration().await;
-    let (bound, other) = (RowQuota { rows: 9, bytes: 9_000 }, "pubsub.localhost/quick\u{0}n");
-    node.storage
-        .run(PutPrivateWithQuota {
-            row: PutPrivate { user: alice(), namespace: PUSH.to_owned(), key: other.to_owned(), value: row },
-            bound,
-        })
-        .await
-        .unwrap();
-    let told = async || {
-        let waiting = Waiting { node: Arc::clone(&node), who: (alice(), Services::All), taken: false };
-        let iqs = publish(waiting).await.into_iter().map(|effect| match effect {
-            Effect::Route(iq) => iq,
-            other => panic!("{other:?}"),
-        });
-        iqs.collect::<Vec<_>>()
-    };
-    let answers = async |iq: &Stanza| {
-        node.requests.answered(&iq.result(None));
-        while node.state::<Pushes>().asked.lock().len() > 1 {
-            tokio::task::yield_now().await;
-        }
-    };
-    let is_slow = |iq: &Stanza| iq.to().is_some_and(|to| to.to_string() == "pubsub.localhost");
-    let (slow, quick): (Vec<_>, Vec<_>) = told().await.into_iter().partition(is_slow);
-    assert_eq!((slow.len(), quick.len()), (1, 1));
-    answers(&quick[0]).await;
-    let second = told().await;
-    assert!(second.len() == 1 && !is_slow(&second[0]), "{second:?}");
-    answers(&second[0]).await;
-    wait_for_alice(&node).await;
-    node.requests.answered(&slow[0].result(None));
-    let ended = async {
-        // As above, a further notification removes the registration of the service.
-        while registered(&node).await || !node.state::<Pushes>().asked.lock().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, ended).await.expect("the slow one is told of the rest");
-    assert!(
-        node.storage
-            .ask(GetPrivate { user: alice(), namespace: PUSH.to_owned(), key: other.to_owned() })
-            .await
-            .unwrap()
-            .is_some(),
-        "one push too many"
-    );
+    let mut phones = Phones::new(&["quick", "slow"]).await;
+    phones.tell().await;
+    let mut first = HashMap::from([phones.next().await, phones.next().await]);
+    first.remove("quick").unwrap().send(()).unwrap();
+    phones.expect_rest(0).await;
+    phones.tell().await;
+    let (name, second) = phones.next().await;
+    assert_eq!(name, "quick");
+    second.send(()).unwrap();
+    phones.expect_rest(0).await;
+    first.remove("slow").unwrap().send(()).unwrap();
+    let (name, rest) = phones.next().await;
+    assert_eq!(name, "slow");
+    rest.send(()).unwrap();
+    phones.expect_rest(1).await;
+    phones.expect_rest(0).await;
 }
 
 /// Stores a pending message for Alice.

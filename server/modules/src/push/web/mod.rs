@@ -17,6 +17,7 @@ use serde_json::{Map, json};
 
 use althing_base::config::Config;
 use althing_base::config::origin::{self, origin_of};
+use althing_base::rules::push::Failure;
 use althing_base::runtime::http_client::{HttpClient, full, retry_after};
 use althing_base::runtime::jwt::SigningKey;
 use althing_base::runtime::shares::{Holder, Shares};
@@ -25,9 +26,9 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{CreateWebPushKey, GetWebPushKey, WebPushKey};
 
+use super::Pushes;
 use super::content::Content;
 use super::direct::{Delivery, Device};
-use super::notify::Pushes;
 use crate::truncate_to_bytes;
 use encryption::BrowserKeys;
 
@@ -47,6 +48,9 @@ const MAX_CONTENT_BYTES: usize = 2_560;
 const PADDING_BYTES: usize = 256;
 /// The delay after the status 429 without `Retry-After`.
 const THROTTLED_DELAY: Duration = Duration::from_secs(60);
+/// The services that replace a stored push with a later one of its topic, at no cost. Google passes only 20 pushes with a topic in
+/// a row, and then one every three minutes.
+const TOPIC_ORIGINS: [&str; 2] = ["https://*.push.services.mozilla.com", "https://*.push.apple.com"];
 
 /// RFC 8292 §2 allows a day. Half of that tolerates a wrong clock.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
@@ -109,6 +113,15 @@ impl Subscription {
         let keys = keys.and_then(|(public, auth)| BrowserKeys::decode(public, auth));
         Ok(Subscription { endpoint, origin, keys: keys.ok_or(SubscriptionError::Keys)? })
     }
+}
+
+/// The origin of a browser's push service. `None` for other devices.
+pub(super) fn service_origin(device: &Device) -> Option<String> {
+    origin_of(&device.token.parse().ok().filter(|_| device.service == WEB_PUSH)?)
+}
+
+fn has_topics(origin: &str) -> bool {
+    TOPIC_ORIGINS.iter().any(|pattern| origin::matches(pattern, origin))
 }
 
 /// Checks a new subscription.
@@ -191,7 +204,10 @@ fn interpret(origin: &str, response: &Response<Bytes>, now: Timestamp) -> Delive
         StatusCode::NOT_FOUND | StatusCode::GONE => Delivery::Gone(detail),
         _ => {
             let default = (status == StatusCode::TOO_MANY_REQUESTS).then_some(THROTTLED_DELAY);
-            Delivery::Failed { detail, retry_after: retry_after(response.headers(), now).or(default) }
+            match retry_after(response.headers(), now).or(default) {
+                Some(pause) => Delivery::Failed { detail, failure: Failure::RateLimit(pause) },
+                None => Delivery::failed(detail),
+            }
         }
     }
 }
@@ -212,15 +228,18 @@ pub(super) async fn deliver(
     let (contact, public_key) = (contact(&node.config(), account), URL_SAFE_NO_PAD.encode(key.public_key()));
     let scope = TokenScope { origin: origin.clone(), contact, public_key };
     let body = keys.encrypt(payload(account, content).as_bytes()).map_err(|_| SubscriptionError::Keys)?;
-    // §5.4: a browser that comes online gets only the latest alert of each conversation.
-    let topic = keys.disguise(content.conversation.as_deref().unwrap_or_default());
-    let request = Request::post(endpoint)
+    let mut request = Request::post(endpoint);
+    if has_topics(&origin) {
+        // §5.4: a browser that comes online gets only the latest alert of each conversation.
+        let topic = keys.disguise(content.conversation.as_deref().unwrap_or_default());
+        request = request.header("topic", URL_SAFE_NO_PAD.encode(&topic.as_ref()[..24]));
+    }
+    let request = request
         .header(AUTHORIZATION, web.authorization(&key, scope, node.now())?)
         .header(CONTENT_TYPE, "application/octet-stream")
         .header(CONTENT_ENCODING, "aes128gcm")
         .header("ttl", TIME_TO_LIVE_S)
         .header("urgency", "high")
-        .header("topic", URL_SAFE_NO_PAD.encode(&topic.as_ref()[..24]))
         .body(full(body.into()))?;
     let client = web.client.get_or_init(|| HttpClient::with_http2(None).map_err(|error| error.to_string()));
     let client = client.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
@@ -251,6 +270,13 @@ mod tests {
             error("https://app.example/a"),
             SubscriptionError::NotAllowed("https://app.example".to_owned())
         );
+    }
+
+    #[test]
+    fn only_services_that_do_not_throttle_topics_get_them() {
+        let origins =
+            ["updates.push.services.mozilla.com", "web.push.apple.com", "fcm.googleapis.com", "push.example"];
+        assert_eq!(origins.map(|host| has_topics(&format!("https://{host}"))), [true, true, false, false]);
     }
 
     #[test]

@@ -8,17 +8,7 @@ use althing_proto::stanza::Stanza;
 use althing_storage::RoomChange;
 
 use super::Room;
-use crate::push;
-
-/// A message to all occupants that alerts followers.
-pub(crate) struct Text {
-    /// Its number, if it is stored.
-    pub(crate) number: Option<u64>,
-    pub(crate) author: BareJid,
-    pub(crate) message: Stanza,
-    /// Whether notifications may contain it. A follower may not know the present password of the room.
-    pub(crate) is_shown: bool,
-}
+use crate::push::{self, Text};
 
 impl Room {
     /// Whether the room notifies its followers of each text.

@@ -4,6 +4,7 @@ use althing_cluster::feature::Feature;
 use althing_cluster::wire::{self, WireError};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
+use althing_proto::time::Timestamp;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -46,14 +47,34 @@ impl PushRegistration {
         Ok(row)
     }
 
+    /// As [`encode`](Self::encode), followed by the time of the registration. Needs `Feature::PushPolicy`.
+    ///
+    /// # Errors
+    /// The row is too large.
+    #[doc(hidden)]
+    pub fn encode_with_time(&self, time: Timestamp) -> Result<Vec<u8>, WireError> {
+        wire::encode(&(&self.resource, &self.options, &self.origin, time))
+    }
+
     /// Decodes a row of this or an older release.
     ///
     /// # Errors
     /// The row is damaged.
     pub fn decode(row: &[u8]) -> Result<Self, WireError> {
+        Ok(Self::decode_with_time(row)?.0)
+    }
+
+    /// As [`decode`](Self::decode), with the time of the registration if the row has it.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    #[doc(hidden)]
+    pub fn decode_with_time(row: &[u8]) -> Result<(Self, Option<Timestamp>), WireError> {
         let ((resource, options), rest) = wire::decode_first(row)?;
-        let origin = if rest.is_empty() { PushOrigin::default() } else { wire::decode(rest)? };
-        Ok(PushRegistration { resource, options, origin })
+        let (origin, rest) =
+            if rest.is_empty() { (PushOrigin::default(), rest) } else { wire::decode_first(rest)? };
+        let time = (!rest.is_empty()).then(|| wire::decode(rest)).transpose()?;
+        Ok((PushRegistration { resource, options, origin }, time))
     }
 }
 
@@ -211,6 +232,10 @@ mod tests {
         for (registration, row) in [(old, old_row), (new, new_row)] {
             assert_eq!(registration.encode().unwrap(), row);
             assert_eq!(PushRegistration::decode(&row).unwrap(), registration);
+            let time = Timestamp::from_millis(5);
+            let timed = registration.encode_with_time(time).unwrap();
+            assert!(timed.starts_with(&row));
+            assert_eq!(PushRegistration::decode_with_time(&timed).unwrap(), (registration, Some(time)));
         }
     }
 

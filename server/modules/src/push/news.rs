@@ -1,0 +1,174 @@
+//! PURE: what notifications need to know of a message. They can wait for an hour, so they keep a short summary instead of the stanza.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use althing_base::rules::alerts::{is_alert_for, is_call, is_encrypted};
+use althing_base::rules::push::{Notice, Urgency};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::xml::Element;
+
+use crate::truncate_to_bytes;
+
+/// Maximum length of the message text in a notification, in bytes.
+const MAX_TEXT: usize = 500;
+
+/// Takes the place of the text of an alert. Services send a notification without a text at a low priority, or without an
+/// alert, so that a sleeping phone shows nothing.
+pub(super) const PLACEHOLDER: &str = "New message";
+
+/// XEP-0428.
+const FALLBACK: &str = "urn:xmpp:fallback:0";
+/// XEP-0461.
+const REPLY: &str = "urn:xmpp:reply:0";
+
+/// The reason for a notification.
+pub(super) type News = Notice<Arc<Summary>>;
+
+/// One message.
+#[derive(Debug)]
+pub(super) struct Summary {
+    pub(super) from: Jid,
+    pub(super) is_groupchat: bool,
+    /// The beginning of its body.
+    pub(super) body: String,
+    /// What a device shows of it.
+    pub(super) preview: String,
+    /// The id that its room has given it (XEP-0359).
+    pub(super) room_id: Option<String>,
+    pub(super) room: RoomFacts,
+    fingerprint: u64,
+}
+
+/// What is known about a text of a room.
+#[derive(Debug, Default)]
+pub(super) struct RoomFacts {
+    /// Its author, if a local room sends the notification.
+    pub(super) author: Option<BareJid>,
+    /// Whether the services must not learn anything of it.
+    pub(super) is_hidden: bool,
+    /// Whether it mentions the user, if the setting for each type of client still has to be checked.
+    pub(super) is_mention: Option<bool>,
+}
+
+impl Summary {
+    /// Whether this is the message, or its tombstone.
+    pub(super) fn is_of(&self, message: &Stanza) -> bool {
+        self.fingerprint == fingerprint(message)
+    }
+}
+
+/// The news of a message to `account`.
+pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> News {
+    let element = message.element();
+    let urgency = match room.author.is_some() || is_alert_for(account, message) || is_call_iq(message) {
+        true if is_call(element) && message.kind() != Kind::Message(MessageType::Groupchat) => Urgency::Call,
+        true => Urgency::Alert,
+        false => Urgency::Silent,
+    };
+    let Some(from) = message.from() else { return Notice::generic(urgency) };
+    let (conversation, text) = (from.to_bare(), body_of(element));
+    let is_by_room =
+        |id: &&Element| id.is("stanza-id", ns::STANZA_ID) && id.attr("by") == Some(conversation.as_str());
+    let room_id =
+        element.children().find(is_by_room).and_then(|id| id.attr("id")).filter(|id| id.len() <= MAX_TEXT);
+    let summary = Summary {
+        from: from.clone(),
+        is_groupchat: message.kind() == Kind::Message(MessageType::Groupchat),
+        body: truncate_to_bytes(&text, MAX_TEXT).to_owned(),
+        preview: describe(element),
+        room_id: room_id.map(str::to_owned),
+        room,
+        fingerprint: fingerprint(message),
+    };
+    Notice {
+        conversation: Some(conversation),
+        message: Some(Arc::new(summary)),
+        is_retraction: element.has_child("retract", ns::RETRACTION),
+        ..Notice::generic(urgency)
+    }
+}
+
+/// The message of a notification, if its service may learn of it.
+pub(super) fn shown(news: &News) -> Option<&Summary> {
+    news.message.as_deref().filter(|summary| !summary.room.is_hidden)
+}
+
+/// Another device of the same user can call too.
+fn is_call_iq(stanza: &Stanza) -> bool {
+    matches!(stanza.kind(), Kind::Iq(_)) && is_call(stanza.element())
+}
+
+fn body_of(message: &Element) -> String {
+    message.get_child("body", ns::CLIENT).map(Element::text).unwrap_or_default()
+}
+
+/// A tombstone keeps the sender and the id. A message without an id cannot be retracted by its sender.
+fn fingerprint(message: &Stanza) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    message.from().map(|from| from.as_str()).hash(&mut hasher);
+    message.id().map_or_else(|| body_of(message.element()), str::to_owned).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The text of an alerting message, or a description of its content.
+fn describe(message: &Element) -> String {
+    let text = body_of(message);
+    let file = message.get_child("x", "jabber:x:oob").and_then(|oob| oob.get_child("url", "jabber:x:oob"));
+    let is_invitation = message.has_child("x", ns::DIRECT_INVITATION)
+        || message.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER));
+    let own_text = without_quotation(message, &text);
+    let description = match own_text.trim() {
+        _ if is_call(message) => "Incoming call",
+        _ if is_encrypted(message) => "Encrypted message",
+        _ if is_invitation => "Invitation to a group",
+        text if file.is_some_and(|url| url.text() == text) => "File",
+        "" => PLACEHOLDER,
+        text => text,
+    };
+    let shown = truncate_to_bytes(description, MAX_TEXT);
+    format!("{shown}{}", if shown.len() < description.len() { "…" } else { "" })
+}
+
+/// A reply without the quoted message, which may have been deleted. Positions count code points (XEP-0426).
+fn without_quotation(message: &Element, text: &str) -> String {
+    let fallback =
+        message.children().find(|child| child.is("fallback", FALLBACK) && child.attr("for") == Some(REPLY));
+    let position = |name| fallback?.get_child("body", FALLBACK)?.attr(name)?.parse::<usize>().ok();
+    let quotation = position("start").zip(position("end")).map_or(0..0, |(start, end)| start..end);
+    text.chars().enumerate().filter(|(index, _)| !quotation.contains(index)).map(|(_, c)| c).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_notification_shows_only_what_the_sender_wrote() {
+        let reply = |range| {
+            format!(
+                "<body>&gt; 🙂 old\nnew</body><fallback xmlns='{FALLBACK}' for='{REPLY}'><body {range}/></fallback>"
+            )
+        };
+        for (content, expected) in [
+            ("<body> hello </body>".to_owned(), "hello".to_owned()),
+            (reply("start='0' end='8'"), "new".to_owned()),
+            (reply("start='0' end='99'"), PLACEHOLDER.to_owned()),
+            (reply("start='9' end='-1'"), "> 🙂 old\nnew".to_owned()),
+            (
+                "<body>https://d/f</body><x xmlns='jabber:x:oob'><url>https://d/f</url></x>".to_owned(),
+                "File".to_owned(),
+            ),
+            (
+                "<body>use OMEMO</body><encryption xmlns='urn:xmpp:eme:0'/>".to_owned(),
+                "Encrypted message".to_owned(),
+            ),
+            (format!("<body>{}</body>", "€".repeat(200)), format!("{}…", "€".repeat(166))),
+        ] {
+            let message = format!("<message xmlns='jabber:client'>{content}</message>").parse().unwrap();
+            assert_eq!(describe(&message), expected);
+        }
+    }
+}

@@ -14,7 +14,9 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{DATE, HOST, HeaderMap, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{
+    CaptureConnection, Connected, Connection, HttpConnector, capture_connection,
+};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -32,6 +34,7 @@ use tower_service::Service;
 use althing_proto::time::Timestamp;
 use althing_storage::x509::{self, Authorities, Verifier};
 
+use super::http_gate::ConnectionGate;
 use super::http_proxy::ProxySetting;
 use crate::config::read_pem;
 
@@ -289,7 +292,8 @@ pub struct HttpClient {
     pool: Arc<Client<Connector, RequestBody>>,
     /// Opens a new connection for each request: if one pooled connection is broken, the others probably are too.
     unpooled: Arc<Client<Connector, RequestBody>>,
-    offers_http2: bool,
+    /// Present if the client offers HTTP/2.
+    gate: Option<Arc<ConnectionGate>>,
 }
 
 impl std::fmt::Debug for HttpClient {
@@ -307,7 +311,8 @@ impl HttpClient {
         Self::build(authority, false)
     }
 
-    /// As [`new`](Self::new), for a client that also offers HTTP/2 over TLS.
+    /// As [`new`](Self::new), for a client that also offers HTTP/2 over TLS. Concurrent requests to a server that accepts it share one
+    /// connection.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -344,6 +349,10 @@ impl HttpClient {
             connector.tls = TlsConnector::from(Arc::new(offering));
             // All requests to a host share one connection, so a dead one must be noticed.
             builder.timer(TokioTimer::new()).http2_keep_alive_interval(PING_INTERVAL);
+            // A server refuses the streams above its limit, which is unknown until its settings arrive (RFC 9113 §5.1.2).
+            builder.http2_initial_max_send_streams(1);
+            // The pool's own retries would bypass the gate.
+            builder.retry_canceled_requests(false);
         }
         let idle_timeout = if offers_http2 { HTTP2_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout);
@@ -351,7 +360,7 @@ impl HttpClient {
         builder.http1_allow_obsolete_multiline_headers_in_responses(true);
         let pool = Arc::new(builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector.clone()));
         let unpooled = Arc::new(builder.pool_max_idle_per_host(0).build(connector));
-        Ok(HttpClient { tls, authorities, pool, unpooled, offers_http2 })
+        Ok(HttpClient { tls, authorities, pool, unpooled, gate: offers_http2.then(Arc::default) })
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
@@ -418,7 +427,7 @@ impl HttpClient {
         {
             request.headers_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
         }
-        if self.offers_http2 {
+        if self.gate.is_some() {
             // HTTP/2 has `:authority` instead (RFC 9113 §8.3.1). The pool adds the header for HTTP/1.1.
             request.headers_mut().remove(HOST);
         } else {
@@ -430,13 +439,43 @@ impl HttpClient {
         }
         let (head, body) = request.into_parts();
         let content = body.collect().await.map_err(|error| HttpError::Http(error.into()))?.to_bytes();
-        match self.pool.request(Request::from_parts(head.clone(), full(content.clone()))).await {
+        let copy = || Request::from_parts(head.clone(), full(content.clone()));
+        let mut first = copy();
+        let connection = capture_connection(&mut first);
+        match self.send_pooled(first, connection.clone()).await {
             Err(error) if !error.is_connect() => {}
             // Some servers close an idle connection with this status (RFC 9110 §15.5.9).
             Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {}
             result => return Ok(result?),
         }
-        Ok(self.unpooled.request(Request::from_parts(head, full(content))).await?)
+        // All requests on an HTTP/2 connection fail together, so they share its replacement too.
+        let was_shared = match &*connection.connection_metadata() {
+            Some(connected) if connected.is_negotiated_h2() => {
+                connected.poison();
+                true
+            }
+            _ => false,
+        };
+        let mut second = copy();
+        if !was_shared {
+            return Ok(self.unpooled.request(second).await?);
+        }
+        let connection = capture_connection(&mut second);
+        Ok(self.send_pooled(second, connection).await?)
+    }
+
+    /// `connection` is the capture of `request`.
+    async fn send_pooled(
+        &self,
+        request: Request<RequestBody>,
+        connection: CaptureConnection,
+    ) -> Result<Response<Incoming>, legacy::Error> {
+        let authority = request.uri().authority().filter(|_| is_https(request.uri())).cloned();
+        let response = self.pool.request(request);
+        match self.gate.as_ref().zip(authority) {
+            Some((gate, authority)) => gate.pass(authority, connection, response).await,
+            None => response.await,
+        }
     }
 }
 
@@ -458,6 +497,9 @@ pub async fn read_body(mut body: Incoming, max_bytes: usize) -> Result<Bytes, Ht
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::future::join_all;
     use hyper::Version;
     use hyper::server::conn::{http1, http2};
     use hyper::service::service_fn;
@@ -465,59 +507,186 @@ mod tests {
     use rustls_pki_types::PrivateKeyDer;
     use tempfile::NamedTempFile;
     use tokio::net::TcpListener;
+    use tokio::sync::Barrier;
+    use tokio::task::JoinSet;
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
 
-    /// Starts a server that speaks only `protocol`, and tells whether a request has `Host`. Returns its URL and certificate.
-    async fn serve(protocol: &'static [u8]) -> (String, NamedTempFile) {
-        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let file = NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), issued.cert.pem()).unwrap();
-        let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-        let mut config =
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_no_client_auth()
-                .with_single_cert(vec![issued.cert.der().clone()], key)
-                .unwrap();
-        config.alpn_protocols = vec![protocol.to_vec()];
-        let acceptor = TlsAcceptor::from(Arc::new(config));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("https://{}/", listener.local_addr().unwrap());
-        tokio::spawn(async move {
-            while let Ok((socket, _)) = listener.accept().await {
-                let stream = TokioIo::new(acceptor.accept(socket).await.unwrap());
-                let service = service_fn(|request: Request<Incoming>| {
-                    let text = format!("host: {}", request.headers().contains_key(HOST));
-                    std::future::ready(Ok::<_, io::Error>(Response::new(Full::new(Bytes::from(text)))))
-                });
-                if protocol == ALPN_HTTP2 {
-                    tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
-                } else {
-                    tokio::spawn(http1::Builder::new().serve_connection(stream, service));
+    const ALPN_HTTP1: &[u8] = b"http/1.1";
+    const DEADLINE: Duration = Duration::from_secs(60);
+    const BURST: usize = 60;
+
+    /// A server that speaks one protocol, and tells whether a request has `Host`.
+    struct Server {
+        url: String,
+        certificate: NamedTempFile,
+        accepted: Arc<AtomicUsize>,
+        /// Aborting a task closes its connection.
+        connections: Arc<Mutex<JoinSet<()>>>,
+        /// Requests for `/together` get their responses when a whole burst has arrived.
+        together: Arc<Barrier>,
+    }
+
+    /// How a server behaves besides its protocol.
+    #[derive(Clone, Copy, Default)]
+    struct Behaviour {
+        /// The number of first connections whose handshake never continues.
+        stalled: usize,
+        /// The number of first connections on which requests get no response, but wait at `together` with the test.
+        silent: usize,
+        max_streams: Option<u32>,
+    }
+
+    impl Server {
+        async fn start(protocol: &'static [u8], behaviour: Behaviour) -> Server {
+            let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+            let certificate = NamedTempFile::new().unwrap();
+            std::fs::write(certificate.path(), issued.cert.pem()).unwrap();
+            let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
+            let mut config =
+                ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                    .with_safe_default_protocol_versions()
+                    .unwrap()
+                    .with_no_client_auth()
+                    .with_single_cert(vec![issued.cert.der().clone()], key)
+                    .unwrap();
+            config.alpn_protocols = vec![protocol.to_vec()];
+            let acceptor = TlsAcceptor::from(Arc::new(config));
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let server = Server {
+                url: format!("https://{}", listener.local_addr().unwrap()),
+                certificate,
+                accepted: Arc::default(),
+                connections: Arc::default(),
+                together: Arc::new(Barrier::new(BURST + behaviour.silent)),
+            };
+            let (accepted, connections, together) =
+                (server.accepted.clone(), server.connections.clone(), server.together.clone());
+            tokio::spawn(async move {
+                while let Ok((socket, _)) = listener.accept().await {
+                    let number = accepted.fetch_add(1, Ordering::Relaxed);
+                    let (handshake, together) = (acceptor.accept(socket), together.clone());
+                    let service = service_fn(move |request| {
+                        respond(request, together.clone(), number < behaviour.silent)
+                    });
+                    connections.lock().spawn(async move {
+                        if number < behaviour.stalled {
+                            std::future::pending::<()>().await;
+                        }
+                        let Ok(stream) = handshake.await.map(TokioIo::new) else { return };
+                        let _closed = if protocol == ALPN_HTTP2 {
+                            let mut builder = http2::Builder::new(TokioExecutor::new());
+                            builder.max_concurrent_streams(behaviour.max_streams);
+                            builder.serve_connection(stream, service).await
+                        } else {
+                            http1::Builder::new().serve_connection(stream, service).await
+                        };
+                    });
                 }
+            });
+            server
+        }
+
+        /// On a busy machine, a handshake can take longer than the usual delay.
+        fn patient_client(&self) -> HttpClient {
+            let client = HttpClient::with_http2(Some(self.certificate.path())).unwrap();
+            HttpClient { gate: Some(Arc::new(ConnectionGate::new(DEADLINE))), ..client }
+        }
+
+        async fn get(&self, client: &HttpClient, path: &str) -> Result<Response<Bytes>, HttpError> {
+            client
+                .fetch(Request::get(format!("{}{path}", self.url)).body(empty()).unwrap(), DEADLINE, 100)
+                .await
+        }
+
+        async fn burst(&self, client: &HttpClient, path: &str) {
+            for response in join_all((0..BURST).map(|_| self.get(client, path))).await {
+                assert_eq!(response.unwrap().status(), StatusCode::OK);
             }
-        });
-        (url, file)
+        }
+
+        fn accepted(&self) -> usize {
+            self.accepted.load(Ordering::Relaxed)
+        }
+    }
+
+    async fn respond(
+        request: Request<Incoming>,
+        together: Arc<Barrier>,
+        is_silent: bool,
+    ) -> io::Result<Response<Full<Bytes>>> {
+        if is_silent || request.uri().path() == "/together" {
+            together.wait().await;
+        }
+        if is_silent {
+            std::future::pending::<()>().await;
+        }
+        Ok(Response::new(Full::new(format!("host: {}", request.headers().contains_key(HOST)).into())))
     }
 
     #[tokio::test]
     async fn http2_is_used_only_if_both_sides_offer_it() {
-        let get = async |client: io::Result<HttpClient>, url: &str| {
-            let request = Request::get(url).body(empty()).unwrap();
-            let response = client.unwrap().fetch(request, Duration::from_secs(30), 100).await;
+        let get = async |client: io::Result<HttpClient>, server: &Server| {
+            let response = server.get(&client.unwrap(), "/").await;
             response.ok().map(|response| (response.version(), response.into_body()))
         };
-        let (url, certificate) = serve(ALPN_HTTP2).await;
-        let response = get(HttpClient::with_http2(Some(certificate.path())), &url).await;
+        let server = Server::start(ALPN_HTTP2, Behaviour::default()).await;
+        let response = get(HttpClient::with_http2(Some(server.certificate.path())), &server).await;
         assert_eq!(response, Some((Version::HTTP_2, Bytes::from("host: false"))));
-        assert_eq!(get(HttpClient::new(Some(certificate.path())), &url).await, None);
+        assert_eq!(get(HttpClient::new(Some(server.certificate.path())), &server).await, None);
 
-        let (url, certificate) = serve(b"http/1.1").await;
-        let response = get(HttpClient::with_http2(Some(certificate.path())), &url).await;
+        let server = Server::start(ALPN_HTTP1, Behaviour::default()).await;
+        let response = get(HttpClient::with_http2(Some(server.certificate.path())), &server).await;
         assert_eq!(response, Some((Version::HTTP_11, Bytes::from("host: true"))));
+    }
+
+    #[tokio::test]
+    async fn a_burst_shares_one_http2_connection_without_waiting_for_responses() {
+        let server = Server::start(ALPN_HTTP2, Behaviour::default()).await;
+        let client = server.patient_client();
+        server.burst(&client, "/together").await;
+        assert_eq!(server.accepted(), 1);
+
+        server.connections.lock().abort_all();
+        server.burst(&client, "/together").await;
+        assert_eq!(server.accepted(), 2);
+    }
+
+    #[tokio::test]
+    async fn the_requests_of_a_lost_connection_share_its_replacement() {
+        let server = Server::start(ALPN_HTTP2, Behaviour { silent: 1, ..Behaviour::default() }).await;
+        let client = server.patient_client();
+        let close = async {
+            server.together.wait().await;
+            server.connections.lock().abort_all();
+        };
+        tokio::join!(server.burst(&client, "/"), close);
+        assert_eq!(server.accepted(), 2);
+    }
+
+    /// APNs allows one stream until it has seen a valid token.
+    #[tokio::test]
+    async fn a_burst_respects_the_limit_of_streams() {
+        let server =
+            Server::start(ALPN_HTTP2, Behaviour { max_streams: Some(1), ..Behaviour::default() }).await;
+        server.burst(&server.patient_client(), "/").await;
+        assert_eq!(server.accepted(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_stalled_handshake_fails_no_request() {
+        let server = Server::start(ALPN_HTTP2, Behaviour { stalled: 1, ..Behaviour::default() }).await;
+        let client = HttpClient::with_http2(Some(server.certificate.path())).unwrap();
+        server.burst(&client, "/together").await;
+    }
+
+    #[tokio::test]
+    async fn requests_over_http1_run_concurrently() {
+        let server = Server::start(ALPN_HTTP1, Behaviour::default()).await;
+        let client = server.patient_client();
+        server.burst(&client, "/together").await;
+        assert_eq!(server.accepted(), BURST);
     }
 
     #[test]

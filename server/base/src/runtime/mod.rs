@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod connections;
 pub mod http_client;
+mod http_gate;
 mod http_proxy;
 #[doc(hidden)]
 pub mod jwt;

@@ -23,7 +23,7 @@ pub(super) use self::tables::Tables;
 use self::uploads::UploadFolder;
 use super::Options;
 use super::elements::{self, Contact, EncodedKeys, RoomConfig, into_client, text_element};
-use super::index::{Entry, Index};
+use super::index::{Entry, Index, normal_host};
 use super::output::{Outcome, Output};
 use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
 
@@ -121,10 +121,12 @@ impl Dump {
         }
         let mut reader = Reader { file, columns, index: &index, done: 0, owner: Owner::None };
         let mut previous = Entry::default();
-        index.visit(|entry| {
+        index.visit(out, |out, entry| {
             if !entry.has_owner_of(&previous) {
                 reader.owner = Owner::None;
-                self.uploads.add_user(&entry.owner, &entry.host);
+            }
+            if entry.spelling != previous.spelling {
+                self.uploads.add_user(&entry);
             }
             let outcome = reader.load(&entry, out).and_then(|row| reader.read_row(&entry, &row, out));
             out.progress(bytes + reader.done, 2 * bytes);
@@ -219,7 +221,7 @@ fn node_key(number: &Term) -> Outcome<String> {
 
 /// The same for the group `{Name, Host}`.
 fn group_key(group: &Term) -> Outcome<String> {
-    Ok(format!("group {} {}", text(group.at(1))?, text(group.at(0))?))
+    Ok(format!("group {} {}", normal_host(text(group.at(1))?), text(group.at(0))?))
 }
 
 /// Adds a row to the index.
@@ -235,33 +237,28 @@ fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Outp
         return out.skip(&format!("the table `{}` is not imported", table.escape_debug()));
     }
     let row = columns.parse(record)?;
-    let of = |us: &Term| Outcome::Ok((text(us.at(1))?.to_owned(), text(us.at(0))?.to_owned()));
-    let (host, owner) = match table {
+    // An account and a room come before their other rows.
+    let defines_owner = ["passwd", "muc_room"].contains(&table);
+    let part = if defines_owner { "" } else { table };
+    let of = |us: &Term| Outcome::Ok(Entry::of_owner(text(us.at(0))?, text(us.at(1))?, part));
+    let keyed =
+        |host: &str, owner| Entry { host: host.to_owned(), owner, part: part.to_owned(), ..Entry::default() };
+    let entry = match table {
         "muc_room" => of(row.get("name_host"))?,
         "private_storage" => of(row.get("usns"))?,
         "pubsub_node" if row.get("nodeid").at(0).text().is_some() => {
             return out.skip(SERVICE_NODES);
         }
         "pubsub_node" => of(row.get("nodeid").at(0))?,
-        "pubsub_item" => (String::new(), node_key(row.get("itemid").at(1))?),
-        "pubsub_state" => (String::new(), node_key(row.get("stateid").at(1))?),
-        "sr_group" => (LAST_HOST.to_owned(), group_key(row.get("group_host"))?),
-        "sr_user" => (String::new(), group_key(row.get("group_host"))?),
+        "pubsub_item" => keyed("", node_key(row.get("itemid").at(1))?),
+        "pubsub_state" => keyed("", node_key(row.get("stateid").at(1))?),
+        "sr_group" => keyed(LAST_HOST, group_key(row.get("group_host"))?),
+        "sr_user" => keyed("", group_key(row.get("group_host"))?),
         _ => of(row.get("us"))?,
     };
-    // An account and a room come before their other rows.
-    let part = if ["passwd", "muc_room"].contains(&table) { "" } else { table }.to_owned();
     let when = if table == "pubsub_item" { row.get("modification").at(0) } else { row.get("timestamp") };
     let order = microseconds(when).unwrap_or_default();
-    index.add(&Entry {
-        host,
-        owner,
-        part,
-        order,
-        offset: record.offset,
-        line: record.line,
-        ..Entry::default()
-    })
+    index.add(&Entry { order, offset: record.offset, line: record.line, defines_owner, ..entry })
 }
 
 /// The owner that the rows so far have begun.

@@ -100,7 +100,7 @@ fn load_server(input: impl Read, mut file: &File, progress: &mut dyn FnMut(u64, 
             Item::Database(name) => std::mem::replace(&mut current, Schema::new(name)?).finish(&mut found)?,
             Item::Table { name, columns } => current.create(name, columns, charset.as_deref())?,
             Item::Insert { table, columns } => current.begin_rows(&table, &columns),
-            Item::Row(mut values) => current.insert(&mut values, dump.line())?,
+            Item::Row(values) => current.insert(&values, dump.line())?,
         }
         items += 1;
         if items.is_multiple_of(PROGRESS_ITEMS) {
@@ -202,18 +202,13 @@ impl Schema {
         self.target = Target { table: table.to_owned(), columns, statement };
     }
 
-    fn insert(&mut self, values: &mut [Option<Vec<u8>>], line: u64) -> Outcome {
+    fn insert(&mut self, values: &[Option<Vec<u8>>], line: u64) -> Outcome {
         if self.problem.is_some() {
             return Ok(());
         }
         if let Err(problem) = self.inspect(values) {
             self.refuse(format!("line {line}, table {:?}: {problem}", self.target.table));
             return Ok(());
-        }
-        // MySQL ignores case, so an account that a script has added as "Alice" owns the rows of "alice".
-        let position = self.target.columns.iter().position(|column| column.name == "username");
-        if let Some(Some(name)) = position.and_then(|position| values.get_mut(position)) {
-            name.make_ascii_lowercase();
         }
         // Binary values are stored as text too, so that they equal the text in a query. Number columns convert it.
         let values = values.iter().map(|value| value.as_deref().map_or(ValueRef::Null, ValueRef::Text));

@@ -229,7 +229,7 @@ impl Walk {
                 if root(&file).is_ok_and(|root| root.name() == "server-data") { "1" } else { "2" }.to_owned();
             index.add(&Entry { host, owner: file.to_string_lossy().into_owned(), file, ..Entry::default() })
         })?;
-        index.visit(|entry| {
+        index.visit(out, |out, entry| {
             out.move_to(entry.file.as_path(), Position::Whole);
             let outcome = match entry.file.metadata() {
                 Ok(file) if self.seen.contains(&(file.dev(), file.ino())) => Ok(()),

@@ -42,6 +42,16 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Reports a second contact or affiliation for `address`, and returns whether it replaces the first. It does if its `spelling` is
+    /// normalized, because the old server has looked up that one.
+    pub(super) fn replaces_duplicate(&mut self, spelling: &str, address: &BareJid) -> bool {
+        self.report.omit(
+            self.origin,
+            "of several contacts or affiliations with the same address, only one is imported",
+        );
+        spelling == address.as_str()
+    }
+
     /// Reports options of a node or room that have no effect.
     pub(super) fn report_options(&mut self, unused: Vec<UnusedOption>) {
         for option in unused {
@@ -165,7 +175,11 @@ impl Account {
         let size = |element: &Element| writer::to_string(element, ns::CLIENT).len();
         match record {
             Record::Contact(item) => {
-                let mut item = contact(&item)?;
+                let (spelling, mut item) = (item.attr("jid").unwrap_or_default(), contact(&item)?);
+                let is_repeated = self.roster.get(&item.jid).is_some_and(|earlier| earlier.listed);
+                if is_repeated && !context.replaces_duplicate(spelling, &item.jid) {
+                    return Ok(0);
+                }
                 item.pending_in = self.roster.remove(&item.jid).and_then(|earlier| earlier.pending_in);
                 let bytes = item.groups.iter().chain(&item.name).map(String::len).sum();
                 self.roster.insert(item.jid.clone(), item);

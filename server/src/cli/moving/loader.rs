@@ -10,7 +10,7 @@ mod identity;
 mod restoration;
 mod rooms;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
@@ -119,6 +119,8 @@ enum SkipReason {
         "it was deleted here after an earlier import: --only JID imports it again, and --only DOMAIN a whole domain"
     )]
     Deleted,
+    #[error("{0:?} is not imported, because the source has the same address earlier in another spelling")]
+    OtherSpelling(String),
 }
 
 enum Draft {
@@ -186,8 +188,10 @@ pub(super) struct Loader<'a> {
     batch: Batch,
     /// The addresses of `--only` that the source has.
     found: BTreeSet<BareJid>,
-    /// The digests of the accounts in the source.
-    accounts: HashSet<u64>,
+    /// The digests of the accounts in the source, each with that of the spelling in which it came first.
+    accounts: HashMap<u64, u64>,
+    /// The same for its rooms.
+    rooms: HashMap<u64, u64>,
     /// The domains for which this source has brought accounts before, each with the place of one.
     continued: Vec<(String, Origin)>,
     /// The names of the groups that the source has brought so far.
@@ -244,7 +248,8 @@ impl<'a> Loader<'a> {
             damage: Damage::NotYet,
             batch: Batch::default(),
             found: BTreeSet::new(),
-            accounts: HashSet::new(),
+            accounts: HashMap::new(),
+            rooms: HashMap::new(),
             continued: Vec::new(),
             groups: BTreeSet::new(),
             memberships: BTreeSet::new(),
@@ -382,8 +387,14 @@ impl<'a> Loader<'a> {
         }
         let domain = BareJid::from_parts(None, jid.domain());
         self.found.extend(self.args.only.iter().filter(|only| **only == jid || **only == domain).cloned());
-        self.accounts.extend((!is_room).then(|| digest_of(&jid)));
         self.report.owner = Some(jid.clone());
+        // The second could be another person, whose password and data would replace those of the first.
+        let spelling = import_digest(&[name.as_bytes(), b"@", host.as_bytes()]);
+        let owners = if is_room { &mut self.rooms } else { &mut self.accounts };
+        if *owners.entry(digest_of(&jid)).or_insert(spelling) != spelling {
+            self.report.skip(origin, &SkipReason::OtherSpelling(format!("{name}@{host}")).to_string());
+            return Ok(());
+        }
         let state = match self.select(&jid, is_room, is_named)? {
             Ok(state) => state,
             Err(reason @ SkipReason::Deleted) => {
@@ -668,7 +679,7 @@ impl<'a> Loader<'a> {
         let mut users = self.store.ask(ListAccounts::of(domain, None, ACCOUNTS_PER_PAGE))?.rows;
         while !users.is_empty() {
             for user in &users {
-                if self.accounts.contains(&digest_of(user)) {
+                if self.accounts.contains_key(&digest_of(user)) {
                     continue;
                 }
                 let mut earlier = self.read_marks(user, false)?;

@@ -1,5 +1,7 @@
 //! PURE: checks the records of a room, and converts them for the store.
 
+use std::collections::HashSet;
+
 use althing_modules::rooms::{ImportedRoom, RoomImportError};
 use althing_moving::model::{Record, Setting};
 use althing_proto::jid::BareJid;
@@ -23,7 +25,7 @@ pub(super) struct Room {
     recreates: bool,
     /// Whether all but the messages was returned.
     is_begun: bool,
-    affiliations: usize,
+    affiliated: HashSet<BareJid>,
     messages: u64,
     last_stamp: Timestamp,
     same_time: SameTime,
@@ -47,7 +49,16 @@ impl Room {
         let (rows, unused) = ImportedRoom::new(jid.clone(), fields(config), secret);
         context.report_options(unused);
         let (last_stamp, same_time) = (Timestamp::from_millis(0), SameTime::default());
-        Room { jid, rows, recreates, is_begun: false, affiliations: 0, messages: 0, last_stamp, same_time }
+        Room {
+            jid,
+            rows,
+            recreates,
+            is_begun: false,
+            affiliated: HashSet::new(),
+            messages: 0,
+            last_stamp,
+            same_time,
+        }
     }
 
     /// Takes a record. Returns it if it is a message, which is stored after the data of [`Room::begin`].
@@ -84,7 +95,7 @@ impl Room {
                 ))));
             }
             _ if self.is_begun => return Err("this data of a room comes after its messages".into()),
-            Record::RoomAffiliation { .. } if self.affiliations >= MAX_AFFILIATIONS => {
+            Record::RoomAffiliation { .. } if self.affiliated.len() >= MAX_AFFILIATIONS => {
                 return Err(Unusable::Skipped(format!(
                     "a room can have at most {MAX_AFFILIATIONS} affiliations"
                 )));
@@ -93,7 +104,11 @@ impl Room {
                 let affiliation =
                     Affiliation::from_name(&affiliation).ok_or("the affiliation is not one of XEP-0045")?;
                 let user = address(&jid, "the affiliated")?.into_bare();
-                self.affiliations = self.rows.affiliate(user, affiliation, nick.as_deref())?;
+                if affiliation != Affiliation::None
+                    && (self.affiliated.insert(user.clone()) || context.replaces_duplicate(&jid, &user))
+                {
+                    self.rows.affiliate(user, affiliation, nick.as_deref())?;
+                }
             }
             Record::Subject { text, nick, stamp } => {
                 self.rows.set_subject(text, nick.as_deref(), stamp.unwrap_or(context.now))?;

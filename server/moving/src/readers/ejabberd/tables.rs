@@ -1,6 +1,7 @@
 //! ejabberd's SQL database. In the "new" schema, rows name their domain in `server_host`. In the default one, each domain has a database.
 //!
-//! Each owner's rows are found by ejabberd's own indexes, so the database sorts nothing large.
+//! The first pass lists the names in each table. The second finds each owner's rows by ejabberd's own indexes,
+//! so the database sorts nothing large.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use super::uploads::UploadFolder;
 use super::{RosterRow, SERVICE_NODES, TEMPORARY_ARCHIVES};
 use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
 use crate::readers::elements::{self, EncodedKeys, into_client};
+use crate::readers::index::{Entry, Index, Spelling, normal_address};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::{Database, Row};
 use crate::readers::{Options, unknown};
@@ -31,10 +33,10 @@ const USER_TABLES: &[&str] = &[
     "archive_prefs",
     "archive",
 ];
+/// The tables with that column whose rows only add to those of other tables.
+const DETAIL_TABLES: &[&str] = &["rostergroups", "privacy_default_list"];
 /// The other tables that are imported.
 const OTHER_TABLES: &[&str] = &[
-    "rostergroups",
-    "privacy_default_list",
     "privacy_list_data",
     "pubsub_node",
     "pubsub_node_option",
@@ -71,16 +73,15 @@ pub(in crate::readers) struct Tables {
     uploads: UploadFolder,
 }
 
-/// The `username` and the domain of some rows. The name of a room's archive is its whole address.
-#[derive(Clone, Copy)]
-struct Owner<'a> {
-    name: &'a str,
-    host: &'a str,
+/// The entries of `owner` for one table: one for each spelling that occurs there.
+fn entries_in<'a>(owner: &'a [Entry], table: &'a str) -> impl Iterator<Item = &'a Entry> {
+    owner.iter().filter(move |entry| entry.part == table)
 }
 
 impl Tables {
     pub(in crate::readers) fn new(database: Database, options: &Options) -> Result<Self, OpenError> {
-        if let Some(table) = USER_TABLES.iter().chain(OTHER_TABLES).find(|table| !database.has_table(table)) {
+        let mut tables = USER_TABLES.iter().chain(DETAIL_TABLES).chain(OTHER_TABLES);
+        if let Some(table) = tables.find(|table| !database.has_table(table)) {
             let problem = format!(
                 "is ejabberd's database, but lacks the table `{table}`. Add it from ejabberd's schema, \
                  or check that the dump is complete"
@@ -121,35 +122,25 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn read_all(&self, uploads: &mut UploadFolder, out: &mut Output<'_>) -> Outcome {
-        let columns = if self.domain.is_some() { "username" } else { "server_host, username" };
-        let selects = USER_TABLES.iter().map(|table| format!("SELECT DISTINCT {columns} FROM {table}"));
-        let owners = format!("{} ORDER BY {columns}", selects.collect::<Vec<_>>().join(" UNION "));
-        let total = self
-            .database
-            .count("SELECT (SELECT count(*) FROM users) + (SELECT count(*) FROM muc_room)", &[])?;
-        let (mut done, mut nodes) = (0, 0);
-        self.database.each_row(out, "users", &owners, &[], |out, row| {
-            let owner = Owner { name: row.text("username")?, host: self.host(row)? };
-            if let Some((room, service)) = owner.name.split_once('@') {
-                return self.skip_archive_without_room(owner, room, service, out);
-            }
-            uploads.add_user(owner.name, owner.host);
-            nodes += self.read_user(owner, out)?;
-            done += 1;
+        let (mut users, mut rooms) = (Index::new()?, Index::new()?);
+        self.list_owners(&mut users, &mut rooms, out)?;
+        let (total, mut done, mut nodes) = (users.length() + rooms.length(), 0, 0);
+        users.visit_owners(out, |out, first, user| {
+            done += user.len() as u64;
             out.progress(done, total);
+            if user.iter().any(|entry| USER_TABLES.contains(&entry.part.as_str())) {
+                out.origin.position = Position::Table("users");
+                out.put(Record::User { name: first.owner.clone(), host: first.host.clone() })?;
+                user.iter().for_each(|entry| uploads.add_user(entry));
+                nodes += self.read_user(user, out)?;
+            }
             Ok(())
         })?;
-        self.database.each_row(
-            out,
-            "muc_room",
-            "SELECT * FROM muc_room ORDER BY host, name",
-            &[],
-            |out, row| {
-                done += 1;
-                out.progress(done, total);
-                self.read_room(row, out)
-            },
-        )?;
+        rooms.visit_owners(out, |out, _, room| {
+            done += room.len() as u64;
+            out.progress(done, total);
+            self.read_room(room, out)
+        })?;
         self.database.each_row(
             out,
             "sr_group",
@@ -159,6 +150,42 @@ impl Reader<'_> {
         )?;
         self.report_rest(nodes, out)?;
         uploads.read(out)
+    }
+
+    /// Adds an entry for each name in each table.
+    fn list_owners(&self, users: &mut Index, rooms: &mut Index, out: &mut Output<'_>) -> Outcome {
+        let server_host = if self.domain.is_some() { "" } else { "server_host, " };
+        for &table in USER_TABLES.iter().chain(DETAIL_TABLES) {
+            let query = format!("SELECT DISTINCT {server_host}username FROM {table}");
+            self.database.each_row(out, table, &query, &[], |_, row| {
+                let (name, host) = (row.text("username")?, self.host(row)?);
+                // The name of a room's archive is its whole address.
+                let (index, entry) = match name.split_once('@') {
+                    Some((room, service)) if table != "users" && !service.is_empty() => {
+                        (&mut *rooms, Entry::of_owner(room, service, table))
+                    }
+                    _ if host.is_empty() => return Err("the column server_host is empty".into()),
+                    _ => (&mut *users, Entry::of_owner(name, host, table)),
+                };
+                index.add(&Entry { defines_owner: table == "users", server_host: host.to_owned(), ..entry })
+            })?;
+        }
+        self.database.each_row(
+            out,
+            "pubsub_node",
+            "SELECT DISTINCT host FROM pubsub_node",
+            &[],
+            |_, row| {
+                let user = row.optional("host").and_then(|address| address.split_once('@'));
+                user.map_or(Ok(()), |(name, host)| users.add(&Entry::of_owner(name, host, "pubsub_node")))
+            },
+        )?;
+        let query = format!("SELECT {server_host}name, host FROM muc_room");
+        self.database.each_row(out, "muc_room", &query, &[], |_, row| {
+            let host = row.optional("host").ok_or("the room has no host")?;
+            let entry = Entry::of_owner(row.text("name")?, host, "muc_room");
+            rooms.add(&Entry { defines_owner: true, server_host: self.host(row)?.to_owned(), ..entry })
+        })
     }
 
     /// Reports the rows that belong to no imported owner. `nodes` is the number of PEP nodes that were read.
@@ -174,7 +201,7 @@ impl Reader<'_> {
             out.origin.position = Position::Table(table);
             out.omit_many(self.database.count_table(table)?, super::unneeded(table))?;
         }
-        let known = [USER_TABLES, OTHER_TABLES, UNNEEDED_TABLES];
+        let known = [USER_TABLES, DETAIL_TABLES, OTHER_TABLES, UNNEEDED_TABLES];
         self.database.skip_other_tables(out, |table| known.iter().any(|tables| tables.contains(&table)))
     }
 
@@ -193,21 +220,23 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the rows of a query whose `$1` is the name of the owner.
+    /// Reads the rows of a query whose `$1` is the name of the user, as `table` spells it.
     fn each_row(
         &self,
         out: &mut Output<'_>,
-        owner: Owner<'_>,
+        user: &[Entry],
         (table, query): (&'static str, &str),
-        read: impl FnMut(&mut Output<'_>, &Row) -> Outcome,
+        mut read: impl FnMut(&mut Output<'_>, &Row) -> Outcome,
     ) -> Outcome {
-        let (query, values) = self.within(owner.host, query, &[owner.name]);
-        self.database.each_row(out, table, &query, &values, read)
+        for entry in entries_in(user, table) {
+            let (query, values) = self.within(&entry.server_host, query, &[entry.spelling.name.as_str()]);
+            self.database.each_row(out, table, &query, &values, &mut read)?;
+        }
+        Ok(())
     }
 
     /// Returns the number of the user's PEP nodes.
-    fn read_user(&self, user: Owner<'_>, out: &mut Output<'_>) -> Outcome<u64> {
-        out.put(Record::User { name: user.name.to_owned(), host: user.host.to_owned() })?;
+    fn read_user(&self, user: &[Entry], out: &mut Output<'_>) -> Outcome<u64> {
         self.each_row(out, user, ("users", "SELECT * FROM users WHERE username = $1 {host}"), |out, row| {
             let created = row.optional("created_at").map(|time| format!("{}Z", time.replace(' ', "T")));
             out.put_all(created.and_then(|time| Timestamp::from_xep0082(&time)).map(Record::Created))?;
@@ -225,7 +254,10 @@ impl Reader<'_> {
             out.put(Record::Private(row.element("data")?))
         })?;
         self.read_privacy(user, out)?;
-        let nodes = self.read_nodes(&format!("{}@{}", user.name, user.host), out)?;
+        let mut nodes = 0;
+        for entry in entries_in(user, "pubsub_node") {
+            nodes += self.read_nodes(&entry.spelling.address(), out)?;
+        }
         let waiting = "SELECT seq AS id, xml FROM spool WHERE username = $1 {host} ORDER BY seq";
         self.each_row(out, user, ("spool", waiting), |out, row| {
             out.put(Record::Waiting { stamp: None, message: into_client(row.element("xml")?, &[]) })
@@ -239,17 +271,17 @@ impl Reader<'_> {
         Ok(nodes)
     }
 
-    fn read_roster(&self, user: Owner<'_>, out: &mut Output<'_>) -> Outcome {
+    fn read_roster(&self, user: &[Entry], out: &mut Output<'_>) -> Outcome {
         let mut groups = BTreeMap::<String, Vec<String>>::new();
         let query = "SELECT jid, grp FROM rostergroups WHERE username = $1 {host} ORDER BY grp";
         self.each_row(out, user, ("rostergroups", query), |_, row| {
-            groups.entry(row.text("jid")?.to_owned()).or_default().push(row.text("grp")?.to_owned());
+            groups.entry(normal_address(row.text("jid")?)).or_default().push(row.text("grp")?.to_owned());
             Ok(())
         })?;
         self.each_row(
             out,
             user,
-            ("rosterusers", "SELECT * FROM rosterusers WHERE username = $1 {host}"),
+            ("rosterusers", "SELECT * FROM rosterusers WHERE username = $1 {host} ORDER BY jid"),
             |out, row| {
                 let jid = row.text("jid")?;
                 let subscriptions = [("B", "both"), ("T", "to"), ("F", "from"), ("N", "none"), ("", "none")];
@@ -268,7 +300,12 @@ impl Reader<'_> {
                     subscription: word(row, "subscription", &subscriptions)?,
                     ask: word(row, "ask", &asks)?,
                     is_approved: row.flag("approved"),
-                    groups: groups.get(jid).into_iter().flatten().map(String::as_str).collect(),
+                    groups: groups
+                        .get(&normal_address(jid))
+                        .into_iter()
+                        .flatten()
+                        .map(String::as_str)
+                        .collect(),
                     request: row.optional("askmessage"),
                 };
                 contact.put(out)
@@ -276,11 +313,11 @@ impl Reader<'_> {
         )
     }
 
-    fn read_privacy(&self, user: Owner<'_>, out: &mut Output<'_>) -> Outcome {
+    fn read_privacy(&self, user: &[Entry], out: &mut Output<'_>) -> Outcome {
         let mut lists = BTreeMap::<String, Vec<Element>>::new();
         let query = "SELECT * FROM privacy_list JOIN privacy_list_data USING (id) WHERE username = $1 {host} \
                      ORDER BY ord, value";
-        self.each_row(out, user, ("privacy_list_data", query), |_, row| {
+        self.each_row(out, user, ("privacy_list", query), |_, row| {
             lists.entry(row.text("name")?.to_owned()).or_default().push(privacy_item(row)?);
             Ok(())
         })?;
@@ -341,13 +378,18 @@ impl Reader<'_> {
         Ok(count)
     }
 
-    /// The id that clients know is the time in microseconds.
-    fn read_archive(&self, owner: Owner<'_>, is_room: bool, out: &mut Output<'_>) -> Outcome {
+    fn read_archive(&self, owner: &[Entry], is_room: bool, out: &mut Output<'_>) -> Outcome {
         let start =
             out.archive_start().as_millis().saturating_mul(1_000).min(i64::MAX.cast_unsigned()).to_string();
+        entries_in(owner, "archive").try_for_each(|entry| self.read_messages(entry, is_room, &start, out))
+    }
+
+    /// The id that clients know is the time in microseconds.
+    fn read_messages(&self, owner: &Entry, is_room: bool, start: &str, out: &mut Output<'_>) -> Outcome {
+        let name = if is_room { owner.spelling.address() } else { owner.spelling.name.clone() };
         let query = "SELECT id, timestamp, bare_peer, nick, xml FROM archive \
                      WHERE username = $1 AND timestamp >= $2 {host} ORDER BY timestamp, id";
-        let (query, values) = self.within(owner.host, query, &[owner.name, &start]);
+        let (query, values) = self.within(&owner.server_host, query, &[name.as_str(), start]);
         let mut previous = None;
         self.database.each_row(out, "archive", &query, &values, |out, row| {
             let micros = row.integer("timestamp")?;
@@ -361,7 +403,7 @@ impl Reader<'_> {
             }
             let (mut message, mut author) = (into_client(row.element("xml")?, &[]), None);
             if is_room {
-                super::set_occupant(&mut message, owner.name, row.optional("nick").unwrap_or_default());
+                super::set_occupant(&mut message, &name, row.optional("nick").unwrap_or_default());
                 author = row.optional("bare_peer").map(str::to_owned);
             }
             let stamp = Timestamp::from_millis(micros.unsigned_abs() / 1_000);
@@ -369,34 +411,30 @@ impl Reader<'_> {
         })
     }
 
-    fn read_room(&self, row: &Row, out: &mut Output<'_>) -> Outcome {
-        let (name, service) = (row.text("name")?, row.text("host")?);
-        let archive = Owner { name: &format!("{name}@{service}"), host: self.host(row)? };
-        let named = |problem| format!("the room {:?}: {problem}", archive.name);
-        let options = parse(row.text("opts")?).map_err(named)?;
-        match super::read_room(name, service, &options, out)? {
-            true => self.read_archive(archive, true, out),
-            false => self.skip_archive(archive, out),
+    fn read_room(&self, room: &[Entry], out: &mut Output<'_>) -> Outcome {
+        let Some(entry) = entries_in(room, "muc_room").next() else { return self.skip_archive(room, out) };
+        let Spelling { name, host } = &entry.spelling;
+        let query = "SELECT opts FROM muc_room WHERE name = $1 AND host = $2 {host}";
+        let (query, values) = self.within(&entry.server_host, query, &[name.as_str(), host.as_str()]);
+        self.database.each_row(out, "muc_room", &query, &values, |out, row| {
+            let named = |problem| format!("the room {:?}: {problem}", entry.spelling.address());
+            let options = parse(row.text("opts")?).map_err(named)?;
+            match super::read_room(name, host, &options, out)? {
+                true => self.read_archive(room, true, out),
+                false => self.skip_archive(room, out),
+            }
+        })
+    }
+
+    fn skip_archive(&self, room: &[Entry], out: &mut Output<'_>) -> Outcome {
+        for entry in entries_in(room, "archive") {
+            let (query, name) =
+                ("SELECT count(*) FROM archive WHERE username = $1 {host}", entry.spelling.address());
+            let (query, values) = self.within(&entry.server_host, query, &[name.as_str()]);
+            out.origin.position = Position::Table("archive");
+            out.skip_many(self.database.count(&query, &values)?, TEMPORARY_ARCHIVES)?;
         }
-    }
-
-    fn skip_archive_without_room(
-        &self,
-        archive: Owner<'_>,
-        room: &str,
-        service: &str,
-        out: &mut Output<'_>,
-    ) -> Outcome {
-        let query = "SELECT count(*) FROM muc_room WHERE name = $1 AND host = $2 {host}";
-        let (query, values) = self.within(archive.host, query, &[room, service]);
-        if self.database.count(&query, &values)? == 0 { self.skip_archive(archive, out) } else { Ok(()) }
-    }
-
-    fn skip_archive(&self, archive: Owner<'_>, out: &mut Output<'_>) -> Outcome {
-        let query = "SELECT count(*) FROM archive WHERE username = $1 {host}";
-        let (query, values) = self.within(archive.host, query, &[archive.name]);
-        out.origin.position = Position::Table("archive");
-        out.skip_many(self.database.count(&query, &values)?, TEMPORARY_ARCHIVES)
+        Ok(())
     }
 
     fn read_group(&self, row: &Row, out: &mut Output<'_>) -> Outcome {

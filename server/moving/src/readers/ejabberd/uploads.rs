@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::model::{OpenError, Position, Record, UploadedFile};
+use crate::readers::index::Entry;
 use crate::readers::output::{Outcome, Output};
 use crate::readers::{Options, entries, unreadable};
 
@@ -51,15 +52,18 @@ impl UploadFolder {
         Ok(UploadFolder { path: options.uploads.clone(), owners })
     }
 
-    /// Finds the folder of a user.
-    pub(super) fn add_user(&mut self, name: &str, host: &str) {
-        let address = format!("{name}@{host}");
-        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, address.as_bytes());
-        let hash = hex(hash.as_ref());
-        let local = name.replace(|letter: char| !letter.is_alphanumeric() && !"_.-".contains(letter), "_");
-        for folder in [hash, local] {
-            if let Some(owner) = self.owners.get_mut(&OsString::from(folder)) {
-                owner.get_or_insert_with(|| address.clone());
+    /// Finds the folder of the user of `entry`. ejabberd names it after the normalized name, however the account is spelled.
+    pub(super) fn add_user(&mut self, entry: &Entry) {
+        for name in [&entry.owner, &entry.spelling.name] {
+            let address = format!("{name}@{}", entry.spelling.host);
+            let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, address.as_bytes());
+            let hash = hex(hash.as_ref());
+            let local =
+                name.replace(|letter: char| !letter.is_alphanumeric() && !"_.-".contains(letter), "_");
+            for folder in [hash, local] {
+                if let Some(owner) = self.owners.get_mut(&OsString::from(folder)) {
+                    owner.get_or_insert_with(|| address.clone());
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use althing_proto::xml::{Element, name};
 use super::{Openfire, time};
 use crate::model::Record;
 use crate::readers::elements::{into_client, text_element};
+use crate::readers::index::Index;
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::Row;
 
@@ -34,11 +35,11 @@ impl Openfire {
             "split_part(a.tojid, '@', 2)",
             "iif(instr(a.tojid, '@'), substr(a.tojid, instr(a.tojid, '@') + 1), '')",
         );
-        format!("{host} IN (SELECT subdomain || '.' || CAST($1 AS text) FROM ofmucservice)")
+        format!("{host} IN (SELECT lower(subdomain) || '.' || CAST($1 AS text) FROM ofmucservice)")
     }
 
     /// Counts the messages that belong to no account and no room.
-    pub(super) fn skip_other_messages(&self, out: &mut Output<'_>) -> Outcome {
+    pub(super) fn skip_other_messages(&self, users: &Index, out: &mut Output<'_>) -> Outcome {
         let reason = "messages of temporary and destroyed rooms are not imported";
         let query = "SELECT count(*) FROM ofmucconversationlog l WHERE NOT EXISTS \
                      (SELECT 1 FROM ofmucroom r WHERE r.roomid = l.roomid)";
@@ -49,30 +50,39 @@ impl Openfire {
         let (receiver, is_to_room) = (self.private_receiver(), self.room_condition());
         // For NOT EXISTS instead of these joins, SQLite would scan all rooms or users for each message.
         let query = format!(
-            "WITH rooms AS (SELECT DISTINCT CAST(r.name || '@' || s.subdomain || '.' || CAST($1 AS text) AS text) AS jid, \
+            "WITH rooms AS (SELECT DISTINCT CAST(lower(r.name || '@' || s.subdomain) || '.' || CAST($1 AS text) AS text) AS jid, \
                  CAST(r.creationdate AS bigint) AS created FROM ofmucroom r JOIN ofmucservice s USING (serviceid)) \
              SELECT count(*) FROM {ARCHIVE} a LEFT JOIN rooms ON rooms.jid = a.tojid AND a.sentdate >= rooms.created \
              WHERE {is_to_room} AND {receiver} IS NULL AND rooms.jid IS NULL"
         );
         out.skip_many(self.database.count(&query, &[&self.domain])?, reason)?;
         let query = format!(
-            "WITH users AS ({}) SELECT count(*) FROM {ARCHIVE} a LEFT JOIN users sender ON sender.jid = a.fromjid \
-             LEFT JOIN users recipient ON recipient.jid = coalesce({receiver}, a.tojid) \
-             WHERE ({receiver} IS NOT NULL OR NOT {is_to_room}) AND sender.jid IS NULL AND recipient.jid IS NULL",
-            Self::user_addresses()
+            "SELECT a.fromjid, coalesce({receiver}, a.tojid) AS recipient, count(*) AS messages FROM {ARCHIVE} a \
+             WHERE {receiver} IS NOT NULL OR NOT {is_to_room} GROUP BY 1, 2"
         );
-        out.skip_many(
-            self.database.count(&query, &[&self.domain])?,
-            "messages of deleted accounts are not imported",
-        )
+        let mut count = 0;
+        self.database.each_row(out, ARCHIVE, &query, &[&self.domain], |_, row| {
+            if !self.is_user(users, row.optional("fromjid"))?
+                && !self.is_user(users, row.optional("recipient"))?
+            {
+                count += row.integer("messages")?.unsigned_abs();
+            }
+            Ok(())
+        })?;
+        out.skip_many(count, "messages of deleted accounts are not imported")
     }
 
-    pub(super) fn read_user_archive(&self, user: &str, out: &mut Output<'_>) -> Outcome {
+    /// `names` are the spellings of the user's name.
+    pub(super) fn read_user_archive(&self, names: &[&str], out: &mut Output<'_>) -> Outcome {
         if !self.database.has_table(ARCHIVE) {
             return Ok(());
         }
-        let (receiver, owner) = (self.private_receiver(), self.address(user));
         let start = out.archive_start().as_millis().to_string();
+        names.iter().try_for_each(|name| self.read_user_messages(&self.address(name), &start, out))
+    }
+
+    fn read_user_messages(&self, owner: &str, start: &str, out: &mut Output<'_>) -> Outcome {
+        let receiver = self.private_receiver();
         let is_to_room = self.room_condition();
         // The indexes are only used if each alternative names a column.
         let or_is_receiver =
@@ -86,11 +96,10 @@ impl Openfire {
                  WHERE twin.sentdate = m.sentdate AND twin.fromjid = m.fromjid AND twin.tojid = m.receiver) \
              ORDER BY sentdate, messageid"
         );
-        self.database.each_row(out, ARCHIVE, &query, &[&self.domain, &owner, &start], |out, row| {
-            let message = user_message(row, &owner)?;
-            let is_own_id = |child: &Element| {
-                child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(owner.as_str())
-            };
+        self.database.each_row(out, ARCHIVE, &query, &[&self.domain, owner, start], |out, row| {
+            let message = user_message(row, owner)?;
+            let is_own_id =
+                |child: &Element| child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(owner);
             // Without an id in the stanza, the plugin gives clients the number of the row.
             let id = row.optional("id").filter(|_| !message.children().any(is_own_id)).map(str::to_owned);
             out.put(Record::Archived { id, stamp: time(row, "sentdate")?, author: None, message })

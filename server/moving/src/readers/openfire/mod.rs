@@ -84,7 +84,8 @@ impl Openfire {
                 "is Openfire's database, but its table ofProperty cannot be read",
             ));
         };
-        match named.as_deref().or(domain).map(|domain| domain.trim().to_lowercase()) {
+        let domain = named.as_deref().or(domain).map(|domain| domain.trim().to_lowercase());
+        match domain.filter(|domain| !domain.is_empty()) {
             Some(domain) => Ok(Openfire { database, domain }),
             None => {
                 Err(unknown(database.name(), "has no property xmpp.domain. Specify the domain with --domain"))
@@ -119,11 +120,9 @@ impl Source for Openfire {
     }
 
     fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
-        let parts: [fn(&Openfire, &mut Output<'_>) -> Outcome; 7] = [
+        let parts: [fn(&Openfire, &mut Output<'_>) -> Outcome; 5] = [
             Self::read_administrators,
             Self::skip_other_tables,
-            Self::skip_other_nodes,
-            Self::skip_other_messages,
             Self::read_users,
             Self::read_rooms,
             Self::read_groups,

@@ -39,18 +39,22 @@ impl Passwords {
         Ok(Passwords { are_valid, cipher })
     }
 
-    /// Reads a row of `ofUser`.
-    pub(super) fn read(&self, database: &Database, user: &Row, out: &mut Output<'_>) -> Outcome {
+    /// Reads a row of `ofUser`. `names` are the spellings of its name.
+    pub(super) fn read(
+        &self,
+        database: &Database,
+        user: &Row,
+        names: &[&str],
+        out: &mut Output<'_>,
+    ) -> Outcome {
         if !self.are_valid {
             return Ok(());
         }
         // Until version 38 of the schema, the keys are columns of the user.
-        let others = match database.has_table("ofuserscram") {
-            true => {
-                database.rows("SELECT * FROM ofuserscram WHERE username = $1", &[user.text("username")?])?
-            }
-            false => Vec::new(),
-        };
+        let mut others = Vec::new();
+        for &name in names.iter().filter(|_| database.has_table("ofuserscram")) {
+            others.extend(database.rows("SELECT * FROM ofuserscram WHERE username = $1", &[name])?);
+        }
         let keys: Vec<&Row> =
             [user].into_iter().chain(&others).filter(|row| row.optional("storedkey").is_some()).collect();
         out.each(keys.iter().copied(), read_keys)?;

@@ -3,6 +3,7 @@
 use super::{Openfire, time};
 use crate::model::Record;
 use crate::readers::elements::{flag, setting};
+use crate::readers::index::Index;
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::Row;
 
@@ -23,13 +24,15 @@ const FLAGS: [(&str, &str); 3] = [
 const OF_NODE: &str = "WHERE serviceid = $1 AND nodeid = $2";
 
 impl Openfire {
-    pub(super) fn skip_other_nodes(&self, out: &mut Output<'_>) -> Outcome {
-        let query = format!(
-            "SELECT count(*) FROM ofpubsubnode n LEFT JOIN ({}) u ON u.jid = n.serviceid \
-             WHERE leaf = 1 AND u.jid IS NULL",
-            Self::user_addresses()
-        );
-        let count = self.database.count(&query, &[&self.domain])?;
+    pub(super) fn skip_other_nodes(&self, users: &Index, out: &mut Output<'_>) -> Outcome {
+        let query = "SELECT serviceid, count(*) AS nodes FROM ofpubsubnode WHERE leaf = 1 GROUP BY serviceid";
+        let mut count = 0;
+        self.database.each_row(out, "ofpubsubnode", query, &[], |_, row| {
+            if !self.is_user(users, row.optional("serviceid"))? {
+                count += row.integer("nodes")?.unsigned_abs();
+            }
+            Ok(())
+        })?;
         out.skip_many(
             count,
             "nodes of the publish-subscribe service and of deleted accounts are not imported",

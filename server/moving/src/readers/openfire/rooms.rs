@@ -9,6 +9,7 @@ use althing_proto::xml::Element;
 use super::{Openfire, property, time};
 use crate::model::Record;
 use crate::readers::elements::{RoomConfig, into_client};
+use crate::readers::index::{normal_address, normal_name};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::Row;
 
@@ -29,8 +30,9 @@ struct Standing {
 impl Openfire {
     pub(super) fn read_rooms(&self, out: &mut Output<'_>) -> Outcome {
         let archives_all = property(&self.database, "conversation.roomArchiving")?.as_deref() == Some("true");
+        // Of rooms whose names differ only in case, the loader takes the first.
         let query = "SELECT r.*, r.roomid AS id, s.subdomain FROM ofmucroom r LEFT JOIN ofmucservice s USING (serviceid) \
-                     ORDER BY r.roomid";
+                     ORDER BY r.name <> lower(r.name), r.roomid";
         self.database
             .each_row(out, "ofmucroom", query, &[], |out, row| self.read_room(row, archives_all, out))
     }
@@ -39,8 +41,9 @@ impl Openfire {
         let Some(subdomain) = row.optional("subdomain") else {
             return out.skip("rooms of a deleted service are not imported");
         };
-        let (name, host) = (row.text("name")?, format!("{subdomain}.{}", self.domain));
-        let (jid, id, created) = (format!("{name}@{host}"), row.text("roomid")?, time(row, "creationdate")?);
+        let (name, host) = (row.text("name")?, format!("{}.{}", subdomain.to_lowercase(), self.domain));
+        let (jid, id, created) =
+            (format!("{}@{host}", normal_name(name)), row.text("roomid")?, time(row, "creationdate")?);
         let is_locked = row.integer("lockeddate")? > 0;
         let mut config = config(row)?;
         config.set_flag("membersonly", is_locked || row.flag("membersonly"));
@@ -74,7 +77,8 @@ impl Openfire {
                 None => (vec![jid.to_owned()], row.optional("nickname")),
             };
             for user in users {
-                let standing = standings.entry(user).or_insert(Standing { rank, nick: None });
+                let standing =
+                    standings.entry(normal_address(&user)).or_insert(Standing { rank, nick: None });
                 standing.rank = standing.rank.min(rank);
                 standing.nick = nick.map(str::to_owned).or(standing.nick.take());
             }

@@ -1,18 +1,24 @@
 //! Openfire's accounts, with their rosters, vCards, privacy lists and waiting messages.
 
+use std::collections::BTreeSet;
+
 use althing_proto::ns;
 use althing_proto::xml::Element;
 
 use super::passwords::Passwords;
 use super::{Openfire, USERS, time};
-use crate::model::Record;
+use crate::model::{Position, Record};
 use crate::readers::elements::{self, Contact, into_client, text_element};
+use crate::readers::index::{Entry, Index};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::Row;
 
 /// The tables that show that a user exists. Users of LDAP have no row in the first.
 const USER_TABLES: [&str; 7] =
     [USERS, "ofuserflag", "ofpresence", "ofroster", "ofvcard", "ofoffline", "ofprivacylist"];
+
+/// Other tables with a column `username`. Not every version has them.
+const DETAIL_TABLES: [&str; 2] = ["ofprivate", "ofuserscram"];
 
 /// The values of `sub` in `ofRoster`, from 0.
 const SUBSCRIPTIONS: [&str; 4] = ["none", "to", "from", "both"];
@@ -24,57 +30,77 @@ const ASKED: i64 = 0;
 const RECEIVED: i64 = 1;
 
 impl Openfire {
-    /// A query for the column `username` of all users. `ofVCard` also has the vCards of rooms, under their addresses.
-    pub(super) fn user_names() -> String {
-        USER_TABLES
-            .map(|table| format!("SELECT username FROM {table} WHERE username NOT LIKE '%@%'"))
-            .join(" UNION ")
-    }
-
-    /// A query for the column `jid` of all users. `$1` is the domain. With the type, SQLite can index the result for a join.
-    pub(super) fn user_addresses() -> String {
-        let names = Self::user_names();
-        format!(
-            "SELECT DISTINCT CAST(username || '@' || CAST($1 AS text) AS text) AS jid FROM ({names}) AS names"
-        )
+    /// Whether messages and PEP nodes under `address` are read for one of `users`.
+    pub(super) fn is_user(&self, users: &Index, address: Option<&str>) -> Outcome<bool> {
+        match address.and_then(|address| address.split_once('@')) {
+            Some((name, host)) if host == self.domain => users.has_owner(name, host),
+            _ => Ok(false),
+        }
     }
 
     pub(super) fn read_users(&self, out: &mut Output<'_>) -> Outcome {
-        let (database, names) = (&self.database, Self::user_names());
+        let (database, mut users) = (&self.database, Index::new()?);
+        for table in
+            USER_TABLES.into_iter().chain(DETAIL_TABLES.into_iter().filter(|it| database.has_table(it)))
+        {
+            // `ofVCard` also has the vCards of rooms, under their addresses.
+            let query = format!("SELECT DISTINCT username FROM {table} WHERE username NOT LIKE '%@%'");
+            database.each_row(out, table, &query, &[], |_, row| {
+                let entry = Entry::of_owner(row.text("username")?, &self.domain, table);
+                if DETAIL_TABLES.contains(&table) && !users.has_owner(&entry.owner, &entry.host)? {
+                    return Ok(());
+                }
+                users.add(&Entry { defines_owner: table == USERS, ..entry })
+            })?;
+        }
+        out.each([Self::skip_other_nodes, Self::skip_other_messages], |out, skip| skip(self, &users, out))?;
         let passwords = Passwords::new(database)?;
         let mails = database.count("SELECT count(*) FROM ofuser WHERE email > ''", &[])?;
         out.skip_many(mails, "e-mail addresses of accounts are not imported, only those in vCards")?;
-        let total = database.count(&format!("SELECT count(*) FROM ({names}) AS users"), &[])?;
-        let parts: [fn(&Openfire, &str, &mut Output<'_>) -> Outcome; 7] = [
-            Self::read_roster,
-            Self::read_vcard,
-            Self::read_privacy_lists,
-            Self::read_private,
-            Self::read_nodes,
-            Self::read_waiting,
-            Self::read_user_archive,
-        ];
         let mut done = 0;
-        database.each_row(out, USERS, &format!("{names} ORDER BY username"), &[], |out, row| {
-            let user = row.text("username")?;
-            done += 1;
-            out.progress(done, total);
-            out.put(Record::User { name: user.to_owned(), host: self.domain.clone() })?;
-            // If this fails, the account gets no password.
-            self.read_lockout(user, out)?;
+        users.visit_owners(out, |out, first, entries| {
+            done += entries.len() as u64;
+            out.progress(done, users.length());
+            out.origin.position = Position::Table(USERS);
+            out.put(Record::User { name: first.owner.clone(), host: self.domain.clone() })?;
+            // In MySQL, Openfire finds the row `Bert` for the user `bert`, and writes the rest under that name.
+            let spellings = entries.iter().map(|entry| entry.spelling.name.as_str());
+            let others: BTreeSet<&str> = spellings.filter(|name| *name != first.owner).collect();
+            let names: Vec<&str> = others.into_iter().chain([first.owner.as_str()]).collect();
+            self.read_user(&names, &passwords, out)
+        })
+    }
+
+    /// `names` are the spellings of one user's name.
+    fn read_user(&self, names: &[&str], passwords: &Passwords, out: &mut Output<'_>) -> Outcome {
+        let database = &self.database;
+        // If this fails, the account gets no password.
+        names.iter().try_for_each(|name| self.read_lockout(name, out))?;
+        for &name in names {
             database.each_row(
                 out,
                 USERS,
                 "SELECT * FROM ofuser WHERE username = $1",
-                &[user],
+                &[name],
                 |out, row| {
                     let created = time(row, "creationdate").ok().filter(|created| created.as_millis() > 0);
                     out.put_all(created.map(Record::Created))?;
-                    passwords.read(database, row, out)
+                    passwords.read(database, row, names, out)
                 },
             )?;
-            out.each(parts, |out, read| read(self, user, out))
-        })
+        }
+        out.each([names], |out, names| self.read_vcard(names, out))?;
+        let parts: [fn(&Openfire, &str, &mut Output<'_>) -> Outcome; 5] = [
+            Self::read_roster,
+            Self::read_privacy_lists,
+            Self::read_private,
+            Self::read_nodes,
+            Self::read_waiting,
+        ];
+        for read in parts {
+            out.each(names, |out, name| read(self, name, out))?;
+        }
+        self.read_user_archive(names, out)
     }
 
     /// A lockout can have a start and an end. This server has no such times, so only one that is over leaves the account enabled.
@@ -110,14 +136,18 @@ impl Openfire {
     }
 
     /// Openfire shows colleagues the name of the account, so that becomes the vCard of a user without one.
-    fn read_vcard(&self, user: &str, out: &mut Output<'_>) -> Outcome {
-        if self.read_stored_vcard(user, out)? {
-            return Ok(());
+    fn read_vcard(&self, names: &[&str], out: &mut Output<'_>) -> Outcome {
+        for name in names.iter().rev() {
+            if self.read_stored_vcard(name, out)? {
+                return Ok(());
+            }
         }
         let query = "SELECT name FROM ofuser WHERE username = $1 AND name > ''";
-        self.database.each_row(out, USERS, query, &[user], |out, row| {
-            let name = text_element("FN", ns::VCARD, row.text("name")?);
-            out.put(Record::Vcard(Element::builder("vCard", ns::VCARD).append(name).build()))
+        names.iter().try_for_each(|&user| {
+            self.database.each_row(out, USERS, query, &[user], |out, row| {
+                let name = text_element("FN", ns::VCARD, row.text("name")?);
+                out.put(Record::Vcard(Element::builder("vCard", ns::VCARD).append(name).build()))
+            })
         })
     }
 

@@ -8,7 +8,7 @@ use althing_proto::xml::own;
 
 use rusqlite::{Connection, OpenFlags, Row};
 
-use super::stores::{ListItem, Owner};
+use super::stores::{self, ListItem, Owner};
 use crate::model::{OpenError, Position};
 use crate::readers::elements::from_seconds;
 use crate::readers::index::{Entry, Index};
@@ -76,16 +76,9 @@ impl Database {
     }
 
     fn entry(&self, row: &Row<'_>, table: &str) -> Outcome<Entry> {
-        let (host, owner, part) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok(Entry {
-            host,
-            owner,
-            part,
-            order: ORDER,
-            file: self.path.clone(),
-            offset: u64::from(table == ITEMS),
-            line: 0,
-        })
+        let (host, owner, store): (String, String, String) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let (file, offset) = (self.path.clone(), u64::from(table == ITEMS));
+        Ok(Entry { order: ORDER, file, offset, ..stores::entry(&owner, &host, &store) })
     }
 
     /// Reads the store of an entry. Its `offset` is 1 for a list.
@@ -97,7 +90,7 @@ impl Database {
              FROM {table} WHERE host = ? AND user = ? AND store = ? ORDER BY rowid"
         );
         let mut statement = self.connection.prepare_cached(&query)?;
-        let mut rows = statement.query((&entry.host, &entry.owner, &entry.part))?;
+        let mut rows = statement.query((&entry.spelling.host, &entry.spelling.name, &entry.part))?;
         let (mut keys, mut first) = (Table::default(), None);
         while let Some(row) = rows.next()? {
             out.origin.position = Position::Row { table, id: row.get(0)? };

@@ -108,7 +108,7 @@ impl Prosody {
         }
         let (mut owner, mut previous, mut done) = (Owner::default(), Entry::default(), 0);
         let (mut circles, mut slots) = (Vec::new(), Vec::new());
-        index.visit(|entry| {
+        index.visit(out, |out, entry| {
             // The files need the accounts of their owners.
             if entry.owner.is_empty() && entry.part == uploads::LIST {
                 slots.push(entry);
@@ -141,7 +141,7 @@ impl Prosody {
         circles::put_all(circles, out)?;
         out.each(slots, |out, entry| {
             out.move_to(entry.file.as_path(), Position::Whole);
-            let host = &mut Owner::new("", &entry.host);
+            let host = &mut Owner::new("", &entry.spelling.host);
             let outcome = match self.database.as_ref().filter(|_| entry.order == database::ORDER) {
                 Some(database) => database.read(&entry, host, out),
                 None => read_file(&entry, host, out),
@@ -215,14 +215,7 @@ fn list_host(folder: &Path, index: &mut Index, contents: &mut u64, out: &mut Out
                 let (owner, part) =
                     store.map_or((String::new(), name.clone()), |store| (name, store.to_owned()));
                 let order = database::ORDER + 1;
-                index.add(&Entry {
-                    host: host.clone(),
-                    owner,
-                    part,
-                    order,
-                    file: file.to_owned(),
-                    ..Entry::default()
-                })
+                index.add(&Entry { order, file: file.to_owned(), ..stores::entry(&owner, &host, &part) })
             }
             // The positions of the items in a list.
             Some("lidx") => Ok(()),

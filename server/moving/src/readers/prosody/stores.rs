@@ -13,6 +13,7 @@ use super::{rooms, uploads};
 use crate::model::Record;
 use crate::readers::elements;
 use crate::readers::elements::{Contact, from_hex, from_seconds, into_client};
+use crate::readers::index::Entry;
 use crate::readers::output::{Outcome, Output};
 use crate::readers::profile::Profile;
 
@@ -73,6 +74,16 @@ pub(super) struct Owner {
     /// The number of uploaded files that the list of a host has named.
     pub(super) files: u64,
     pub(super) circle: Option<Circle>,
+}
+
+/// The entry in the index for a store of `owner`.
+pub(super) fn entry(owner: &str, host: &str, store: &str) -> Entry {
+    let entry = Entry::of_owner(owner, host, store);
+    match store {
+        // The id of a circle is not a name: its case matters.
+        _ if circles::STORES.contains(&store) => Entry { owner: owner.to_owned(), ..entry },
+        _ => Entry { defines_owner: ["accounts", "config"].contains(&store), ..entry },
+    }
 }
 
 pub(super) fn is_imported(store: &str) -> bool {

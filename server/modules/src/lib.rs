@@ -11,6 +11,8 @@ pub use privacy::rules::item as write_privacy_rule;
 pub use privacy::rules::list as read_privacy_list;
 #[doc(hidden)]
 pub use register::account_limit::{AccountLimitError, AccountPermit, permit_account};
+#[doc(hidden)]
+pub use register::reserved;
 pub use register::{anonymous, before_login, new_address, remove_account};
 pub use roster::groups;
 pub use statistics::{

@@ -34,6 +34,7 @@ use althing_storage::{
 };
 
 use super::{Feature, Module, Spec, truncate_to_bytes};
+use crate::reserved::address_of_uri;
 
 /// The module.
 pub(super) const MODULE: Reporting = Reporting;
@@ -203,10 +204,9 @@ pub(super) async fn take(
 /// Returns the accounts that get reports.
 pub fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
     let config = node.config();
-    let address = |uri: &String| jid::parse(uri.strip_prefix("xmpp:")?.split('?').next()?).ok();
-    let account = |jid: &Jid| jid.node().is_some() && node.serves(jid.domain().as_str());
+    let addresses = config.contact.abuse.iter().filter_map(|uri| address_of_uri(uri));
     let named: BTreeSet<BareJid> =
-        config.contact.abuse.iter().filter_map(address).filter(account).map(Jid::into_bare).collect();
+        addresses.filter(|address| node.serves(address.domain().as_str())).collect();
     if !named.is_empty() {
         return named.into_iter().take(MOST_READERS).collect();
     }

@@ -360,10 +360,14 @@ impl Hooks for Unknown {
 
     fn decide(self: Arc<Self>, node: Arc<NodeContext>, action: Action) -> BoxFuture<'static, Decision> {
         Box::pin(async move {
-            match registry::known_soon(&node).await {
-                Some(plugins) => plugins.decide(node, action).await,
-                None => Decision::Refuse(outage()),
+            let Some(plugins) = registry::known_soon(&node).await else { return Decision::Refuse(outage()) };
+            // The name was checked before the addresses of the plug-ins were known. A second attempt gets the right response.
+            if let Action::Register { user, .. } = &action
+                && plugins.0.iter().any(|plugin| plugin.addresses.contains(user))
+            {
+                return Decision::Refuse(outage());
             }
+            plugins.decide(node, action).await
         })
     }
 }

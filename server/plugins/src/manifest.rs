@@ -6,6 +6,8 @@ use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::origin::origin_of;
+use althing_modules::reserved::addresses_in;
+use althing_proto::jid::BareJid;
 use althing_storage::EventKinds;
 
 use crate::api::{Catalog, unknown};
@@ -130,6 +132,13 @@ impl Manifest {
         let declared = self.settings.iter().flatten().filter(|(_, setting)| setting.http);
         let urls = declared.filter_map(|(name, setting)| given.get(name).or(setting.default.as_ref()));
         self.http.iter().chain(urls).filter_map(|url| parse_origin(url)).collect()
+    }
+
+    /// The accounts and rooms that these settings name, or the defaults of the others.
+    pub(crate) fn addresses(&self, given: &BTreeMap<String, String>) -> Vec<BareJid> {
+        let unset = self.settings.iter().flatten().filter(|(name, _)| !given.contains_key(*name));
+        let defaults = unset.filter_map(|(_, setting)| setting.default.as_ref());
+        given.values().chain(defaults).flat_map(|value| addresses_in(value)).collect()
     }
 }
 

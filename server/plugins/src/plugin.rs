@@ -36,6 +36,8 @@ pub(crate) struct Plugin {
     pub(crate) description: Description,
     /// Empty for all.
     pub(crate) domains: Vec<String>,
+    /// The accounts and rooms in its settings, apart from secret ones. Users cannot create them.
+    pub(crate) addresses: Vec<BareJid>,
     /// The origins that `fetch` may reach.
     pub(crate) origins: Vec<String>,
     pub(crate) limits: Limits,
@@ -93,7 +95,6 @@ impl Plugin {
         let PluginVersion { source, description, mut settings, mut secret_names, domains, .. } = version;
         diagnostics.begin_version(secrets.values());
         secret_names.retain(|name| !secrets.contains_key(name));
-        settings.extend(secrets);
         let (description, inactive) = match serde_json::from_str::<Description>(&description) {
             Ok(description) if !secret_names.is_empty() => {
                 (description, Some(Inactive::MissingSecrets(secret_names)))
@@ -101,6 +102,8 @@ impl Plugin {
             Ok(description) => (description, None),
             Err(error) => (Description::default(), Some(Inactive::Unreadable(error.to_string()))),
         };
+        let addresses = description.manifest.addresses(&settings);
+        settings.extend(secrets);
         let origins = description.manifest.origins(&settings);
         let runtime = match (!head.is_enabled).then_some(Inactive::Disabled).or(inactive) {
             Some(inactive) => Err(inactive),
@@ -120,6 +123,7 @@ impl Plugin {
             head,
             description,
             domains,
+            addresses,
             origins,
             limits: Limits::default(),
             diagnostics,

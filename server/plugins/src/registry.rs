@@ -21,6 +21,7 @@ use althing_engine::assembly::stream_config;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::plugins::{self as engine_hooks, Hooks};
 use althing_modules::push::{self, PluginServices};
+use althing_modules::reserved::reserve_for_plugins;
 use althing_services::conditions::{self, Topic};
 use althing_services::domains;
 use althing_storage::{GetPluginVersion, ListPlugins, StorageError};
@@ -146,6 +147,8 @@ pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
 
 fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
     let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
+    // Also for disabled plug-ins, which can be enabled again.
+    reserve_for_plugins(node, plugins.0.iter().flat_map(|plugin| plugin.addresses.clone()).collect());
     let before = state.installed.send_replace(Arc::clone(&plugins));
     let has_hooks = plugins.active().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));
     engine_hooks::replace(node, has_hooks.then(|| Arc::clone(&plugins) as Arc<dyn Hooks>));

@@ -20,6 +20,7 @@ use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::deliver::{Receiver, deliver};
 use althing_engine::routing::messages::submission::{SendError, Submission, submit};
 use althing_engine::session::overview::find_detached;
+use althing_modules::reporting::readers;
 use althing_proto::jid::{self, BareJid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -65,7 +66,8 @@ pub(super) fn recipients(node: &NodeContext) -> BTreeSet<Recipient> {
     administrators(node).into_iter().map(Recipient::Admin).chain(url).collect()
 }
 
-/// Lists a notice while a notification would reach nobody, or else for each administrator without an account. Never returns.
+/// Lists a notice while a notification would reach nobody, or else for each administrator or report reader without an account.
+/// Never returns.
 pub(super) async fn watch_recipients(node: &NodeContext) {
     const SUBJECT: &str = "recipients";
     let round = async || {
@@ -76,7 +78,7 @@ pub(super) async fn watch_recipients(node: &NodeContext) {
         let fix = "Create or enable an account in xmpp.admins, or set health.notify_url.";
         let notice = Condition::new(Topic::Notification, Severity::Notice, summary, fix).about(SUBJECT);
         let is_heard = has_recipient(node).await?;
-        let missing = if is_heard { missing_admins(node).await? } else { Vec::new() };
+        let missing = if is_heard { missing_accounts(node).await? } else { Vec::new() };
         conditions::set_part(node, Topic::Configuration, "admins", missing);
         let found = if is_heard { Vec::new() } else { vec![notice] };
         conditions::set_part(node, Topic::Notification, SUBJECT, found);
@@ -85,7 +87,7 @@ pub(super) async fn watch_recipients(node: &NodeContext) {
     Job::new("health_recipients", RECIPIENT_CHECK_INTERVAL, Scope::EveryNode).run(node, round).await;
 }
 
-async fn missing_admins(node: &NodeContext) -> Result<Vec<Condition>, StorageError> {
+async fn missing_accounts(node: &NodeContext) -> Result<Vec<Condition>, StorageError> {
     // A directory provides a missing account at the first login.
     if node.config().sources.has_lookups() {
         return Ok(Vec::new());
@@ -95,7 +97,17 @@ async fn missing_admins(node: &NodeContext) -> Result<Vec<Condition>, StorageErr
         let fix = format!("Run `althing user add {jid}`, or correct xmpp.admins and run `althing reload`.");
         Condition::new(Topic::Configuration, Severity::Notice, summary, fix).about(format!("admin:{jid}"))
     };
-    Ok(crate::admins::missing(node).await?.into_iter().map(notice).collect())
+    let mut notices: Vec<_> = crate::admins::missing(node).await?.into_iter().map(notice).collect();
+    for jid in readers(node).into_iter().filter(|reader| !node.is_admin(reader)) {
+        if node.storage.ask(GetAccountStatus { user: jid.clone() }).await?.is_none() {
+            let summary = format!("{jid} in contact.abuse has no account, and cannot receive abuse reports.");
+            let fix =
+                format!("Run `althing user add {jid}`, or correct contact.abuse and run `althing reload`.");
+            let notice = Condition::new(Topic::Configuration, Severity::Notice, summary, fix);
+            notices.push(notice.about(format!("abuse:{jid}")));
+        }
+    }
+    Ok(notices)
 }
 
 async fn has_recipient(node: &NodeContext) -> Result<bool, StorageError> {

@@ -6,7 +6,7 @@ use super::validate::{Finding, finding};
 
 section! {
     /// Contact addresses published through service discovery (XEP-0157). Each key takes a list of URIs, such as
-    /// `mailto:abuse@example.org` or `xmpp:admin@example.org`.
+    /// `mailto:abuse@example.org` or `xmpp:admin@example.org`. Users cannot register the accounts or create the rooms named here.
     Contact = "contact" {
         /// For complaints about abuse from this server. Addresses that begin with `xmpp:` also receive XEP-0377 reports.
         abuse: Vec<String> = Vec::new();

@@ -31,6 +31,8 @@ use althing_storage::{
 };
 
 use super::{Module, Spec};
+use crate::reporting::readers;
+use crate::reserved::is_reserved_address;
 pub use http::answer;
 pub use link::{ID_BYTES, Links, Token, id_of};
 pub use page::qr_code;
@@ -120,10 +122,11 @@ fn is_privileged(node: &NodeContext, creator: Option<&BareJid>) -> bool {
     creator.is_none_or(|creator| node.is_any_admin(creator))
 }
 
-/// Whether `creator` may give away the address `user`. That of an administrator needs the same rights.
+/// Whether `creator` may give away the address `user`. A reserved one needs an administrator, and one that gives access to all domains
+/// needs a server administrator.
 fn may_give_away(node: &NodeContext, creator: Option<&BareJid>, user: &BareJid) -> bool {
-    !node.is_any_admin(user)
-        || creator.is_none_or(|creator| match node.is_admin(user) {
+    !is_reserved_address(node, user)
+        || creator.is_none_or(|creator| match node.is_admin(user) || readers(node).contains(user) {
             true => node.is_admin(creator),
             false => node.is_admin_of(creator, user.domain().as_str()),
         })

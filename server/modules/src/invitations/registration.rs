@@ -21,6 +21,7 @@ use althing_storage::{
 use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset};
 use crate::groups;
 use crate::register::account_limit::{AccountLimitError, domain_is_full, permit_account};
+use crate::reserved::is_reserved_address;
 use crate::roster::changed_effects;
 
 /// A token that a client has presented, and that was open then.
@@ -140,17 +141,17 @@ pub(super) async fn derive_keys(
     })
 }
 
-/// Whether the invitee cannot have this name. That of an administrator gives control over all accounts, so only an invitation
-/// that an operator or administrator has created for this name permits it.
+/// Whether the invitee cannot have this name. A reserved address needs an invitation that an operator or administrator has
+/// created for it.
 async fn is_taken(
     node: &NodeContext,
     invitation: &Invitation,
     user: &BareJid,
 ) -> Result<bool, InvitationError> {
     let is_prescribed = invitation.user.is_some();
-    let may_be_admin = is_prescribed && may_give_away(node, invitation.creator.as_ref(), user);
+    let may_be_reserved = is_prescribed && may_give_away(node, invitation.creator.as_ref(), user);
     Ok(is_anonymous(user)
-        || (node.is_any_admin(user) && !may_be_admin)
+        || (is_reserved_address(node, user) && !may_be_reserved)
         || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some()
         || (!is_prescribed && is_reserved(node, user).await?))
 }

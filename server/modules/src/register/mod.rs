@@ -6,11 +6,14 @@
 //! | `account_limit.rs` | limits the number of accounts of a domain                        |
 //! | `owner.rs`         | shows or removes the user's own account, or changes its password |
 //! | `removal.rs`       | removes an account, for its owner or an operator                 |
+//! | `reserved.rs`      | the addresses that users cannot take, because settings name them |
 
 pub(super) mod account_limit;
 pub mod anonymous;
 mod owner;
 mod removal;
+#[doc(hidden)]
+pub mod reserved;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,6 +40,7 @@ use super::invitations::{self, Preauth, registration as invited};
 use super::{Feature, Module, Spec};
 use account_limit::{AccountLimitError, CreationLocks, domain_is_full, permit_account};
 pub use removal::remove_account;
+use reserved::{PluginAddresses, is_reserved_address};
 
 /// The module.
 pub(super) const MODULE: Register = Register;
@@ -59,6 +63,7 @@ impl Module for Register {
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(Limiters::default());
         state.add(CreationLocks::default());
+        state.add(PluginAddresses::default());
         Ok(())
     }
 
@@ -242,9 +247,9 @@ async fn register(
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
         return Err((error, Registration::RateLimited));
     }
-    if node.is_any_admin(&user) || is_anonymous(&user) {
-        // An account with the name of an administrator would have administrator rights. This check comes after the rate limit,
-        // and the error is the same as for any existing account. So nobody can find out the names of administrators by trying.
+    if is_reserved_address(node, &user) || is_anonymous(&user) {
+        // This check comes after the rate limit, and the error is the same as for any existing account. So nobody can find out the
+        // names of administrators by trying.
         return Err((StanzaCondition::Conflict.into(), Registration::Conflict));
     }
     let created = match is_taken(node, &user).await {
@@ -282,7 +287,7 @@ async fn register(
     }
 }
 
-/// Plug-ins are not asked about a name that is taken, so it gets the same answer as the name of an administrator.
+/// Plug-ins are not asked about a name that is taken, so it gets the same answer as a reserved one.
 async fn is_taken(node: &NodeContext, user: &BareJid) -> Result<bool, CreateError> {
     Ok(invitations::is_reserved(node, user).await?
         || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())

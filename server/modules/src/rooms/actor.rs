@@ -44,6 +44,7 @@ use super::room::{Facts, Found, Incoming, Room, Sender, Step, retracted_id};
 use super::stored::{self, Interruption};
 use super::{followers, mentions, private_copies, purge, search};
 use crate::inbox::activity;
+use crate::reserved::is_reserved_address;
 
 /// Interval at which a room compares its occupants with the route table, and deletes expired events.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -431,7 +432,7 @@ impl Actor<'_> {
                 }
                 let mut incoming = Incoming {
                     stanza,
-                    sender: self.sender(jid, *session),
+                    sender: self.sender(room, jid, *session),
                     bytes: shared.xml().len(),
                     request: id,
                     fingerprint: *fingerprint,
@@ -465,7 +466,7 @@ impl Actor<'_> {
                 let result = match change {
                     Change::Moderate { ids, reason } => {
                         let messages = purge::read_unretracted(self.node, self.jid, &ids).await?;
-                        let sender = self.sender(self.jid, None);
+                        let sender = self.sender(room, self.jid, None);
                         room.moderate_all(sender, id, messages, reason.as_deref()).map_err(with_condition)
                     }
                     change => room.apply_change(change),
@@ -498,7 +499,7 @@ impl Actor<'_> {
     ) -> Result<Option<PostRefusal>, Interruption> {
         let Some(stanza) = shared.stanza() else { return Ok(None) };
         let Some(jid) = stanza.from() else { return Ok(None) };
-        let mut sender = self.sender(jid, None);
+        let mut sender = self.sender(room, jid, None);
         sender.is_operator |= sender.user == *self.jid;
         let queries = (GetSend { name: key.name }, GetAccountIds { users: vec![sender.user.clone()] });
         let (record, mut accounts) = self.node.storage.ask(queries).await?;
@@ -535,12 +536,13 @@ impl Actor<'_> {
         Some(self.node.routes.locate(jid.try_as_full().ok()?)?.index)
     }
 
-    fn sender(&self, jid: &Jid, session: Option<BindIndex>) -> Sender {
+    fn sender(&self, room: &Room, jid: &Jid, session: Option<BindIndex>) -> Sender {
         let (config, user) = (self.node.config(), jid.to_bare());
         let is_operator = self.node.is_admin_of(jid, self.jid.domain().as_str());
         let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
         let creators = config.settings_of(self.jid.domain().as_str()).room_creators;
-        let may_create = creators == Creators::Users && is_of_host && !is_anonymous(&user);
+        let is_reserved = room.is_absent() && is_reserved_address(self.node, self.jid);
+        let may_create = creators == Creators::Users && is_of_host && !is_anonymous(&user) && !is_reserved;
         let is_privileged = config.privileges_of(jid.domain().as_str()).is_some_and(|privileges| {
             config.rooms_host(self.jid.domain().as_str()).is_some_and(|host| privileges.has_domain(host))
         });

@@ -551,6 +551,11 @@ impl Room {
             || self.journal.is_expired(self.facts.now, self.settings.phase != Phase::Absent)
     }
 
+    /// Whether a join would create the room.
+    pub(super) fn is_absent(&self) -> bool {
+        self.settings.phase == Phase::Absent
+    }
+
     /// Whether the room has to keep running.
     pub(super) fn is_active(&self) -> bool {
         !self.occupants.is_empty() || !self.journal.is_empty() || self.has_work()

@@ -1,4 +1,4 @@
-"""When a device is alerted: behind a dead connection, while its user is at another device, in a burst, and after failures."""
+"""When a device is alerted: behind a dead connection, while its user is elsewhere, in a burst, and after failures."""
 
 import contextlib
 import secrets

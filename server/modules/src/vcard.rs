@@ -17,6 +17,7 @@ use althing_storage::{LoadDocument, NewDocument, Storage, StorageError};
 
 use super::pubsub::Request;
 use super::pubsub::avatars::{self, PhotoChange};
+use super::pubsub::names;
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec, search};
 
@@ -62,9 +63,9 @@ impl Module for Vcard {
 /// §3.1, §3.3: answers with the vCard. For other users, an account without a vCard looks like an unknown account, and
 /// an empty vCard counts as none.
 fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome {
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let (request, packet) = (Request::new(packet, owner, view), packet.clone());
     Outcome::background(async move {
-        match load(&storage, &owner).await {
+        match Box::pin(names::vcard_for_sender(&request)).await {
             Ok(Some(vcard)) if own || vcard.children().next().is_some() => {
                 vec![Effect::Route(packet.stanza.result(Some(vcard)))]
             }
@@ -97,16 +98,18 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
     let (node, owner) = (Arc::clone(view.node), owner.clone());
     let (vcard, packet) = (vcard.clone(), packet.clone());
     Outcome::background(async move {
-        let change = match photo_change(&node.storage, &owner, &vcard).await {
-            Ok(change) => change,
+        let _lock = names::lock(&request).await;
+        let before = match load_replaceable(&node.storage, &owner).await {
+            Ok(before) => before,
             Err(error) => return storage_failed(&packet, &error),
         };
         match store(&node, &owner, &vcard).await {
             Ok(mut effects) => {
                 effects.insert(0, Effect::Route(packet.stanza.result(None)));
-                if let Some(change) = change {
+                if let Some(change) = photo_change(before.as_ref(), &vcard) {
                     effects.extend(avatars::from_vcard(&request, change).await);
                 }
+                effects.extend(Box::pin(names::from_vcard(&request, before.as_ref(), &vcard)).await);
                 effects
             }
             Err(error) => storage_failed(&packet, &error),
@@ -114,21 +117,22 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
     })
 }
 
-/// The change of the photo by the new `vcard` of an account. `None` if neither it nor the stored one has a photo.
-async fn photo_change(
+/// As [`load`], but a damaged vCard counts as none. The damage is reported, and the user must be able to replace it.
+pub(super) async fn load_replaceable(
     storage: &Storage,
     owner: &BareJid,
-    vcard: &Element,
-) -> Result<Option<PhotoChange>, StorageError> {
-    if let Some(photo) = Photo::find(vcard) {
-        return Ok(Some(PhotoChange::Set(photo)));
-    }
+) -> Result<Option<Element>, StorageError> {
     match load(storage, owner).await {
-        Ok(before) => Ok(before.as_ref().and_then(Photo::find).map(PhotoChange::Removed)),
-        // It is reported, and the user must be able to replace it.
         Err(StorageError::UnreadableXml) => Ok(None),
-        Err(error) => Err(error),
+        other => other,
     }
+}
+
+/// The change of the photo by the new `vcard` of an account. `None` if neither it nor the one before has a photo.
+fn photo_change(before: Option<&Element>, vcard: &Element) -> Option<PhotoChange> {
+    Photo::find(vcard)
+        .map(PhotoChange::Set)
+        .or_else(|| before.and_then(Photo::find).map(PhotoChange::Removed))
 }
 
 /// The document for a vCard. Its note is the hash of the photo.
@@ -155,8 +159,8 @@ fn stored_effects(owner: &BareJid, revision: u64, note: &[u8]) -> Effects {
     vec![Effect::Notify { account: owner.clone(), event: UserEvent::Avatar(Avatar { revision, hash }) }]
 }
 
-/// Changes a part of the vCard of an account, also if others change it at the same time, and notifies the sessions. Returns whether
-/// the vCard is different afterwards.
+/// Changes a part of the vCard of an account, also if others change it at the same time, and notifies the sessions. The vCard4 gets
+/// the new names. Returns whether the vCard is different afterwards.
 ///
 /// # Errors
 /// [`StorageError::TooLarge`] if it would grow beyond `limits.vcard_bytes`; [`StorageError::Busy`] if it changes too often.
@@ -165,20 +169,37 @@ pub async fn edit(
     owner: &BareJid,
     change: impl Fn(&mut Element),
 ) -> Result<bool, StorageError> {
+    let Some(Edit { before, after }) = edit_document(node, owner, change).await? else { return Ok(false) };
+    names::from_application(Request::of_owner(node, owner), before, after).await;
+    Ok(true)
+}
+
+/// A vCard before and after a change.
+pub(super) struct Edit {
+    before: Element,
+    after: Element,
+}
+
+/// As [`edit`], but the vCard4 stays as it is. Returns `None` if the vCard does too.
+pub(super) async fn edit_document(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    change: impl Fn(&mut Element),
+) -> Result<Option<Edit>, StorageError> {
     for _ in 0..EDIT_ATTEMPTS {
         let old =
             node.storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
         // Damage is reported, and it must be possible to replace such a vCard.
         let vcard = old.as_ref().and_then(|old| own_xml::read_element(&old.content).ok());
-        let mut vcard = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
-        let before = writer::to_string(&vcard, ns::CLIENT);
-        change(&mut vcard);
-        let new = document(owner, &vcard);
-        if new.content == before.as_bytes() {
-            return Ok(false);
+        let before = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
+        let mut after = before.clone();
+        change(&mut after);
+        let (old_xml, new) = (writer::to_string(&before, ns::CLIENT), document(owner, &after));
+        if new.content == old_xml.as_bytes() {
+            return Ok(None);
         }
         let (size, limit) = (new.content.len(), node.config().limits.vcard_bytes);
-        if size > limit.max(before.len()) {
+        if size > limit.max(old_xml.len()) {
             return Err(StorageError::TooLarge { what: "vCard", size, limit });
         }
         let (note, seen) = (new.note.clone(), old.map_or(0, |old| old.head.revision));
@@ -186,7 +207,7 @@ pub async fn edit(
             // After the barrier, the route table has each session that may have loaded the old photo.
             let _ = node.routes.barrier().await;
             Box::pin(routing::drive(node, stored_effects(owner, revision, &note))).await;
-            return Ok(true);
+            return Ok(Some(Edit { before, after }));
         }
     }
     Err(StorageError::Busy)

@@ -4,13 +4,10 @@
 use althing_engine::core::pipeline::{At, View};
 use althing_proto::pubsub::{AccessModel, NodeConfig};
 
+use super::pubsub::name_forms::{VCARD4, VCARD4_NODE};
 use super::pubsub::publish;
 use super::{Feature, Module, Spec};
 
-/// §3: the namespace of the vCards, which is also the feature (§7).
-const VCARD4: &str = "urn:ietf:params:xml:ns:vcard-4.0";
-/// §4.1: the node with the user's own vCard.
-const OWN: &str = "urn:xmpp:vcard4";
 /// §5.2: the node with the vCards that the user has written about contacts.
 const CONTACTS: &str = "urn:xmpp:contacts";
 
@@ -33,7 +30,7 @@ impl Module for Vcard4 {
 pub(super) fn node_config(name: &str) -> Option<NodeConfig> {
     match name {
         // Everybody can read the vCard (§9). Notifications do not contain it, because it can be large (§4.2.2).
-        OWN => {
+        VCARD4_NODE => {
             Some(NodeConfig { access: AccessModel::Open, has_payloads: false, ..NodeConfig::of_account() })
         }
         CONTACTS => Some(publish::private_node()),

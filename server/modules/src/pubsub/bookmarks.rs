@@ -25,7 +25,7 @@ use super::items::{Retraction, payload_of, read_all, retract_items};
 use super::order::{Order, with_order};
 use super::publish::{new_item, precondition_not_met, preconditions, private_node, publish_item, published};
 use super::store::{self, StoredNode};
-use super::{Answer, Refused, Request, avatars, is_of_client};
+use super::{Answer, Refused, Request, is_of_client, names};
 use crate::private;
 
 /// XEP-0402 §3: the node; the id of an item is the address of the room.
@@ -191,7 +191,7 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
         },
         false => Effects::new(),
     };
-    let mut answer = avatars::answer(request).await?;
+    let mut answer = Box::pin(names::answer(request)).await?;
     // The changes of the old client were made first, so their notifications come first.
     answer.effects.splice(0..0, taken_over);
     if is_change {

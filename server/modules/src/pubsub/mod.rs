@@ -13,6 +13,8 @@
 //! | `import`         | converts the nodes of an account from another server                 |
 //! | `items`          | read and delete items                                                |
 //! | `last_items`     | the last items, for a client that comes online and for a new contact |
+//! | `names`          | keeps the user's name the same in both vCards and the nickname       |
+//! | `name_forms`     | where these have the name, and who may get a copy of it              |
 //! | `nodes`          | create, configure and delete nodes, and their affiliations           |
 //! | `notify`         | whom changes are announced to                                        |
 //! | `interests`      | which nodes a client wants to hear of                                |
@@ -39,6 +41,8 @@ pub mod import;
 pub(super) mod interests;
 mod items;
 mod last_items;
+pub(super) mod name_forms;
+pub(super) mod names;
 mod nodes;
 mod notify;
 mod order;
@@ -190,6 +194,7 @@ impl Module for Pubsub {
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(interests::KnownClients::default());
         state.add(last_items::Feeds::default());
+        state.add(names::ProfileLocks::default());
         state.add(remote_presence::RemotePresence::default());
         Ok(())
     }

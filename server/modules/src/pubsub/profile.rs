@@ -13,14 +13,10 @@ use althing_proto::xml::Element;
 use althing_storage::{ItemChoice, StorageError};
 
 use super::avatars::{Avatar, METADATA, disable_avatar, publish_avatar, read_payload};
+use super::name_forms::{CURRENT, NICK};
 use super::publish::{new_item, publish_item};
 use super::{Refused, Request};
 use crate::vcard;
-
-/// XEP-0172 §4.2: the node, and the namespace of its payload.
-const NICK: &str = "http://jabber.org/protocol/nick";
-/// The id of the only item of that node (XEP-0060, "Singleton Nodes").
-const CURRENT: &str = "current";
 
 const LAST_ITEM: ItemChoice = ItemChoice::Last { before: None, limit: 1 };
 

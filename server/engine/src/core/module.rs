@@ -225,6 +225,16 @@ pub trait Module: Send + Sync {
     /// lists are not applied yet.
     fn on_remote_presence(&self, _node: &Arc<NodeContext>, _presence: &Stanza) {}
 
+    /// Called for a message from another server or a component that has passed the filters. A returned future runs after the sender's
+    /// earlier messages are stored, and before this one is routed.
+    fn before_peer_message(
+        &self,
+        _node: &Arc<NodeContext>,
+        _message: &Stanza,
+    ) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
     /// Called for a message that a filter rule reports. Must be cheap.
     fn on_rule_report(&self, _node: &Arc<NodeContext>, _report: &RuleReport) {}
 

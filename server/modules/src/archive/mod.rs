@@ -13,7 +13,7 @@ pub(super) mod search;
 
 use std::sync::Arc;
 
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
@@ -87,6 +87,14 @@ impl Module for Archive {
     /// XEP-0424: a retracted message is removed from the archives before the retraction is delivered.
     fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
         retraction::retract(packet, view)
+    }
+
+    fn before_peer_message(
+        &self,
+        node: &Arc<NodeContext>,
+        message: &Stanza,
+    ) -> Option<BoxFuture<'static, ()>> {
+        retraction::retract_for_peer(node, message)
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {

@@ -3,12 +3,14 @@
 //!
 //! A message is identified by its archive id. A client's retraction usually has the `id` attribute instead, which the store
 //! indexes by a hash ([`MessageName`]). That id is unique only within a stream (RFC 6120 §8.1.3), so it means its latest use.
+//!
+//! A sender on another server or behind a component has no archive here, so its message is searched for in the recipient's.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use tracing::{debug, warn};
 
 use althing_base::rules::delivery_rules::policy_of;
@@ -32,6 +34,8 @@ use super::corrections::{CORRECTION, Version, versions_of};
 const MAX_PAGES: usize = 10;
 /// Number of messages in a page when searching for an id.
 const NAME_PAGE_MESSAGES: u32 = 50;
+/// Number of these pages that are searched in the recipient's archive, which has no index for the ids of received messages.
+const RECEIVED_NAME_PAGES: usize = 4;
 /// Number of tombstones that are stored concurrently.
 const CONCURRENT_TOMBSTONES: usize = 16;
 /// Each tombstone has a copy of the retraction's id, unless the id is longer than this.
@@ -39,23 +43,25 @@ const MAX_COPIED_ID_BYTES: usize = 1_024;
 
 type ChatVersion = Version<ArchivedMessage>;
 
+/// The id of the message that `stanza` retracts, and its own id. `None` if it is no retraction, or has no effect on the archives.
+fn retraction_ids<'a>(node: &NodeContext, stanza: &'a Stanza) -> Option<(&'a str, &'a str)> {
+    let Kind::Message(MessageType::Chat | MessageType::Normal) = stanza.kind() else { return None };
+    let retracted = stanza.element().get_child("retract", ns::RETRACTION)?.attr("id")?;
+    // The tombstone refers to the retraction by its id, so the retraction must be archived too.
+    let by = stanza.id().filter(|_| policy_of(stanza).archive)?;
+    // If the disk is nearly full, the retraction itself is refused.
+    let is_archived =
+        node.config().has_archive_for(stanza.from(), stanza.to()) && !node.storage.engine.is_full();
+    is_archived.then_some((retracted, by))
+}
+
 /// Removes the message that the packet retracts from the archives. Then the packet continues through the pipeline.
 pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     let (Pass::Outbound, Some(from)) = (&packet.pass, packet.stanza.from()) else { return Verdict::Pass };
-    let Kind::Message(MessageType::Chat | MessageType::Normal) = packet.stanza.kind() else {
+    let (Some((retracted, by)), Some(peer)) = (retraction_ids(view.node, &packet.stanza), packet.stanza.to())
+    else {
         return Verdict::Pass;
     };
-    let retracted =
-        packet.stanza.element().get_child("retract", ns::RETRACTION).and_then(|child| child.attr("id"));
-    let (Some(retracted), Some(peer)) = (retracted, packet.stanza.to()) else { return Verdict::Pass };
-    // The tombstone refers to the retraction by its id, so the retraction must be archived too.
-    let Some(by) = packet.stanza.id().filter(|_| policy_of(&packet.stanza).archive) else {
-        return Verdict::Pass;
-    };
-    // If the disk is nearly full, the retraction itself is refused.
-    if !view.node.config().has_archive_for(Some(from), Some(peer)) || view.node.storage.engine.is_full() {
-        return Verdict::Pass;
-    }
     let (node, account) = (Arc::clone(view.node), from.to_bare());
     let (retracted, peer) = (retracted.to_owned(), Jid::from(peer.to_bare()));
     let (by, now, is_of_application) = (by.to_owned(), view.now, from.is_bare());
@@ -76,6 +82,28 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     }))
 }
 
+/// Removes the message that a user of another server or of a component retracts from the recipient's archive.
+pub(super) fn retract_for_peer(node: &Arc<NodeContext>, stanza: &Stanza) -> Option<BoxFuture<'static, ()>> {
+    let (retracted, by) = retraction_ids(node, stanza)?;
+    let (sender, recipient) = (stanza.from()?.to_bare(), stanza.to()?.to_bare());
+    let is_for_account = recipient.node().is_some() && node.serves(recipient.domain().as_str());
+    if !is_for_account || node.serves(sender.domain().as_str()) || is_from_occupant(stanza) {
+        return None;
+    }
+    let (node, retracted, by) = (Arc::clone(node), retracted.to_owned(), by.to_owned());
+    Some(Box::pin(async move {
+        let chat = Chat { node: &node, sender: &sender, peer: &recipient, is_received: true };
+        if let Err(error) = chat.retract_named(&retracted, (&by, node.now())).await {
+            warn!(jid = %recipient, %error, "cannot remove a retracted message: it remains in the archive");
+        }
+    }))
+}
+
+/// Whether this is a private message in a room (XEP-0045 §7.5). All occupants share the room's bare address, so it names no author.
+fn is_from_occupant(message: &Stanza) -> bool {
+    message.element().has_child("x", ns::MUC_USER)
+}
+
 /// Retracts the message that a client calls `retracted`. Returns `false` if it is unknown or already retracted.
 async fn replace(
     node: &NodeContext,
@@ -86,11 +114,8 @@ async fn replace(
 ) -> Result<bool, StorageError> {
     // The client may have sent the message just before, so it may not be committed yet.
     node.storage.wait_for_messages_of(account).await?;
-    let chat = Chat { node, sender: account, peer: &peer.to_bare() };
-    let Some(named) = chat.find_by_name(retracted).await?.filter(|it| !it.message.retracted) else {
-        return Ok(false);
-    };
-    chat.with_versions(named).await?.retract(by, now).await.map(|()| true)
+    let chat = Chat { node, sender: account, peer: &peer.to_bare(), is_received: false };
+    chat.retract_named(retracted, (by, now)).await
 }
 
 /// A chat message with all its versions (XEP-0308), from its sender's archive.
@@ -113,7 +138,7 @@ impl<'a> ChatMessage<'a> {
         peer: &'a BareJid,
         id: StanzaId,
     ) -> Result<Option<Self>, StorageError> {
-        let chat = Chat { node, sender, peer };
+        let chat = Chat { node, sender, peer, is_received: false };
         let Some(named) = chat.find_by_id(id).await? else { return Ok(None) };
         chat.with_versions(named).await.map(Some)
     }
@@ -145,15 +170,25 @@ impl<'a> ChatMessage<'a> {
     }
 }
 
-/// The messages from `sender` to `peer` in the sender's archive.
+/// The messages from `sender` to `peer`.
 #[derive(Clone, Copy)]
 struct Chat<'a> {
     node: &'a NodeContext,
     sender: &'a BareJid,
     peer: &'a BareJid,
+    /// Whether they are read from the archive of `peer`, and not from the sender's.
+    is_received: bool,
 }
 
 impl<'a> Chat<'a> {
+    /// Returns `false` if the message is unknown or already retracted.
+    async fn retract_named(self, name: &str, (by, now): (&str, Timestamp)) -> Result<bool, StorageError> {
+        let Some(named) = self.find_by_name(name).await?.filter(|it| !it.message.retracted) else {
+            return Ok(false);
+        };
+        self.with_versions(named).await?.retract(by, now).await.map(|()| true)
+    }
+
     async fn find_by_id(self, id: StanzaId) -> Result<Option<ChatVersion>, StorageError> {
         self.read(ArchiveQuery { ids: vec![id], limit: 1, ..ArchiveQuery::default() }, 1, ControlFlow::Break)
             .await
@@ -171,6 +206,9 @@ impl<'a> Chat<'a> {
             false => ControlFlow::Continue(()),
         };
         let latest = ArchiveQuery { limit: NAME_PAGE_MESSAGES, backwards: true, ..ArchiveQuery::default() };
+        if self.is_received {
+            return self.read(latest, RECEIVED_NAME_PAGES, select).await;
+        }
         let indexed = ArchiveQuery { name: Some(MessageName::of(self.peer, name)), ..latest.clone() };
         match self.read(indexed, MAX_PAGES, select).await? {
             // Earlier versions of XEP-0424 name the origin-id, which has no index.
@@ -209,16 +247,21 @@ impl<'a> Chat<'a> {
         max_pages: usize,
         mut visit: impl FnMut(ChatVersion) -> ControlFlow<T>,
     ) -> Result<Option<T>, StorageError> {
-        query.with = Some(self.peer.clone().into());
+        let (owner, with) =
+            if self.is_received { (self.peer, self.sender) } else { (self.sender, self.peer) };
+        query.with = Some(with.clone().into());
         for _ in 0..max_pages {
-            let page = self.node.storage.ask(ReadArchive { user: self.sender.clone(), query: query.clone() });
+            let page = self.node.storage.ask(ReadArchive { user: owner.clone(), query: query.clone() });
             // The archive does not have an id of the query, or no longer has it.
             let Ok(mut page) = page.await? else { break };
             if query.backwards {
                 page.messages.reverse();
             }
             let last = page.looked.or(page.messages.last().map(|message| message.id));
-            let is_own = |stanza: &Stanza| stanza.from().is_some_and(|from| is_of_account(from, self.sender));
+            let is_own = |stanza: &Stanza| {
+                stanza.from().is_some_and(|from| is_of_account(from, self.sender))
+                    && !(self.is_received && is_from_occupant(stanza))
+            };
             let mut own = page.messages.into_iter().filter_map(|message| Version::in_chat(message, is_own));
             if let ControlFlow::Break(found) = own.try_for_each(&mut visit) {
                 return Ok(Some(found));

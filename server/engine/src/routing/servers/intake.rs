@@ -74,6 +74,8 @@ struct Routing {
     is_started: bool,
     /// Whether the stanza has passed the limits for strangers.
     is_admitted: bool,
+    /// Whether the modules have seen the stanza.
+    is_prepared: bool,
     /// The verdict of the operator's filters, until it is performed.
     screening: Screening,
     effects: VecDeque<Effect>,
@@ -138,6 +140,7 @@ impl Intake {
             since,
             is_started: false,
             is_admitted: false,
+            is_prepared: false,
             effects: VecDeque::new(),
             performed: 0,
         };
@@ -274,6 +277,11 @@ impl Shared {
                     Ok(stanza) => stanza,
                     Err(error) => return Next::Effects(error.map(Effect::Route).into_iter().collect()),
                 };
+                if !std::mem::replace(&mut routing.is_prepared, true)
+                    && let Some(preparation) = self.prepare(&stanza)
+                {
+                    return Next::Wait(preparation.map(|()| vec![Effect::Route(stanza)]).boxed());
+                }
                 let is_braked = !is_paced
                     && self.stranger_filter.is_some()
                     && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
@@ -299,6 +307,25 @@ impl Shared {
             }
             effect => perform(&self.node, effect),
         }
+    }
+
+    /// The work that modules do before a message is routed, if any.
+    fn prepare(&self, stanza: &Stanza) -> Option<BoxFuture<'static, ()>> {
+        let Kind::Message(_) = stanza.kind() else { return None };
+        let modules = self.node.modules.modules();
+        let work: Vec<_> =
+            modules.filter_map(|module| module.before_peer_message(&self.node, stanza)).collect();
+        if work.is_empty() {
+            return None;
+        }
+        let (node, from, to) =
+            (Arc::clone(&self.node), stanza.from().cloned(), stanza.to().map(Jid::to_bare));
+        Some(Box::pin(async move {
+            node.routing().in_flight.wait_until_clear(from.as_ref(), to.as_ref()).await;
+            for future in work {
+                future.await;
+            }
+        }))
     }
 
     /// Submits the job of a request as soon as the stream has fewer than [`MAX_REQUEST_JOBS`].

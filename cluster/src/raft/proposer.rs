@@ -32,8 +32,8 @@ use crate::store_log::UNHURRIED_WAIT;
 pub const QUEUE: usize = 16_384;
 /// Approximate maximum size of a batch in bytes. A larger command is a batch of its own.
 const MAX_BYTES: usize = 64 << 10;
-/// Maximum size of a command in bytes. The step of a chat room cannot be split, and can contain a vCard.
-const MAX_COMMAND_BYTES: usize = 2 << 20;
+/// Maximum size of a command in bytes. The step of a chat room cannot be split, and can contain the largest message twice.
+const MAX_COMMAND_BYTES: usize = 4 << 20;
 
 /// After a batch with this many commands, the next commands are expected to arrive together too.
 const BUSY_BATCH_COMMANDS: usize = 4;

@@ -11,7 +11,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, Stanza, StanzaCondition, StanzaError, is_reserved_for_server};
 use althing_proto::xml::Element;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
-use althing_storage::MAX_MESSAGE_BYTES;
+use althing_storage::max_rewritten_bytes;
 
 use crate::api::unknown;
 use crate::handler::type_of;
@@ -160,8 +160,9 @@ pub(crate) fn revise(config: &Config, original: &Stanza, edited: &Element) -> Re
     {
         return Err(format!("a hook cannot add the recipient {other}"));
     }
-    if revised.to_standalone().len() > MAX_MESSAGE_BYTES.max(original.to_standalone().len()) {
-        return Err(format!("the changed stanza exceeds {MAX_MESSAGE_BYTES} bytes"));
+    let limit = max_rewritten_bytes(original.to_standalone().len());
+    if revised.to_standalone().len() > limit {
+        return Err(format!("the changed stanza exceeds {limit} bytes"));
     }
     // A component may name itself.
     let component =

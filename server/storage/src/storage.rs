@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::task::unconstrained;
 
 use crate::backend::StorageBackend;
-use crate::concerns::{Command, WithLifeCycle};
+use crate::concerns::{Command, MAX_LARGE_MESSAGE_BYTES, MAX_MESSAGE_BYTES, WithLifeCycle};
 use crate::metered::{Meter, Work, measure, record_error};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
@@ -299,6 +299,15 @@ impl Storage {
         let owners = vec![MessageOwner { owner, peer, outgoing: true, archive: None, inbox: None }];
         let nothing = StoreMessage { name: None, id, stamp, xml: Bytes::new(), owners };
         self.store_message(nothing).await.map(|_not| ())
+    }
+
+    /// The size of the largest message that may be stored, in bytes of XML. It is lower until all nodes are upgraded.
+    #[must_use]
+    pub fn max_message_bytes(&self) -> usize {
+        match self.engine.supports(Feature::LargeMessages) {
+            true => MAX_LARGE_MESSAGE_BYTES,
+            false => MAX_MESSAGE_BYTES,
+        }
     }
 
     /// Whether all nodes run a release that stores invitations.

@@ -21,8 +21,8 @@ const REQUEST_TIMEOUT_MS = 60_000;
 const PROBE_INTERVAL_MS = 30_000;
 /** A connection that lasts this long resets the backoff. */
 const STABLE_MS = 5_000;
-/** The server stores messages of up to 64 KiB, including its own additions. */
-const MAX_MESSAGE_BYTES = 60_000;
+/** For a server that announces no limit (XEP-0478). */
+const DEFAULT_MAX_BYTES = 60_000;
 const ACK_REQUEST = xml`<r xmlns="${NS.sm}"/>`;
 
 export class Stream {
@@ -38,7 +38,7 @@ export class Stream {
   #online = new Deferred();
   #wake = new Deferred();
   #listeners = new AbortController();
-  #maxBytes = MAX_MESSAGE_BYTES;
+  #maxBytes = DEFAULT_MAX_BYTES;
   #session = { id: "", received: 0, acknowledged: 0 };
   /** @type {{element: Xml, handled: Deferred}[]} */
   #unacknowledged = [];
@@ -126,7 +126,7 @@ export class Stream {
   async #negotiate(socket) {
     const features = await this.#login.authenticate(socket);
     const limit = Number(text(child(child(features, "limits", "urn:xmpp:stream-limits:0"), "max-bytes")));
-    this.#maxBytes = limit || MAX_MESSAGE_BYTES;
+    this.#maxBytes = limit || DEFAULT_MAX_BYTES;
     if (this.#session.id) {
       socket.write(xml`<resume xmlns="${NS.sm}" previd="${this.#session.id}" h="${this.#session.received}"/>`);
       const response = await socket.read();
@@ -215,8 +215,7 @@ export class Stream {
   /** Throws if the stanza cannot be sent. The server would end the stream for an oversized one. @param {Xml} element */
   check(element) {
     if (this.#isClosed) throw new ChatError("closed", "the chat is closed");
-    const limit = Math.min(this.#maxBytes, element.text.startsWith("<iq") ? Infinity : MAX_MESSAGE_BYTES);
-    if (utf8(element.text).length > limit) throw new ChatError("not-acceptable", "the text is too long");
+    if (utf8(element.text).length > this.#maxBytes) throw new ChatError("not-acceptable", "the text is too long");
   }
 
   /** Sends a stanza in the current session. Rejects with `disconnected` if the session is lost first. @param {Xml} element */

@@ -128,8 +128,8 @@ async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
 
     let mut alice = north.online(0, "alice").await.unwrap();
     alice.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
-    // The second one is too large for the archive.
-    let large = format!("<message type='chat' to='{BOB}'><body>{}</body></message>", "x".repeat(70_000));
+    let text = "x".repeat(260_000);
+    let large = format!("<message type='chat' to='{BOB}'><body>{text}</body></message>");
     let subscribe = "<presence type='subscribe' to='bob@south.test'/>";
     alice.send(&[chat(BOB, "first"), large, subscribe.to_owned(), chat(BOB, "last")].concat()).await.unwrap();
     alice.send(&format!("<r xmlns='{SM}'/>")).await.unwrap();
@@ -144,13 +144,12 @@ async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
     let mut bob = south.connect(0, "bob", "test").await.unwrap();
     bob.send("<presence/>").await.unwrap();
     let (mut bodies, mut is_asked) = (Vec::new(), false);
-    while bodies.len() < 2 || !is_asked {
+    while bodies.len() < 3 || !is_asked {
         let stanza = bob.recv().await.unwrap();
         is_asked |= stanza.attr("type") == Some("subscribe");
         bodies.extend(body_of(&stanza));
     }
-    // The other server does not store the large message for an absent user.
-    assert_eq!(bodies, ["first", "last"]);
+    assert_eq!(bodies, ["first", text.as_str(), "last"]);
     north.until_metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"", |n| n == 4.0).await.unwrap();
 }
 

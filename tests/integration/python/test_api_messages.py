@@ -208,7 +208,7 @@ def test_what_cannot_be_sent_is_an_error(cluster, api, ann, ben):
         ({"body": "hi", "type": "groupchat"}, "invalid"),
         ({"body": "hi", "type": "error"}, "malformed"),
         ({"body": "hi", "key": "k" * 256}, "invalid"),
-        ({"body": "<" * 20_000}, "too-large"),
+        ({"body": "<" * 70_000}, "too-large"),
         ({"xml": "<a>"}, "invalid"),
         ({"xml": "text<a/>"}, "invalid"),
         ({"xml": "<a/></message><message>"}, "invalid"),

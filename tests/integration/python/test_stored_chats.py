@@ -8,7 +8,7 @@ import pytest
 from harness.api import API, Api, create_key
 from harness.client import Client, register, session
 from harness.endpoint import DOMAIN
-from harness.node import SECRET, Cluster
+from harness.node import SECRET, Cluster, Node
 from harness.postgres import store_config
 from harness.wait import until
 from harness.xmpp import PING, bind2, outcome
@@ -224,6 +224,35 @@ def test_receipts_for_a_disconnected_session_have_their_own_quota(nodes, api, se
     while "last" not in refused:
         refused += write(sender, ben.jid, ("last", RECEIPTS[0]))
     assert set(refused) <= {"r0", "last"}
+
+
+def test_a_contact_behind_a_bridge_retracts_only_its_own_messages(nodes, api, ben):
+    bridge = Client(nodes[0], "component", f"irc.{DOMAIN}").handshake(SECRET)
+    author, other, private = f"a@irc.{DOMAIN}/1", f"b@irc.{DOMAIN}", "<x xmlns='http://jabber.org/protocol/muc#user'/>"
+    write(bridge, ben.jid, ("1", body("other")), source=other)
+    write(bridge, ben.jid, ("2", body("occupant") + private), source=author)
+    versions = [("1", body("secret")), ("c", body("secret too") + replace("1"))]
+    write(bridge, ben.jid, *versions, ("r1", retraction("1")), ("r2", retraction("2")), source=author)
+    bridge.close()
+    assert [message["body"] for message in archive(api, ben) if message.get("body")] == ["other", "occupant"]
+    assert [message.get("id") for message in pending(nodes[1], ben)] == ["1", "2", "r1", "r2"]
+
+
+def test_only_registered_users_learn_that_an_account_is_deleted(tmp_path):
+    with Node(tmp_path, f'auth.anonymous_hosts = ["{DOMAIN}"]') as node:
+        user, deleted = node.add_user(), node.add_user()
+        node.run("user", "delete", deleted.jid)
+        guest = Client(node).open().begin("ANONYMOUS", b"trace")
+        guest.success()
+        bridge = Client(node, "component", f"gateway.{DOMAIN}").handshake(SECRET)
+        client = session(node, user, bind2())
+        client.chat(deleted.jid, "text")
+        assert outcome(client.message()) == "service-unavailable"
+        guest.open().bind()
+        # An error can follow the response that ends a round, so there are two.
+        for _ in range(2):
+            assert write(guest, deleted.jid, *texts(1)) == []
+            assert write(bridge, deleted.jid, *texts(1), source=f"a@gateway.{DOMAIN}/1") == []
 
 
 def test_a_bridge_is_no_stranger_and_leaves_space_for_contacts(nodes, api, sender, ann, ben):

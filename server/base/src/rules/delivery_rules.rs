@@ -19,7 +19,7 @@
 //!
 //! "Bounce" returns `service-unavailable` to the sender. "Keep" stores the message until a session is available (XEP-0160), or
 //! bounces it; the second table says which. An account that does not exist is treated like one without
-//! available sessions, so that senders cannot tell them apart. A message with only a chat state is discarded instead of bounced.
+//! available sessions; only the store finds out, and then some senders get an error. A message with only a chat state is discarded instead of bounced.
 //!
 //! Where the RFC allows several ways:
 //!

@@ -322,6 +322,7 @@ impl Actor<'_> {
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
             has_older_node: !self.node.links.supports(ProtocolFeature::RoomPrivateMessages),
             stores_followers: self.node.storage.has_push_ledgers(),
+            max_message_bytes: self.node.storage.max_message_bytes(),
             config,
         }
     }

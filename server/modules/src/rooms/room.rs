@@ -84,7 +84,7 @@ use journal::Journal;
 use lifecycle::Phase;
 pub(super) use lifecycle::Settings;
 pub(super) use mentions::Mention;
-pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
+pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES, fits_history};
 use occupants::{Occupant, Review};
 pub(super) use presence::Crowding;
 pub use presence::trim_nick;
@@ -132,6 +132,8 @@ pub(super) struct Facts {
     pub(super) has_older_node: bool,
     /// Whether all nodes know the rows of followers.
     pub(super) stores_followers: bool,
+    /// The size of the largest message that the store accepts, in bytes.
+    pub(super) max_message_bytes: usize,
 }
 
 /// The sender of a stanza.

@@ -21,7 +21,7 @@ use althing_storage::{
     ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,
 };
 
-use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted};
+use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted, fits_history};
 use crate::archive::search::ArchiveOf;
 use crate::archive::{described, results};
 
@@ -104,10 +104,10 @@ async fn history(node: &NodeContext, room: &BareJid) -> Result<Vec<RoomMessage>,
     let latest =
         ArchiveQuery { limit: wanted.clamp(1, MAX_PAGE) as u32, backwards: true, ..ArchiveQuery::default() };
     read_pages(node, room, latest, MAX_HISTORY_PAGES, |message| {
-        if message.is_history {
+        if fits_history(&message) {
             (texts, bytes) = (texts + 1, bytes + message.archived.xml.len());
         }
-        if message.is_history || messages.is_empty() {
+        if fits_history(&message) || messages.is_empty() {
             messages.push(message);
         }
         if texts >= wanted || bytes >= MAX_HISTORY_BYTES {

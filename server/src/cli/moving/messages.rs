@@ -7,7 +7,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{ImportData, MAX_MESSAGE_BYTES};
+use althing_storage::{ImportData, MAX_LARGE_MESSAGE_BYTES};
 
 /// Maximum length of the id of a message, in bytes.
 const MAX_ID_BYTES: usize = 1_024;
@@ -91,10 +91,10 @@ impl Message {
         }
         let stanza = Stanza::parse(element).ok().filter(|stanza| matches!(stanza.kind(), Kind::Message(_)));
         let stanza = stanza.ok_or("this is not a <message/>, or one of its addresses is not valid")?;
-        if stanza.to_bytes().len() > MAX_MESSAGE_BYTES {
+        if stanza.to_bytes().len() > MAX_LARGE_MESSAGE_BYTES {
             return Err(Unusable::Skipped(format!(
                 "the message is larger than {} KiB",
-                MAX_MESSAGE_BYTES >> 10
+                MAX_LARGE_MESSAGE_BYTES >> 10
             )));
         }
         Ok(Message { stanza, id })

@@ -33,9 +33,9 @@ use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::{Imported, OwnerOutcome};
 use crate::{
     ArchivePreferences, ChangePrivacy, ChangeSubscriptions, ConfigureNode, InboxDelivery, InboxQuota,
-    ItemUpload, MAX_DOCUMENT_BYTES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_MESSAGE_BYTES, MAX_NODE_NAME_BYTES,
-    MAX_VALUE_BYTES, MessageOwner, PrivacyLimits, PublishItem, PubsubItem, PubsubNode, PutPubsubNode,
-    SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
+    ItemUpload, MAX_DOCUMENT_BYTES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_LARGE_MESSAGE_BYTES,
+    MAX_NODE_NAME_BYTES, MAX_VALUE_BYTES, MessageOwner, PrivacyLimits, PublishItem, PubsubItem, PubsubNode,
+    PutPubsubNode, SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
 };
 
 pub use erasures::{GetErasure, RecordErasure};
@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Keyspace] =
 /// Maximum number of entries of an [`Import`].
 pub const MAX_IMPORT_ENTRIES: usize = 100;
 /// Maximum size of an imported message in bytes. It can be larger than others by the id that it had.
-const MAX_IMPORTED_MESSAGE_BYTES: usize = MAX_MESSAGE_BYTES + (8 << 10);
+const MAX_IMPORTED_MESSAGE_BYTES: usize = MAX_LARGE_MESSAGE_BYTES + (8 << 10);
 /// The number of an imported message has its time, followed by this many bits for the order of messages with the same time.
 const ORDER_BITS: u32 = 16;
 /// The number of the upload of each imported document.

@@ -101,8 +101,12 @@ pub(crate) fn read_position_key(user: &BareJid, with: &BareJid) -> Vec<u8> {
     key
 }
 
-/// Largest message that is stored, in bytes of XML. The log of the store's Raft group takes no larger one.
+/// Largest message that every release stores, in bytes of XML. See [`Storage::max_message_bytes`](crate::Storage::max_message_bytes).
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// Largest message that is stored, in bytes of XML. It holds a stanza of the default limit, 256 KiB, with the server's additions, even
+/// if escaping turns each character into six (`&apos;`).
+#[doc(hidden)]
+pub const MAX_LARGE_MESSAGE_BYTES: usize = 6 * (256 << 10) + (64 << 10);
 /// Maximum number of owners of a message.
 pub const MAX_OWNERS: usize = 16;
 /// Maximum size of the messages of a page, in bytes. A page ends there, whatever its limit, but always has at least one
@@ -117,6 +121,13 @@ pub const MAX_PREFERENCE_BYTES: usize = 32 << 10;
 /// Maximum number of devices of an account for which messages wait. A new device replaces the one that was last seen
 /// longest ago.
 pub const MAX_DEVICES: usize = 16;
+
+/// The size up to which a filter or a plug-in may enlarge a message of `bytes`: by 64 KiB, as far as it is still stored.
+#[doc(hidden)]
+#[must_use]
+pub fn max_rewritten_bytes(bytes: usize) -> usize {
+    (bytes + (64 << 10)).min(MAX_LARGE_MESSAGE_BYTES).max(bytes)
+}
 
 /// A device of an account: a hash of the name that the client gives it, or of its resource. No device has the id 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -211,7 +222,7 @@ pub struct StoreMessage {
     /// When the server received the message. In an archive, a stamp earlier than that of the previous message is
     /// replaced by that one.
     pub stamp: Timestamp,
-    /// The stanza as an XML element that declares its own namespaces; at most [`MAX_MESSAGE_BYTES`].
+    /// The stanza as an XML element that declares its own namespaces; at most [`Storage::max_message_bytes`](crate::Storage::max_message_bytes).
     pub xml: Bytes,
     /// The owners; at most [`MAX_OWNERS`], each once.
     pub owners: Vec<MessageOwner>,
@@ -223,7 +234,7 @@ impl Apply for StoreMessage {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
-        within("message", self.xml.len(), MAX_MESSAGE_BYTES)?;
+        within("message", self.xml.len(), MAX_LARGE_MESSAGE_BYTES)?;
         within("list of owners", self.owners.len(), MAX_OWNERS)?;
         let sessions = self.owners.iter().filter_map(|owner| owner.inbox.as_ref());
         sessions

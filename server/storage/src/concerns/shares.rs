@@ -122,7 +122,7 @@ impl Fill {
         self.beyond(limit) != Fill::default()
     }
 
-    /// A part of a limit. It has space for at least one message of any size.
+    /// A part of a limit. It has space for at least one message of [`MAX_MESSAGE_BYTES`].
     fn percent(self, percent: u8) -> Fill {
         let part =
             |whole: u64| u64::try_from(u128::from(whole) * u128::from(percent) / 100).unwrap_or(u64::MAX);

@@ -492,12 +492,12 @@ pub(crate) async fn messages_go_with_the_account(storage: Storage) {
 
 pub(crate) async fn messages_are_bounded(storage: Storage) {
     with_users(&storage).await;
-    assert!(storage.store_message(message(1, MAX_MESSAGE_BYTES)).await.is_ok());
+    assert!(storage.store_message(message(1, crate::MAX_LARGE_MESSAGE_BYTES)).await.is_ok());
     let mut crowded = message(2, 0);
     crowded.owners = vec![crowded.owners[0].clone(); MAX_OWNERS + 1];
     let too_large = |refused: &StorageError| matches!(refused, StorageError::TooLarge { .. });
     for refused in [
-        storage.store_message(message(2, MAX_MESSAGE_BYTES + 1)).await.unwrap_err(),
+        storage.store_message(message(2, crate::MAX_LARGE_MESSAGE_BYTES + 1)).await.unwrap_err(),
         storage.store_message(crowded).await.unwrap_err(),
         storage.run(AcknowledgeMessages { messages: vec![acknowledge(1); MAX_PAGE + 1] }).await.unwrap_err(),
         storage

@@ -6,13 +6,12 @@ use serde_json::{Value, json};
 
 use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
-use althing_engine::routing::messages::submission::{Submission, submit};
+use althing_engine::routing::messages::submission::{Submission, max_message_bytes, submit};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, is_reserved_for_server};
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::{Element, name};
-use althing_storage::MAX_MESSAGE_BYTES;
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
 use crate::operations::values::check_text;
@@ -28,7 +27,7 @@ const MAX_ID_BYTES: usize = 255;
 ///
 /// The message is treated as if a client of the sender had sent it: it is archived, copied to the other devices of both
 /// users, and causes push notifications. Success means that it is committed. It needs at least one of `subject`, `body`,
-/// `json` and `xml`, and can be up to 64 KiB as XML.
+/// `json` and `xml`, and can be up to 256 KiB as XML (`limits.stanza_bytes`).
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SendMessage {
@@ -173,11 +172,9 @@ impl SendMessage {
 
 /// Parses `xml` as the content of a client's message. Returns this message.
 fn parse_children(call: &Call<'_>, xml: &str) -> Result<Element, Error> {
-    if xml.len() > MAX_MESSAGE_BYTES {
-        return Err(Error::new(
-            ErrorKind::TooLarge,
-            format!("xml may have at most {MAX_MESSAGE_BYTES} bytes"),
-        ));
+    let limit = max_message_bytes(call.node);
+    if xml.len() > limit {
+        return Err(Error::new(ErrorKind::TooLarge, format!("xml may have at most {limit} bytes")));
     }
     let document = format!("<message xmlns='{}'>{xml}</message>", ns::CLIENT);
     let mut rest = document.as_bytes();

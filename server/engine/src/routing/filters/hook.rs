@@ -21,7 +21,7 @@ use althing_base::runtime::shares::Shares;
 use althing_base::runtime::standard_webhooks::{InvalidSecret, Payload, SigningKey, signed_post};
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::MAX_MESSAGE_BYTES;
+use althing_storage::max_rewritten_bytes;
 
 use super::Entrance;
 use super::message::{Message, Receiver, is_xml_text};
@@ -201,8 +201,8 @@ impl Hook {
             Reply::Rewrite { body } if !is_xml_text(&body) => Err(HookError::Text),
             Reply::Rewrite { body } => {
                 let rewritten = message.rewrite(&body);
-                // A larger message would not be stored. As an outage, it could pass without the rewrite.
-                Ok(match rewritten.to_standalone().len() <= MAX_MESSAGE_BYTES.max(xml.len()) {
+                // This is a refusal: as an outage, the message could pass without the rewrite.
+                Ok(match rewritten.to_standalone().len() <= max_rewritten_bytes(xml.len()) {
                     true => Answer::Rewrite(rewritten),
                     false => Answer::Refuse(Some(TOO_LONG.to_owned())),
                 })
@@ -217,7 +217,7 @@ impl Hook {
         let id = StanzaId::from_bytes(random.expose()).to_string();
         let payload = Payload { id: &id, content_type: "application/json", body };
         let request = signed_post(&self.url, self.key.as_slice(), payload, clock::now())?;
-        let max_bytes = JSON_EXPANSION * MAX_MESSAGE_BYTES.max(question.stanza.len());
+        let max_bytes = JSON_EXPANSION * max_rewritten_bytes(question.stanza.len());
         let response = self.client.fetch(request, self.timeout, max_bytes).await?;
         if response.status() != StatusCode::OK {
             return Err(HttpError::Status(response.status()).into());

@@ -6,7 +6,8 @@
 //!
 //! A message for which no session is available waits in the store (XEP-0160). The sender's node commits the message and then
 //! reads the route table. A session commits its priority to the route table and then reads the store. So at least one of them
-//! notices the other. The sender cannot tell an absent user from one that does not exist, is disabled, or has blocked it.
+//! notices the other. The sender cannot tell an absent user from one that is disabled or has blocked it. Only registered users of
+//! the same domain learn that an account does not exist.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -31,9 +32,8 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::time::Timestamp;
 use althing_storage as storage;
 use althing_storage::{
-    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares, MAX_MESSAGE_BYTES,
-    MessageName, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions,
-    StoreOutbound,
+    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares, MessageName,
+    MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions, StoreOutbound,
 };
 
 use super::deferred_receipts;
@@ -47,11 +47,11 @@ use crate::core::faults::Fault;
 use crate::core::message_entry::{CopyDirection, Entry, id_of};
 use crate::core::pipeline::service;
 use crate::core::{faults, message_entry};
-use crate::routing::bounce;
 use crate::routing::origin::Origin;
 use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
+use crate::routing::{bounce, drive};
 use crate::session::handle::EndReason;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
@@ -88,8 +88,8 @@ pub(crate) fn policy_if_stored(node: &NodeContext, stanza: &Stanza) -> Option<de
     };
     let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_other_domain();
     let is_small = || {
-        stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
-            || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES
+        let limit = node.storage.max_message_bytes();
+        stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= limit || stanza.to_standalone().len() <= limit
     };
     let is_new = || stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none());
     (has_owner && is_small() && is_new()).then_some(policy)
@@ -116,6 +116,21 @@ pub fn needs_durable_commit(
 /// Whether this is the address of an account of this server, or of one of its sessions.
 pub(super) fn is_ours(node: &NodeContext, jid: &Jid) -> bool {
     jid.node().is_some() && node.serves(jid.domain().as_str())
+}
+
+/// Whether `sender` may learn that `account` does not exist (RFC 6121 §8.5.1). A client of a registered user of the same domain may,
+/// because a room invitation would reveal it anyway.
+fn may_learn_of_absence(node: &NodeContext, sender: &Jid, account: &BareJid) -> bool {
+    let Ok(client) = sender.try_as_full() else { return false };
+    let has_anonymous_users =
+        node.config().auth.anonymous_hosts.iter().any(|host| host == account.domain().as_str());
+    let is_registered = || {
+        let session = node.routes.locate(client).and_then(|route| node.sessions.get(route.index));
+        session.and_then(|session| session.client()).is_some_and(|connection| connection.grant.is_some())
+    };
+    sender.node().is_some()
+        && sender.domain() == account.domain()
+        && (!has_anonymous_users || is_registered())
 }
 
 /// The device id of a resource. `None` unless messages stay pending for each device (`offline.per_device`).
@@ -558,6 +573,10 @@ impl PreparedMessage {
                     guard.wait_until_first().await;
                 }
                 let notified = self.notify(node, &outcome, &recipients);
+                if self.is_returned(node, &outcome) {
+                    // The error follows the carbon copies of the message, and precedes the acknowledgement.
+                    Box::pin(drive(node, bounce::unavailable(node, &self.stanza))).await;
+                }
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
@@ -603,6 +622,14 @@ impl PreparedMessage {
                 drop(ack_guard);
             }
         }
+    }
+
+    /// Whether the sender gets an error because the recipient's account does not exist.
+    fn is_returned(&self, node: &NodeContext, outcome: &[OwnerOutcome]) -> bool {
+        let parties = self.stanza.from().zip(self.account.as_ref());
+        outcome.last() == Some(&OwnerOutcome::UnknownUser)
+            && self.submitter.is_none()
+            && parties.is_some_and(|(sender, account)| may_learn_of_absence(node, sender, account))
     }
 
     /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
@@ -660,10 +687,12 @@ impl PreparedMessage {
         if self.outbox.is_some() {
             return None;
         }
-        let outcome = outcome.last();
+        let (is_returned, outcome) = (self.is_returned(node, outcome), outcome.last());
         let owed: Vec<_> = recipients.iter().map(|recipient| recipient.bind).collect();
         if outcome == Some(&OwnerOutcome::UnknownUser) || number(outcome).is_none() && owed.is_empty() {
-            node.metrics.dropped(Dropped::Rule);
+            if !is_returned {
+                node.metrics.dropped(Dropped::Rule);
+            }
             return None;
         }
         let entry = entry(self.account.clone()?, outcome, CopyDirection::Received, owed);

@@ -86,8 +86,8 @@ pub enum SendError {
     /// The message is not kept, and no session takes it.
     #[error("the recipient has no session for this message, and it is not stored for later")]
     Offline,
-    /// See [`MAX_MESSAGE_BYTES`].
-    #[error("a message may have at most {MAX_MESSAGE_BYTES} bytes of XML")]
+    /// The message is larger than a client's stanza may be, or than the store accepts.
+    #[error("the message is too large: its XML exceeds limits.stanza_bytes, or what the store accepts")]
     TooLarge,
     /// The inbox of the receiver or the outbox for its server is full.
     #[error("too many messages are waiting for the recipient")]
@@ -131,6 +131,14 @@ fn repeated(record: SendRecord, key: SendKey) -> Result<Sent, SendError> {
     }
 }
 
+/// The size of the largest message of an application, in bytes of XML: what a client may send, as far as the store accepts it.
+/// A lower `limits.stanza_bytes` than [`MAX_MESSAGE_BYTES`] applies only to streams.
+#[doc(hidden)]
+#[must_use]
+pub fn max_message_bytes(node: &NodeContext) -> usize {
+    node.config().limits.stanza_bytes.max(MAX_MESSAGE_BYTES).min(node.storage.max_message_bytes())
+}
+
 /// Sends a message. Returns when it is committed.
 ///
 /// # Errors
@@ -171,7 +179,7 @@ async fn submit_after(
             "domain isolation separates the sender from the recipient",
         )));
     }
-    if stanza.to_standalone().len() > MAX_MESSAGE_BYTES {
+    if stanza.to_standalone().len() > max_message_bytes(node) {
         return Err(SendError::TooLarge);
     }
     if !node.storage.engine.supports(Feature::SendRecords) {

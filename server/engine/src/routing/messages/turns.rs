@@ -4,6 +4,8 @@
 //! that waits here or is being stored; its next message then goes to the store at once. The further messages of all *busy* senders share a
 //! window (`turns/window.rs`). When that is full they wait, and each sender gets the same share, measured in cost (start-time fair
 //! queueing). A stream, or a lane of one, reads no further stanza meanwhile, so each has one waiting message at most.
+//!
+//! A large message is as much work as a burst, so it needs the window even if its sender is quiet.
 
 mod window;
 
@@ -22,6 +24,9 @@ use window::{Commit, Window};
 
 /// A message costs one unit for its rows, and one more for each this many bytes.
 const BYTES_PER_UNIT: usize = 2_048;
+
+/// A larger message needs the window in any case.
+const MAX_QUIET_BYTES: usize = 64 << 10;
 
 /// After a sender has stayed quiet, more such senders are expected for this long.
 const QUIET_SENDER_MEMORY: Duration = Duration::from_secs(2);
@@ -67,7 +72,7 @@ struct State {
 #[derive(Debug, Default)]
 struct BusySender {
     messages: usize,
-    /// Whether it has had several messages at a time since it was last quiet.
+    /// Whether it has had several messages at a time, or a large one, since it was last quiet.
     uses_window: bool,
     /// The virtual time at which its last waiting message ends.
     virtual_end: u64,
@@ -107,7 +112,8 @@ impl Turns {
         let state = &mut *self.state.lock();
         let busy = state.senders.entry(sender).or_default();
         busy.messages += 1;
-        if busy.messages == 1 {
+        let is_only_message = busy.messages == 1;
+        if is_only_message && bytes <= MAX_QUIET_BYTES {
             state.quiet_messages += 1;
             return Ok(self.turn(sender, None));
         }
@@ -117,8 +123,10 @@ impl Turns {
             return Ok(self.turn(sender, Some(cost)));
         }
         let busy = state.senders.entry(sender).or_default();
-        let start = busy.virtual_end.max(state.virtual_now);
-        busy.virtual_end = start + u64::from(cost);
+        // A sender is forgotten between single messages, so such a message is charged in advance.
+        let advance = if is_only_message { u64::from(cost) } else { 0 };
+        let start = busy.virtual_end.max(state.virtual_now) + advance;
+        busy.virtual_end = start + u64::from(cost) - advance;
         state.arrivals += 1;
         state.window.mark_full();
         let (grant, granted) = oneshot::channel();
@@ -293,6 +301,21 @@ mod tests {
         streams.extend(others.iter().map(|address| (address.as_str(), 700)));
         let counts = compete(&streams);
         assert!(counts[1].abs_diff(4 * counts[0]) <= 8, "{counts:?}");
+    }
+
+    #[test]
+    fn a_single_large_message_waits_until_busy_senders_have_stored_as_much() {
+        let (turns, busy) = (Arc::<Turns>::default(), jid("busy@localhost/x"));
+        let mut stored = fill(&turns, Sender::Account(&busy));
+        let mut large =
+            turns.take(Sender::Account(&jid("large@localhost/x")), 100 * BYTES_PER_UNIT).unwrap_err();
+        let mut overtaking = 0;
+        while large.try_recv().is_err() {
+            let mut next = turns.take(Sender::Account(&busy), 100).unwrap_err();
+            stored.pop_front().unwrap();
+            stored.extend(next.try_recv().inspect(|_| overtaking += 1));
+        }
+        assert!((98..=102).contains(&overtaking), "{overtaking}");
     }
 
     #[test]

@@ -39,7 +39,7 @@ use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
 pub const MAX_UNHANDLED_PER_SESSION: usize = 64;
-/// Maximum size of a stanza to a room, in bytes.
+/// Maximum size of a stanza to a room, in bytes. A message may be as large as the store accepts.
 const MAX_STANZA_BYTES: usize = 512 << 10;
 /// Maximum size of the requests that wait for one room, and for all rooms together, in bytes.
 const MAX_ROOM_BYTES: usize = 16 << 20;
@@ -249,8 +249,12 @@ pub fn send_stanza(
     ack_guard: Option<&AckGuard>,
 ) -> Result<(), StanzaError> {
     let mut shared = SharedStanza::from(stanza.clone());
-    if shared.xml().len() > MAX_STANZA_BYTES {
-        let text = format!("a stanza to a room may have at most {MAX_STANZA_BYTES} bytes");
+    let limit = match stanza.kind() {
+        Kind::Message(_) => MAX_STANZA_BYTES.max(node.storage.max_message_bytes()),
+        Kind::Presence(_) | Kind::Iq(_) => MAX_STANZA_BYTES,
+    };
+    if shared.xml().len() > limit {
+        let text = format!("a stanza to a room may have at most {limit} bytes");
         let error = StanzaError::new(StanzaCondition::PolicyViolation, text);
         match stanza.kind() {
             // An answer gets no error (RFC 6120 §8.2.3).

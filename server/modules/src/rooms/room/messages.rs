@@ -17,7 +17,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{AccountId, ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
+use althing_storage::{AccountId, ArchivedMessage, RoomChange, RoomMessage};
 
 use super::occupants::Occupant;
 use super::retraction::claims_moderation;
@@ -31,8 +31,8 @@ const LEGACY_DELAY: &str = "jabber:x:delay";
 const NO_SESSION: BindIndex = BindIndex(0);
 /// Maximum size of the subject in bytes.
 pub(super) const MAX_SUBJECT_BYTES: usize = 8 << 10;
-/// Maximum size of the history in bytes.
-pub(crate) const MAX_HISTORY_BYTES: usize = 256 << 10;
+/// Maximum size of the history in bytes. It has space for a message of the default stanza limit, and some others.
+pub(crate) const MAX_HISTORY_BYTES: usize = 320 << 10;
 /// Maximum number of old messages that one step deletes.
 pub(super) const DELETIONS_PER_STEP: u64 = 500;
 /// Expired messages are deleted when the oldest has been expired for this long, so that a room is not started for each of them.
@@ -52,6 +52,11 @@ pub(crate) struct Subject {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) account: AccountId,
     pub(crate) stamp: Timestamp,
+}
+
+/// Whether a stored message is sent to joining clients. One that would displace the whole history is only in the archive.
+pub(crate) fn fits_history(message: &RoomMessage) -> bool {
+    message.is_history && message.archived.xml.len() <= MAX_HISTORY_BYTES
 }
 
 /// The subject of a message that changes the subject of the room (§8.1).
@@ -83,7 +88,7 @@ impl Room {
 
     /// A message of an occupant as others get it: without the elements that only the room may add, and with its occupant id.
     pub(super) fn reflected_message(&self, incoming: &Incoming<'_>) -> Handled<Element> {
-        limit_size("a message in a room", incoming.bytes, MAX_MESSAGE_BYTES)?;
+        limit_size("a message in a room", incoming.bytes, self.facts.max_message_bytes)?;
         let is_forged = claims_moderation(incoming.stanza.element());
         require(
             !is_forged,
@@ -272,7 +277,7 @@ impl Room {
     }
 
     pub(super) fn add_to_history(&mut self, message: RoomMessage) {
-        self.history.extend(Some(message).filter(|message| message.is_history));
+        self.history.extend(Some(message).filter(fits_history));
         let bytes =
             |room: &Room| room.history.iter().map(|message| message.archived.xml.len()).sum::<usize>();
         // Not the limit of the room, which its owner can raise again.

@@ -12,13 +12,14 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc;
 use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::MAX_MESSAGE_BYTES;
+use althing_storage::{MAX_LARGE_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 
 use super::occupants::Occupant;
-use super::{Handled, Incoming, Room, bad_request, require};
+use super::remote::MAX_FEDERATED_BYTES;
+use super::{Handled, Incoming, MAX_ANSWER_BYTES, Room, bad_request, limit_size, require};
 
 /// The events for all clients of the receiver are stored if they have at most this many bytes. More would not fit into a commit.
-const MAX_STORED_BYTES: usize = 2 * MAX_MESSAGE_BYTES;
+const MAX_STORED_BYTES: usize = MAX_LARGE_MESSAGE_BYTES;
 
 /// A private message for the account of its receiver. It is stored before the step is committed.
 pub(crate) struct PrivateCopy {
@@ -55,6 +56,11 @@ impl Room {
         let receiver = self.occupant_named(nick)?;
         let (account, clients) = (receiver.user.clone(), Vec::from_iter(receiver.clients().cloned()));
         let mut element = self.reflected_message(incoming)?;
+        // Each client has its own event, and all of them have to fit into a task for another node.
+        let limit = (MAX_ANSWER_BYTES / clients.len().max(1)).max(MAX_MESSAGE_BYTES);
+        let is_remote = clients.iter().any(|client| self.is_remote(client));
+        let limit = if is_remote { limit.min(MAX_FEDERATED_BYTES) } else { limit };
+        limit_size("a private message to this occupant", incoming.bytes, limit)?;
         element.append_child(muc::user_element([], &[]));
         let message = Stanza::from_parts(kind, Some(author.address.clone().into()), None, element);
         self.limit_rate(incoming)?;
@@ -101,7 +107,7 @@ impl Room {
         let is_local = config.serves(account.domain().as_str());
         let is_stored = is_local
             && (policy.is_pending || policy.archive)
-            && message.to_standalone().len() <= MAX_MESSAGE_BYTES;
+            && message.to_standalone().len() <= self.facts.max_message_bytes;
         is_stored.then_some(policy)
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use althing_base::rules::room_events::Event;
 use althing_engine::routing::rooms::rates::{Cost, Rates, Traffic};
+use althing_engine::routing::servers::sending;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Status;
 use althing_proto::ns;
@@ -28,6 +29,8 @@ const STEP_OUTBOX_BYTES: usize = 1 << 20;
 const STEP_COMPONENT_STANZAS: usize = 1_024;
 /// Maximum size of the copies of one message in all outboxes, in bytes.
 const MAX_COPIES_BYTES: usize = 4 << 20;
+/// Maximum size of a message for a remote occupant, in bytes. With the room's additions, it is still sent to other servers.
+pub(super) const MAX_FEDERATED_BYTES: usize = sending::MAX_STANZA_BYTES - (16 << 10);
 /// Maximum size of the addresses of all remote clients of a room, in bytes. Each commit contains them.
 const MAX_ADDRESSES_BYTES: usize = 256 << 10;
 /// A client counts towards `rooms.remote_clients_per_domain` once for each of this many bytes of its address.
@@ -149,9 +152,10 @@ impl Room {
         self.draft.outbox_load.bytes += bytes;
     }
 
-    /// Refuses a message whose copies for all other servers would hold the store for long.
+    /// Refuses a message whose copies for all other servers would hold the store for long, or would not reach them.
     pub(super) fn limit_copies(&self, incoming: &Incoming<'_>) -> Handled {
-        let limit = MAX_COPIES_BYTES / self.remote.by_domain.len().max(1);
+        let Some(share) = MAX_COPIES_BYTES.checked_div(self.remote.by_domain.len()) else { return Ok(()) };
+        let limit = share.min(MAX_FEDERATED_BYTES);
         limit_size("a message in a room with users of this many servers", incoming.bytes, limit)
     }
 

@@ -209,6 +209,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("module", "text", "Module that has handled or refused the stanza."),
     ("network", "text", "Banned IP address or network."),
     ("node", "text", "Value of `node.name`."),
+    ("origin", "text", "Origin of a web page, as its browser reports it."),
     ("others", "number", "Number of sessions that the account already has."),
     (
         "pass",

@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::CONTENT_LENGTH;
+use hyper::header::{CONTENT_LENGTH, ORIGIN};
 use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -290,7 +290,11 @@ impl Exchange {
         }
         let _held = self.progress.hold();
         let budget = self.bosh_budget.get_or_init(|| bosh::http::connection_budget(&self.node));
+        let origin = request.headers().get(ORIGIN).cloned();
         let (kind, response) = bosh::http::answer(&self.node, client, budget, request).await;
+        if matches!(kind, WebAnswer::Origin) {
+            self.node.state::<ProxyHints>().report_origin(origin.as_ref(), client.address);
+        }
         self.count(kind, client);
         response.map(web_body::whole)
     }
@@ -310,6 +314,9 @@ impl Exchange {
     fn answer(&self, request: &Request<Incoming>, client: Client, is_first: bool) -> Answer {
         let config = self.node.config();
         let answer = request::answer(&config, request);
+        if matches!(answer.kind, WebAnswer::Origin) {
+            self.node.state::<ProxyHints>().report_origin(request.headers().get(ORIGIN), client.address);
+        }
         let Accepted { peer, proxied, is_tls, .. } = self.accepted;
         let is_local = chat::is_local(&config, request, peer);
         let client = Client { secured: client.secured || is_local, ..client };

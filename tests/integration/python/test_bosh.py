@@ -219,7 +219,7 @@ def test_only_a_named_origin_may_send_credentials(own_node):
         assert preflight["access-control-allow-headers"] == "authorization,content-type"
         post = Request(own_node, f"<body xmlns='{BOSH}' rid='1' {CREATION}/>", headers).response().headers
         for response in (preflight, post):
-            assert response["access-control-allow-origin"] == headers["Origin"]
+            assert response["access-control-allow-origin"] == (headers["Origin"] if allowed else "*")
             assert response["access-control-allow-credentials"] == allowed
 
 

@@ -66,10 +66,12 @@ pub(crate) async fn answer(
     };
     let fields = response.headers_mut();
     if let Some(origin) = head.headers.get(header::ORIGIN) {
-        fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         // With `*`, any page could otherwise pass a reverse proxy with its visitor's cookies.
         if origin.to_str().is_ok_and(|origin| request::is_named_origin(&node.config(), origin)) {
+            fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
             fields.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        } else {
+            fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
         }
     }
     if head.method != Method::POST {

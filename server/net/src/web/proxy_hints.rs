@@ -1,15 +1,18 @@
-//! Logs mistakes in the configuration of a reverse proxy. A browser shows its user no reason.
+//! Logs mistakes in the configuration for web clients: in a reverse proxy, or in the allowed origins. A browser shows its user no reason.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
-use hyper::header::{HeaderMap, SEC_WEBSOCKET_KEY};
+use hyper::header::{HeaderMap, HeaderValue, SEC_WEBSOCKET_KEY};
 use parking_lot::Mutex;
 use tracing::warn;
 
 /// The time between two warnings about the same mistake. Clients reconnect in a loop.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum length of an origin in the log, in bytes. Strangers choose it.
+const MAX_ORIGIN_BYTES: usize = 300;
 
 /// A mistake in the settings of a proxy in front of `listen.web`, or in those for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,17 +54,39 @@ impl ProxyMisconfiguration {
 
 /// When each mistake was logged last.
 #[derive(Default)]
-pub struct ProxyHints(Mutex<[Option<Instant>; 5]>);
+pub struct ProxyHints {
+    proxy: Mutex<[Option<Instant>; 5]>,
+    origin: Mutex<Option<Instant>>,
+}
+
+/// Returns whether a warning is due, and then records the time.
+fn take_turn(last: &mut Option<Instant>) -> bool {
+    let is_due = last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
+}
 
 impl ProxyHints {
+    /// Logs a refused origin, unless any origin was logged a short time ago.
+    pub(super) fn report_origin(&self, origin: Option<&HeaderValue>, peer: IpAddr) {
+        if !take_turn(&mut self.origin.lock()) {
+            return;
+        }
+        let bytes = origin.map(HeaderValue::as_bytes).unwrap_or_default();
+        let origin = String::from_utf8_lossy(bytes.get(..MAX_ORIGIN_BYTES).unwrap_or(bytes));
+        warn!(
+            %peer,
+            %origin,
+            "web client refused: to allow its page, add the origin to web.allowed_origins, or * for all pages"
+        );
+    }
+
     /// Logs the mistake with its cure, unless that was done a short time ago.
     pub(super) fn report(&self, mistake: ProxyMisconfiguration, peer: IpAddr) {
-        {
-            let last = &mut self.0.lock()[mistake as usize];
-            if last.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
-                return;
-            }
-            *last = Some(Instant::now());
+        if !take_turn(&mut self.proxy.lock()[mistake as usize]) {
+            return;
         }
         match mistake {
             ProxyMisconfiguration::Untrusted => {

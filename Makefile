@@ -101,7 +101,7 @@ test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, 
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(VENV)/bin/python -m pytest -q -rP tests/faults/stalls
 
-ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients comparison-test web web-test http-test proxy-test ops test-stalls
+ALL_TESTS := test test-backup test-clocks test-cluster test-federation test-health test-life-cycle test-postgres session-model simulation nemesis nemesis-federation clients comparison-test web web-test http-test proxy-test test-calls ops test-stalls
 
 .PHONY: test-all
 test-all: ## run the usual, cluster, federation, PostgreSQL, fault and client tests with a fresh SEED (root; over an hour)
@@ -144,6 +144,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	$(MYPY) tests/interop/servers
 	$(MYPY) --disallow-untyped-defs tests/interop/comparison
 	$(MYPY) --disallow-untyped-defs tests/interop/proxies
+	$(MYPY) --disallow-untyped-defs tests/interop/calls/network.py
 	$(MYPY) tests/deploy/package
 	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
 	$(MYPY) tests/benches
@@ -353,6 +354,10 @@ test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pe
 
 test-check: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test althing check against dnsmasq, nginx and coturn (root; needs these packages)
 	$(VENV)/bin/python -m pytest tests/interop/check -q
+
+.PHONY: test-calls
+test-calls: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## make calls between Chromium and Firefox through coturn (root; installs them)
+	$(VENV)/bin/python -m pytest tests/interop/calls -q
 
 .PHONY: http-test
 http-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test webhooks and filters with nginx, Express and Tinyproxy (root; installs them)

@@ -8,6 +8,7 @@
 #   docker cp "$(docker compose ps -q althing-0):/etc/althing/tls/ca.pem" .   # what clients have to trust
 #
 # Clients log in to any of the three: 127.0.0.1, ports 5222, 5322 and 5422 (STARTTLS), domain `localhost`.
+# calls.yaml adds a relay for audio and video calls.
 # `down` stops in order, `down -v` forgets accounts and certificates too. Certificates lie in volumes that all
 # three share, with the keys of their CAs: fine to try it out, not for service.
 #

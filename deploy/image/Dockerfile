@@ -1,4 +1,4 @@
-# The runtime image: one static binary, the certificate authorities and three empty folders. `deploy/image/build`
+# The runtime image: one static binary, the certificate authorities and four empty folders. `deploy/image/build`
 # makes the context. No stage compiles: the binary in the image is the one that was tested.
 FROM scratch
 

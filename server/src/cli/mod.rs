@@ -7,6 +7,7 @@ mod api_key;
 mod api_reference;
 mod backup;
 mod ban;
+mod calls;
 mod cert;
 mod check;
 mod check_config;
@@ -128,6 +129,9 @@ enum Command {
     /// Install, manage, write and test JavaScript plug-ins
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),
+    /// Set up audio and video calls with coturn
+    #[command(subcommand)]
+    Calls(calls::CallsCommand),
     /// Test push notifications
     #[command(subcommand)]
     Push(push::PushCommand),
@@ -303,6 +307,7 @@ impl Cli {
             Command::Events(args) => block_on(events::events(args))?,
             Command::Webhook(command) => block_on(webhook::webhook(command))?,
             Command::Plugin(command) => return plugin::plugin(command),
+            Command::Calls(command) => calls::calls(&command)?,
             Command::Push(command) => return block_on(push::push(&command)),
             Command::Cluster(command) => return block_on(cluster::cluster(&command)),
             Command::Database(command) => block_on(database::database(&command))?,

@@ -31,7 +31,12 @@ pub(super) struct NodeUser {
 impl NodeUser {
     /// The user of the systemd unit. `None` if it does not exist, or this process is not root.
     pub(super) fn of_service() -> Option<Self> {
-        geteuid().is_root().then(|| Self::find(|user| user.name == SERVICE_USER))?
+        Self::named(SERVICE_USER)
+    }
+
+    /// The user with this name. `None` if it does not exist, or this process is not root.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        geteuid().is_root().then(|| Self::find(|user| user.name == name))?
     }
 
     /// The user that runs the node with this data directory. `None` if that is root, or this process is not root.

@@ -3,6 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 
+use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, ReloadReport, Request};
 
 use super::console::Format;
@@ -19,11 +20,14 @@ pub(super) struct ReloadArgs {
 
 /// If the node refuses the configuration, this returns an error, and the exit code is 1.
 pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
-    let Answer::Reloaded(report) = args.node_options.connect_to_one().await?.ask(&Request::Reload).await?
-    else {
-        bail!(OTHER_ANSWER);
-    };
+    let report = reload_node(&mut args.node_options.connect_to_one().await?).await?;
     args.format.print(&report, || text(&report))
+}
+
+/// Returns an error if the node refuses the configuration.
+pub(super) async fn reload_node(node: &mut AdminClient) -> anyhow::Result<ReloadReport> {
+    let Answer::Reloaded(report) = node.ask(&Request::Reload).await? else { bail!(OTHER_ANSWER) };
+    Ok(report)
 }
 
 /// The text of `check-config` and `reload` about domains that the certificate does not cover.
@@ -35,7 +39,8 @@ pub(super) fn uncovered_text(domains: &[String]) -> String {
     )
 }
 
-fn text(report: &ReloadReport) -> String {
+/// What has changed, and what needs attention.
+pub(super) fn text(report: &ReloadReport) -> String {
     let mut out = match report.changed.as_slice() {
         [] => "no key has changed\n".to_owned(),
         keys => format!("now in effect: {}\n", keys.join(", ")),

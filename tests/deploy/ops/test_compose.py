@@ -1,5 +1,6 @@
 """The compose file: docker-compose reads it, and the three nodes are alike and locked down."""
 
+import os
 import tomllib
 
 import pytest
@@ -14,6 +15,13 @@ FILE = ROOT / "deploy/compose/compose.yaml"
 def services():
     """The services as docker-compose understands them."""
     return yaml.safe_load(run("docker-compose", "--file", FILE, "config"))["services"]
+
+
+@pytest.fixture(scope="module")
+def with_calls():
+    files = ["--file", FILE, "--file", FILE.with_name("calls.yaml")]
+    environment = os.environ | {"CALLS_HOST": "turn.example.org"}
+    return yaml.safe_load(run("docker-compose", *files, "config", env=environment))["services"]
 
 
 def nodes(services):
@@ -45,8 +53,19 @@ def test_health_is_asked_of_the_node_itself(services):
         assert service["healthcheck"]["test"] == ["CMD", "althing", "cluster", "status"]
 
 
-def test_every_container_is_locked_down(services):
-    for name, service in services.items():
+def test_calls_share_one_secret_between_coturn_and_all_nodes(with_calls):
+    setup, coturn = with_calls["calls-setup"], with_calls["coturn"]
+    listed = setup["environment"]["ALTHING__SERVICES__EXTERNAL"]
+    assert {service["host"] for service in tomllib.loads(f"list = {listed}")["list"]} == {"turn.example.org"}
+    assert setup["command"][-1] in coturn["command"] and setup["network_mode"] == coturn["network_mode"] == "host"
+    for service in (coturn, *nodes(with_calls).values()):
+        assert "calls-setup" in service["depends_on"] and "/etc/althing/calls" in str(service["volumes"])
+    for service in nodes(with_calls).values():
+        assert service["environment"]["ALTHING__SERVICES__EXTERNAL"] == listed and "certs" in service["depends_on"]
+
+
+def test_every_container_is_locked_down(services, with_calls):
+    for name, service in (*services.items(), *with_calls.items()):
         assert service["read_only"] is True, name
         assert service["user"] == "10001:10001", name
         assert service["cap_drop"] == ["ALL"], name

@@ -36,7 +36,7 @@ PROGRAMS = {
     "tmux": "tmux",
 }
 # The machine has no mirror, so what is installed later waits in apt's cache.
-DOWNLOADS = ("ufw", "ca-certificates", "man-db")
+DOWNLOADS = ("ufw", "ca-certificates", "man-db", "coturn")
 INSIDE = "ALTHING_PACKAGE_INSIDE"
 SUITE = os.environ.get("ALTHING_DEBIAN", "bookworm")
 DEBIAN = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / f"debian-{SUITE}"
@@ -69,8 +69,8 @@ def prepare(programs: dict[str, str] = PROGRAMS) -> None:
         part.mkdir(parents=True)
         run("unshare", "--mount", "debootstrap", "--variant=minbase", "--include=systemd-sysv,dbus", SUITE, part)
         run("chroot", part, "apt-get", "update")
-        run("chroot", part, "apt-get", "install", "-y", "--download-only", *DOWNLOADS)
         part.rename(DEBIAN)
+    run("chroot", DEBIAN, "apt-get", "install", "-y", "--download-only", *DOWNLOADS)
 
 
 def enter_namespaces() -> None:

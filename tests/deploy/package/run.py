@@ -79,6 +79,7 @@ def install(machine: Machine) -> str:
     follow(machine, step(4))
     assert commands(step(5))[0] in printed
     follow(machine, step(5))
+    assert "relays at" in machine.do("althing check calls") and "coturn: restarted" in printed
     link = re.search(r"https://\S+", follow(machine, step(7)))
     assert link
     return asyncio.run(asyncio.wait_for(join_and_send_picture(link[0], ADMIN, PASSWORD), WAIT_S))

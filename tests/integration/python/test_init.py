@@ -55,6 +55,7 @@ def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, 
     assert (tmp_path / "althing.toml.old1").read_text() == former and (tmp_path / "althing.toml.old2").exists()
 
     ports = {"LISTEN__C2S": 5222, "LISTEN__C2S_TLS": 5223, "LISTEN__WEB_TLS": 5281, "LISTEN__HTTP": 5280}
+    ports["PROXY65__LISTEN"] = 7777
     for key, port in {**ports, "FEDERATION__LISTEN": 5269, "FEDERATION__LISTEN_TLS": 5270}.items():
         monkeypatch.setenv(f"ALTHING__{key}", f"{node.address}:{port}")
 

@@ -1,4 +1,4 @@
-"""`althing check` against real programs. The settings of nginx and coturn are those in the manual."""
+"""`althing check` against real programs. The settings of nginx are those in the manual."""
 
 import subprocess
 import time
@@ -118,11 +118,11 @@ def test_the_recipe_for_nginx_passes_and_its_mistakes_are_named(machine):
     assert "add it to web.trusted_proxies" in machine.node.log
 
 
-def test_the_recipe_for_coturn_passes_and_its_mistakes_are_named(machine):
+def test_the_setup_of_coturn_passes_and_its_mistakes_are_named(machine):
     (machine.directory / "turn.secret").write_text(f"{SECRET}\n")
-    services = recipe("calls.md", "[[services.external]]").replace("/etc/althing/", "")
-    settings = recipe("calls.md", "realm=example.org").replace("SECRET", SECRET)
-    machine.start(listen=services)
+    machine.start()
+    machine.run("calls", "setup", "--coturn-config", machine.directory / "generated.conf")
+    settings = (machine.directory / "generated.conf").read_text()
     assert "Start the TURN server, and open UDP port 3478" in machine.check("calls", code=1)
 
     machine.coturn(settings)

@@ -86,13 +86,13 @@ impl<'a> Service<'a> {
 
 /// Asks the node for its services as a user does, and tests each.
 pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
-    let none =
-        || {
-            vec![Verdict::Off.of(
-                "TURN",
-                "services.external has no STUN or TURN server, so calls between networks can fail",
-            )]
-        };
+    let none = || {
+        vec![Verdict::Off.of(
+            "TURN",
+            "services.external has no STUN or TURN server, so calls between networks can fail; \
+                 see `althing calls setup`",
+        )]
+    };
     if !context.setup.has_services {
         return none();
     }
@@ -234,7 +234,9 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
     if !is_reachable {
         let finding =
             Verdict::Warning.of("TURN", format!("relays at {relayed}, which the internet cannot reach"));
-        return finding.with_cure("Behind NAT, set external-ip in coturn to the public address.");
+        return finding.with_cure(
+            "Behind NAT, run `althing calls setup --public-address ADDRESS`, or set external-ip in coturn.",
+        );
     }
     if !has_realm {
         let finding = Verdict::Warning.of("TURN", "has no realm, which some clients require");

@@ -5,6 +5,7 @@ mod plan;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ use super::console::print_line;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::restore::Verified;
 use super::user::read_password;
-use super::{ConfigFile, check_config};
+use super::{ConfigFile, calls, check_config};
 use plan::Plan;
 
 /// Maximum length of the answer to a question, in bytes.
@@ -61,6 +62,12 @@ pub(super) struct InitArgs {
     /// Directory for the data [default: /var/lib/althing]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Also configure coturn for audio and video calls, as `althing calls setup` does
+    #[arg(long)]
+    calls: bool,
+    /// Public IPv4 address for calls, if this machine is behind NAT [default: the domain's address in DNS]
+    #[arg(long, value_name = "ADDRESS", requires = "calls")]
+    public_address: Option<Ipv4Addr>,
     /// Replace an existing configuration, and keep a copy of it. Accounts and data are preserved
     #[arg(long)]
     replace: bool,
@@ -93,6 +100,8 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         )
     })?;
     let config = Config::load(&draft.path).context("these options do not produce a valid configuration")?;
+    let options = calls::Options { public_address: args.public_address, ..calls::Options::default() };
+    let calls = args.calls.then(|| calls::Setup::prepare(&options, &config, &draft.path)).transpose()?;
     let data_dir = &config.node.data_dir;
     create_data_dir(data_dir).with_context(|| {
         format!("{} cannot be created: run the command as root, or use --data-dir", data_dir.display())
@@ -122,6 +131,9 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         }
     };
 
+    if let Some(calls) = &calls {
+        calls.write(&config, &draft.path)?;
+    }
     if exists {
         print_line(format_args!("{}: the previous configuration", keep_copy(file)?.display()))?;
     }
@@ -137,7 +149,10 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     for warning in warnings {
         print_line(format_args!("warning: {warning}"))?;
     }
-    Ok(print_line(next_steps::text(&plan, &config, file, exists))?)
+    // The server works without coturn, so its next steps are printed in any case.
+    let restarted = calls.as_ref().map_or(Ok(()), calls::Setup::restart_coturn);
+    print_line(next_steps::text(&plan, &config, file, exists, args.calls))?;
+    restarted
 }
 
 /// A configuration under a temporary name. Dropping it removes the file.
@@ -181,7 +196,7 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Gives the file a second name that no other file has, and returns it.
-fn keep_copy(file: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn keep_copy(file: &Path) -> anyhow::Result<PathBuf> {
     let mut names = (1..=u16::MAX).map(|number| with_suffix(file, &format!(".old{number}")));
     let copy = names.find(|name| fs::symlink_metadata(name).is_err()).context("there are too many copies")?;
     fs::hard_link(file, &copy).with_context(|| format!("{} cannot be written", copy.display()))?;

@@ -7,23 +7,30 @@ use althing_base::config::Config;
 use althing_net::servers::targets::is_public;
 
 use super::plan::Plan;
-use crate::cli::DEFAULT_CONFIG;
 use crate::cli::node_user::NodeUser;
+use crate::cli::{DEFAULT_CONFIG, calls};
 
 /// The instructions for the server with the configuration `config` in `file`, which may have replaced another one.
-pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool) -> String {
+pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool, has_calls: bool) -> String {
     // Without the addresses, the records have placeholders.
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let addresses: Vec<IpAddr> =
         interfaces.iter().map(if_addrs::Interface::ip).filter(|ip| is_public(*ip)).collect();
     let name = &plan.dns_name;
+    let (call_ports, call_setup) = match has_calls {
+        true => (format!("\n   {}\n", calls::firewall_advice()), String::new()),
+        false => {
+            let commands = format!("apt install coturn\n     althing calls setup{}", config_option(file));
+            (String::new(), format!("\n\n5. For audio and video calls between networks:\n\n     {commands}"))
+        }
+    };
     format!(
         "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
-         2. Open these TCP ports in the firewall:\n\n{}\n\
+         2. Open these TCP ports in the firewall:\n\n{}{call_ports}\n\
          3. Start the server, check it, and invite somebody:\n\n     {}\n\n   \
          Users can then chat at https://{name}/chat/ or with any XMPP app.\n\n\
          4. `althing console` prints a web console login link. To open it on another computer, first run this there:\n\n     \
-         ssh -L 5285:127.0.0.1:5285 {name}",
+         ssh -L 5285:127.0.0.1:5285 {name}{call_setup}",
         columns(&address_records(name, &addresses)),
         columns(&service_records(name, config)),
         columns(&ports(config)),
@@ -67,12 +74,13 @@ fn service_records(name: &str, config: &Config) -> Vec<[String; 2]> {
 }
 
 fn ports(config: &Config) -> Vec<[String; 2]> {
-    let Config { acme, listen, federation, .. } = config;
+    let Config { acme, listen, federation, proxy65, .. } = config;
     let purposes = [
         (acme.listen.iter().filter(|_| acme.enabled).collect::<Vec<_>>(), "the certificate authority"),
         (listen.web_tls.iter().collect(), "pictures and files, invitations, web clients"),
         (listen.c2s.iter().chain(&listen.c2s_tls).collect(), "clients"),
         (federation.listen.iter().chain(&federation.listen_tls).collect(), "other servers"),
+        (proxy65.listen.iter().collect(), "large files between clients"),
     ];
     let row = |(addresses, purpose): (Vec<&SocketAddr>, &str)| {
         let ports: Vec<String> = addresses.iter().map(|address| address.port().to_string()).collect();
@@ -83,9 +91,8 @@ fn ports(config: &Config) -> Vec<[String; 2]> {
 
 /// The systemd unit reads the default file, and can write to the default data directory only.
 fn commands(config: &Config, file: &Path, is_replaced: bool) -> Vec<String> {
-    let is_default = file == Path::new(DEFAULT_CONFIG);
-    let option = if is_default { String::new() } else { format!(" --config {}", shell_word(file)) };
-    let has_unit = is_default
+    let option = config_option(file);
+    let has_unit = file == Path::new(DEFAULT_CONFIG)
         && config.node.data_dir == Config::default().node.data_dir
         && NodeUser::of_service().is_some()
         && sd_notify::booted().unwrap_or(false);
@@ -99,6 +106,10 @@ fn commands(config: &Config, file: &Path, is_replaced: bool) -> Vec<String> {
     commands.extend(config.acme.enabled.then(|| format!("althing cert renew{option}")));
     commands.extend([format!("althing check{option}"), format!("althing invite{option}")]);
     commands
+}
+
+fn config_option(file: &Path) -> String {
+    if file == Path::new(DEFAULT_CONFIG) { String::new() } else { format!(" --config {}", shell_word(file)) }
 }
 
 fn shell_word(path: &Path) -> String {

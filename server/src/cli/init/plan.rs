@@ -150,9 +150,15 @@ keep = 3
 [upload]
 enabled = true
 
+# Relays files that are too large to upload, on port 7777. In a cluster, each node also needs its own `host`.
+[proxy65]
+enabled = true
+
 # Chat in the browser, at /chat/.
 [web]
 chat = true
+# Users can also log in with web clients on other hosts. With [], only pages on your domains can connect.
+allowed_origins = ["*"]
 
 # Group chats.
 [rooms]

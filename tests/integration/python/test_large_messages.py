@@ -106,7 +106,7 @@ def test_the_api_sends_and_reports_a_large_message(nodes):
     until(is_reported, "the event with the text")
 
 
-@pytest.mark.parametrize("shape", [PLAIN, ESCAPED], ids=["plain", "escaped"])
+@pytest.mark.parametrize("shape", [PLAIN, pytest.param(ESCAPED, marks=pytest.mark.slow)], ids=["plain", "escaped"])
 def test_a_room_sends_and_archives_a_large_message_and_keeps_its_history(nodes, shape):
     ann, ben = nodes[0].add_user(), nodes[0].add_user()
     room, author, reader = new_room(nodes[0], ann), online(nodes[0], ann), online(nodes[1], ben)
@@ -136,7 +136,7 @@ def test_backups_and_exports_keep_large_messages(tmp_path):
         node.run("backup", tmp_path / "restore")
         node.run("export", "--domain", DOMAIN, tmp_path / "import")
     for command, size in (("restore", 3), ("import", 1)):
-        with Cluster(tmp_path / f"after-{command}", size=size) as cluster:
+        with Cluster(tmp_path / command[0], size=size) as cluster:
             cluster.nodes[0].run(command, tmp_path / command)
             reader = Client(cluster.nodes[0]).open().log_in(ben)
             reader.send("<presence/>")

@@ -113,15 +113,18 @@ def test_a_locked_phone_is_alerted_of_chats_copies_and_groups(server):
 
 
 def test_a_phone_that_acknowledges_is_not_alerted_even_if_it_leaves(server):
-    ann, ben, witness = server.user(), server.user(), server.user()
-    room = room_of(server, ann, ben, witness)
+    ann, ben, absent, witness = (server.user() for _ in range(4))
+    room, closed = room_of(server, ann, ben, absent, witness), server.closed_browser(absent)
     (page, device), (_locked_page, locked) = locked_page(server, ben), locked_page(server, witness)
-    other = Client(server.node).open().log_in(ben)
-    server.send(ann, other.jid, "a copy")
-    server.send(ann, room, "dinner")
-    page.message(), page.message()
-    assert is_owed(server, ben), "being connected is not enough"
-    page.send(f"<a xmlns='{SM}' h='2'/>")
+    other, count = Client(server.node).open().log_in(ben), 0
+    for to, path in [(other.jid, "{*}received"), (room, ".//{*}activity[@id]")]:
+        server.send(ann, to, "hello")
+        while (count := count + 1) and page.message().find(path) is None:
+            pass
+        assert to == room or is_owed(server, ben), "being connected is not enough"
+        page.send(f"<a xmlns='{SM}' h='{count}'/>")
+    # The room has looked at the devices by the first alert, and has checked the connected ones by the second.
+    closed.next()
     page.close()
     locked.next()
     until(lambda: not is_owed(server, ben), "the acknowledgement settles the alert")

@@ -12,6 +12,7 @@ from harness.node import SECRET, Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import Server, config, enable, trusting
 from harness.push_services import PushServices, Response
+from harness.released import OlderNode, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
@@ -151,6 +152,17 @@ def test_a_phone_rings_only_for_what_is_not_read_at_the_desk(server, gateway):
     assert not browser.received and not phone.received
 
 
+def test_a_held_alert_does_not_reach_an_account_that_is_disabled_meanwhile(server):
+    ann, ben, witness = server.user(), server.user(), server.user()
+    browsers = [server.closed_browser(it) for it in (ann, witness)]
+    desks = [at_desk(server, it, ben) for it in (ann, witness)]
+    server.send(ben, ann.jid, "held")
+    assert desks[0].body() == "held"
+    server.node.run("user", "disable", ann.jid)
+    server.send(ben, witness.jid, "held a little later")
+    assert browsers[1].next()["body"] == "held a little later" and not browsers[0].attempts
+
+
 def test_a_burst_is_paced_and_each_conversation_alerts(server):
     ann, flooder, others = server.user(), server.user(), [server.user() for _ in range(5)]
     browser, began = server.closed_browser(ann), time.monotonic()
@@ -268,3 +280,30 @@ def test_held_alerts_survive_a_killed_node(tmp_path, services, store):
         assert held.next(3 * TIMEOUT_S)["body"] == locked.next(3 * TIMEOUT_S)["body"] == "hello"
         until(lambda: not is_owed(second, cleo), "the read position settles the alert", 3 * TIMEOUT_S)
         assert not read.attempts
+
+
+@pytest.mark.slow
+@needs_release
+def test_devices_are_alerted_during_a_rolling_upgrade(tmp_path, services, monkeypatch):
+    if OlderNode.version() < (0, 6):
+        pytest.skip("this release has no Web Push")
+    monkeypatch.setattr(services, "accepts_topics", True)
+    cluster = Cluster(tmp_path, config(services) + PATIENT, kind=OlderNode)
+    for node in cluster.nodes:
+        trusting(node, services)
+    with cluster:
+        cluster.nodes[0].change_release(is_upgraded=True)
+        cluster.start()
+        new, old = (Server(node, services) for node in cluster.nodes[:2])
+        ann, ben, cleo = (old.user() for _ in range(3))
+        room = room_of(old, ann, ben)
+        join = f"<presence to='{room}/ben'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
+        _page, locked = locked_page(new, ben, join)
+        old.send(ann, ben.jid, "a chat")
+        old.send(ann, room, "dinner")
+        assert {locked.next()["conversation"] for _ in range(2)} == {ann.jid, room}
+        # The new node asks an old one about the desk, and the old node reads a registration that the new one has made.
+        closed, desk = new.closed_browser(cleo), Client(old.node).open().log_in(cleo)
+        for server in (new, old):
+            server.send(ann, desk.jid, "hello")
+            assert closed.next()["conversation"] == ann.jid

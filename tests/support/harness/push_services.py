@@ -111,6 +111,8 @@ class PushServices:
         self.provider_tokens: list[str] = []
         self.expired_tokens: set[str] = set()
         self.connections = 0
+        # Release 0.6.0 sends them to every service.
+        self.accepts_topics = False
         self.violations: list[str] = []
 
     def __enter__(self) -> Self:
@@ -150,7 +152,7 @@ class PushServices:
         assert re.fullmatch(r"mailto:\S+@\S+|https://\S+", claims["sub"])
         assert int(headers["ttl"]) > 0 and headers["urgency"] in ("very-low", "low", "normal", "high")
         assert headers["content-encoding"] == "aes128gcm"
-        assert "topic" not in headers, "Google throttles pushes with a topic, and so may an unknown service"
+        assert self.accepts_topics or "topic" not in headers, "Google throttles topics, and so may an unknown service"
         payload = json.loads(http_ece.decrypt(body, private_key=key, auth_secret=auth))
         return self.devices[token].respond(payload, Response(201))
 

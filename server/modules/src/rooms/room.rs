@@ -74,10 +74,10 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
 use super::stored::Interruption;
+use crate::push::Text;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
 pub use erasure::Erasure;
-pub(super) use crate::push::Text;
 pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;

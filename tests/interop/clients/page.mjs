@@ -146,7 +146,7 @@ async function keyboard(eve) {
 }
 
 async function rejectedEdit() {
-  const text = "long ".repeat(13_000).trim();
+  const text = "long ".repeat(53_000).trim();
   await message(page, "にほん").getByRole("img", { name: "sent" }).waitFor();
   await input(page).press("ArrowUp");
   await say(page, text);

@@ -174,6 +174,7 @@ def test_users_log_in_on_any_node_and_chat(cluster):
         pass
     for user in ("nobody", "former", "al*", "carol"):
         alice.chat(f"{user}@{STAFF}", "anybody?")
+        assert alice.message().find("{*}error/{*}service-unavailable") is not None, user
     alice.sync()
     assert re.findall(rf"(\S+)@{STAFF}", second.run("user", "list")) == ["alice", "new", "ubob"]
     third.run("user", "disable", f"new@{STAFF}")

@@ -1,17 +1,39 @@
-//! Each required behaviour has a test (`tests/support/rust/rows/mod.rs`). `make rows` lists them.
+//! Each row of `docs/contributors/behaviours.md` and each promise of `docs/contributors/promises.md` has a test.
+#![cfg(test)]
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use althing_tests::rows;
+use althing_tests::rows::{self, PAGE, promises};
 use althing_tests::tidy::Tree;
 
+fn tree() -> Tree {
+    Tree::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..")).expect("the tree can be read")
+}
+
 #[test]
-fn each_row_that_is_due_has_a_test() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let tree = Tree::read(&root).expect("the tree can be read");
-    let named = rows::named(&tree);
-    println!("{}", rows::report(&named));
+fn each_row_has_a_test() {
+    let tree = tree();
+    let (rows, named) = (rows::parse(tree.text(PAGE).expect(PAGE)), rows::named(&tree));
+    println!("{}", rows::report(&rows, &named));
     assert!(named.contains_key("I1"), "this is not the whole tree");
-    let gaps: Vec<&str> = rows::gaps(&named).iter().map(|row| row.id).collect();
-    assert!(gaps.is_empty(), "no test names {gaps:?}");
+    let gaps = rows::gaps(&rows, &named);
+    assert!(gaps.is_empty(), "no test names {gaps:?} of {PAGE}");
+}
+
+#[test]
+fn each_cited_id_has_exactly_one_row() {
+    let (tree, mut ids) = (tree(), BTreeSet::new());
+    for row in rows::parse(tree.text(PAGE).expect(PAGE)) {
+        assert!(ids.insert(row.id), "{PAGE} has {} twice", row.id);
+    }
+    let mut unknown = rows::named(&tree);
+    unknown.retain(|id, _| !ids.contains(id.as_str()));
+    assert!(unknown.is_empty(), "tests cite ids that are not in {PAGE}: {unknown:?}");
+}
+
+#[test]
+fn each_promise_names_tests_that_exist() {
+    let problems = promises::problems(&tree());
+    assert!(problems.is_empty(), "update {}:\n{}", promises::PAGE, problems.join("\n"));
 }

@@ -163,7 +163,8 @@ impl Routes for SlowRoutes {
     }
 }
 
-/// Promise 1: if two binds of one address run at the same time, one session stays, and the other gets a conflict.
+/// Promise 1 of `docs/contributors/promises.md`: if two binds of one address run at the same time,
+/// one session stays, and the other gets a conflict.
 #[actix_rt::test]
 async fn of_two_binds_at_the_same_time_one_ends_with_conflict() {
     let node = SlowRoutes::node(&Arc::new(Semaphore::new(0)));

@@ -33,7 +33,7 @@
 //! | `disk`     | file systems that can be filled or lose power                             |
 //! | `script`   | wire scripts: conversations as text (format: `tests/wire/README.md`)      |
 //! | `metrics_used` | checks the metrics that alerts and dashboards use                     |
-//! | `rows`     | assigns tests to the required behaviours                                  |
+//! | `rows`     | assigns tests to the required behaviours and promises                     |
 //! | `tidy`     | rules for the source tree: layers, sizes, names                           |
 
 pub mod admin;

@@ -42,7 +42,7 @@ const REPLACE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLACE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Makes this node the owner of the full JID and starts its session. When this returns, an older session of the same full JID has
-/// ended with `<conflict/>`, or its node is down (promise 1; RFC 6120 §7.7.2.2).
+/// ended with `<conflict/>`, or its node is down (promise 1 of `docs/contributors/promises.md`; RFC 6120 §7.7.2.2).
 ///
 /// # Errors
 /// [`BindError`] for the client. A node without a lease binds no resources.

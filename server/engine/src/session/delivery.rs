@@ -1,4 +1,4 @@
-//! PURE: which message the client gets next, and in which form (promises 3, 4 and 19 of `docs/developers/delivery.md`).
+//! PURE: which message the client gets next, and in which form (promises 3, 4 and 19 of `docs/contributors/promises.md`).
 //!
 //! The store numbers the messages of an account. One cursor passes each number once, and there the session sends the message
 //! itself, its carbon copy or nothing. Notifications normally supply the messages. The store supplies the rest, one [`Read`] at a

@@ -225,7 +225,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
     }
 }
 
-/// A full JID has one session in the whole cluster (promise 1).
+/// A full JID has one session in the whole cluster (promise 1 of `docs/contributors/promises.md`).
 #[actix_rt::test]
 async fn a_bind_on_another_node_ends_the_first_session_before_it_is_answered() {
     let (_log, nodes) = cluster(2).await;
@@ -363,7 +363,7 @@ async fn who_asks_about_a_node_and_its_sessions_is_answered() {
     assert!(b.outbox.is_open());
 }
 
-/// No node executes tasks of a node that was declared down (promise 1).
+/// No node executes tasks of a node that was declared down (promise 1 of `docs/contributors/promises.md`).
 #[actix_rt::test]
 async fn tasks_of_a_node_that_is_declared_down_are_refused() {
     let (log, nodes) = cluster(2).await;

@@ -1,15 +1,34 @@
-//! Assigns tests to the required behaviours. A test contains the ids of its behaviours at the beginning of its name
-//! (`s4_s8_a_guard_blocks`) or of its doc comment (`/// S4, S8: ...`), a wire script in a comment.
+//! Assigns tests to the required behaviours in `docs/contributors/behaviours.md`, which also explains how a test cites them.
 
-pub mod table;
+pub mod promises;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tidy::Tree;
-use table::{Due, ROWS, Row};
+
+/// The page that defines the required behaviours.
+pub const PAGE: &str = "docs/contributors/behaviours.md";
+
+/// A required behaviour.
+#[derive(Debug, Clone, Copy)]
+pub struct Row<'a> {
+    /// The id: a letter and a number.
+    pub id: &'a str,
+    /// A short description.
+    pub title: &'a str,
+}
 
 /// The names of the tests by behaviour id.
-pub type Named = BTreeMap<&'static str, BTreeSet<String>>;
+pub type Named = BTreeMap<String, BTreeSet<String>>;
+
+/// The rows of all tables on the page whose first column is `id`. A malformed id is included, and so becomes a gap.
+#[must_use]
+pub fn parse(page: &str) -> Vec<Row<'_>> {
+    let tables = page.split("\n| id |").skip(1);
+    let lines = tables.flat_map(|table| table.lines().skip(2).map_while(|line| line.strip_prefix('|')));
+    let cells = lines.map(|line| line.split_once('|').unwrap_or((line, "")));
+    cells.map(|(id, title)| Row { id: id.trim(), title: title.trim_matches([' ', '|']) }).collect()
+}
 
 /// Finds the ids of behaviours in the tests of a source tree.
 #[must_use]
@@ -24,30 +43,27 @@ pub fn named(tree: &Tree) -> Named {
             continue;
         };
         for (id, test) in found {
-            if let Some(row) = ROWS.iter().find(|row| row.id == id) {
-                named.entry(row.id).or_default().insert(test);
-            }
+            named.entry(id).or_default().insert(test);
         }
     }
     named
 }
 
-/// The behaviours that must have a test, but have none.
+/// The ids of the behaviours that have no test.
 #[must_use]
-pub fn gaps(named: &Named) -> Vec<&'static Row> {
-    ROWS.iter().filter(|row| row.due == Due::Now && !named.contains_key(row.id)).collect()
+pub fn gaps<'a>(rows: &[Row<'a>], named: &Named) -> Vec<&'a str> {
+    rows.iter().map(|row| row.id).filter(|id| !named.contains_key(*id)).collect()
 }
 
 /// Lists all behaviours with their tests, for output.
 #[must_use]
-pub fn report(named: &Named) -> String {
+pub fn report(rows: &[Row<'_>], named: &Named) -> String {
     let mut out = String::new();
-    for row in ROWS {
+    for row in rows {
         out.push_str(&format!("{:<4}{}\n", row.id, row.title));
-        match (named.get(row.id), row.due) {
-            (Some(tests), _) => tests.iter().for_each(|test| out.push_str(&format!("      {test}\n"))),
-            (None, Due::Now) => out.push_str("      GAP: no test names it\n"),
-            (None, Due::With(what)) => out.push_str(&format!("      waits for {what}\n")),
+        match named.get(row.id) {
+            Some(tests) => tests.iter().for_each(|test| out.push_str(&format!("      {test}\n"))),
+            None => out.push_str("      GAP: no test names it\n"),
         }
     }
     out
@@ -55,6 +71,22 @@ pub fn report(named: &Named) -> String {
 
 /// The ids in the tests of a Rust file, with the names of the tests.
 fn of_rust(path: &str, text: &str) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for RustTest { name, doc } in rust_tests(text) {
+        let ids = name.split('_').map(str::to_uppercase).take_while(|word| is_id(word));
+        found.extend(ids.chain(leading(doc)).map(|id| (id, format!("{path} {name}"))));
+    }
+    found
+}
+
+struct RustTest<'a> {
+    name: &'a str,
+    /// The first line of its doc comment.
+    doc: &'a str,
+}
+
+/// The test functions of a Rust file.
+fn rust_tests(text: &str) -> Vec<RustTest<'_>> {
     let (mut found, mut doc, mut is_test) = (Vec::new(), None, false);
     for line in text.lines().map(str::trim) {
         if let Some(comment) = line.strip_prefix("///") {
@@ -62,10 +94,8 @@ fn of_rust(path: &str, text: &str) -> Vec<(String, String)> {
         } else if line.starts_with("#[") {
             is_test |= line.contains("test]") || line.contains("test(");
         } else if let Some(name) = function(line) {
-            let of_doc = doc.map(leading).unwrap_or_default();
             if is_test {
-                let ids = name.split('_').map(str::to_uppercase).take_while(|word| is_id(word));
-                found.extend(ids.chain(of_doc).map(|id| (id, format!("{path} {name}"))));
+                found.push(RustTest { name, doc: doc.unwrap_or_default() });
             }
             (doc, is_test) = (None, false);
         } else if !line.starts_with("//") {
@@ -106,7 +136,7 @@ fn is_id(word: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn ids(files: &[(&str, &str)]) -> Vec<&'static str> {
+    fn ids(files: &[(&str, &str)]) -> Vec<String> {
         named(&Tree::of(files)).into_keys().collect()
     }
 
@@ -130,20 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_due_and_not_named_is_a_gap() {
-        let all: String = ROWS
-            .iter()
-            .filter(|row| row.due == Due::Now && row.id != "P6")
-            .map(|row| format!("# {}\n", row.id))
-            .collect();
-        let named = named(&Tree::of(&[("tests/wire/a.wire", &all)]));
-        assert_eq!(gaps(&named).iter().map(|row| row.id).collect::<Vec<_>>(), ["P6"]);
-        assert!(report(&named).contains("waits for the review of cluster rows"));
-    }
-
-    #[test]
-    fn each_id_stands_once() {
-        let ids: BTreeSet<&str> = ROWS.iter().map(|row| row.id).collect();
-        assert!(ids.len() == ROWS.len() && ids.iter().all(|id| is_id(id)));
+    fn a_row_that_no_test_names_is_a_gap() {
+        let rows = parse(
+            "| a | b |\n\n| id | x |\n|---|---|\n| P5 | one |\n| P6 | two |\n| p 7 | three |\n\n| c | d |",
+        );
+        let named = named(&Tree::of(&[("tests/wire/a.wire", "# P5")]));
+        assert_eq!(gaps(&rows, &named), ["P6", "p 7"]);
+        assert!(report(&rows, &named).contains("P6  two\n      GAP"));
     }
 }

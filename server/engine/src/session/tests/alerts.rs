@@ -1,4 +1,5 @@
-//! The model of a phone's alerts (promise 23): the real life cycle, outbox and push policy, driven through random orders of events.
+//! The model of a phone's alerts (promise 23 of `docs/contributors/promises.md`): the real life cycle,
+//! outbox and push policy, driven through random orders of events.
 //!
 //! The phone is locked, loses its connection and comes back, while its user reads at a desk or does not, and the push service fails.
 //! Each message has to reach the phone, be read, or alert in time. No alert may be needless.

@@ -28,7 +28,10 @@ fn find_violation(seeds: Range<u64>) -> Option<String> {
         if World::new(seed, &fixtures, false).run().is_err() {
             let mut world = World::new(seed, &fixtures, true);
             let violation = world.run().unwrap_err();
-            return Some(format!("{}\nseed {seed}: {violation}", world.trace()));
+            return Some(format!(
+                "{}\nseed {seed}: {violation} (see docs/contributors/promises.md)",
+                world.trace()
+            ));
         }
     }
     None
@@ -39,7 +42,7 @@ async fn find_missed_alert(seeds: Range<u64>) -> Option<String> {
     let config = Config::default();
     for seed in seeds {
         if let Err(violation) = alerts::Phone::new(seed, &config).run().await {
-            return Some(format!("seed {seed}: {violation}"));
+            return Some(format!("seed {seed}: {violation} (see docs/contributors/promises.md)"));
         }
     }
     None

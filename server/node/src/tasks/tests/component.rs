@@ -181,7 +181,8 @@ async fn t7_the_share_of_a_node_that_is_declared_down_moves() {
     assert_eq!(rest, (rest[0]..40).collect::<Vec<_>>());
 }
 
-/// P5 and promise 5: if a session is lost with its node, a component gets one unavailable presence for each of its addresses to
+/// P5: also promise 5 of `docs/contributors/promises.md`.
+/// If a session is lost with its node, a component gets one unavailable presence for each of its addresses to
 /// which the session had sent presence.
 #[actix_rt::test]
 async fn p5_a_component_learns_of_sessions_that_are_lost_with_their_node() {

@@ -1,4 +1,4 @@
-//! PURE: the manifest of a plug-in, and the description that is stored with its source.
+//! PURE: the manifest of a plug-in, and the description that is stored with its source. A fuzz target includes this file.
 
 use std::collections::BTreeMap;
 
@@ -236,6 +236,8 @@ mod tests {
             ("https://user@app.example:443", None),
             ("https://app.example:99999", None),
             ("https://*.example", None),
+            ("http://[::1]app.example:8080", None),
+            ("https://app.example:443@app.example", None),
             ("ftp://app.example", None),
             ("app.example", None),
         ] {

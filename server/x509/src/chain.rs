@@ -38,6 +38,8 @@ pub(super) fn is_named_as_issuer(issuer: &X509Certificate<'_>, certificate: &X50
 pub(super) fn has_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
     let (content, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
     is_named_as_issuer(issuer, certificate)
+        && certificate.signature_algorithm == certificate.tbs_certificate.signature
+        && certificate.signature_value.unused_bits == 0
         && is_signed(&issuer.public_key().raw.into(), algorithms().all, content, signature)
 }
 

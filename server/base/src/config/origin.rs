@@ -11,10 +11,10 @@ pub fn origin_of(url: &Uri) -> Option<String> {
         "https" => 443,
         _ => return None,
     };
-    // `Uri` takes an invalid port for none.
-    let port = if authority.as_str() == authority.host() { default_port } else { authority.port_u16()? };
-    let host =
-        Some(authority.host().to_ascii_lowercase()).filter(|_| !authority.as_str().contains(['@', '*']))?;
+    // Only a port may accompany the host. `Uri` ignores credentials, an invalid port, and text after an IPv6 address.
+    let rest = authority.as_str().strip_prefix(authority.host())?;
+    let port: u16 = if rest.is_empty() { default_port } else { rest.strip_prefix(':')?.parse().ok()? };
+    let host = Some(authority.host().to_ascii_lowercase()).filter(|host| !host.contains('*'))?;
     Some(if port == default_port {
         format!("{scheme}://{host}")
     } else {

@@ -15,7 +15,7 @@ task_table! {
     /// The reply to a task.
     AddedReply;
 
-    /// Asks whether the devices of sessions on the node have received their alerts. The reply has one entry for each.
+    /// Asks whether the devices of these sessions have received their alerts. The reply has one entry per session.
     200 CheckReception {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
@@ -28,29 +28,29 @@ task_table! {
     } -> u64, since 8, InOrder, if test;
 }
 
-/// What a session knows of its device: an entry of the reply to [`CheckReception`].
+/// The delivery state of a session's device: an entry of the reply to [`CheckReception`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reception {
     /// Whether the device can be reached.
     pub state: DeviceState,
-    /// The age of the oldest alert that it has not acknowledged.
+    /// The age of the oldest alert that the device has not acknowledged.
     pub unconfirmed: Option<Duration>,
-    /// The time since its last sign of life.
+    /// The time since the device last showed a sign of life.
     pub quiet: Option<Duration>,
-    /// The time since its user has read or written something there.
+    /// The time since the user last read or wrote a message on this device.
     pub idle: Option<Duration>,
 }
 
 /// Whether a session can reach its device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceState {
-    /// It has a connection.
+    /// The session is connected.
     Connected,
-    /// It has a connection, but the device shows no sign of life.
+    /// The connection is open, but the device is not responding.
     Silent,
-    /// It waits to be resumed.
+    /// The session is disconnected and waiting to be resumed.
     Detached,
-    /// It has ended, is ending, or is leaving its node.
+    /// The session has ended, is ending, or is moving to another node.
     Leaving,
 }
 

@@ -1,5 +1,5 @@
-//! PURE: the user's name in the legacy vCard (XEP-0054), the vCard4 (XEP-0292) and the nickname (XEP-0172): where each form has it,
-//! how it follows a change in another form, and who may get a copy.
+//! PURE: keeps the user's name in sync across the legacy vCard (XEP-0054), the vCard4 (XEP-0292) and the nickname (XEP-0172),
+//! without revealing it to additional readers.
 
 use althing_proto::ns;
 use althing_proto::pubsub::{AccessModel, Affiliation, NodeConfig};
@@ -15,7 +15,7 @@ pub(crate) const VCARD4_NODE: &str = "urn:xmpp:vcard4";
 /// The id of the only item of these nodes (XEP-0060, "Singleton Nodes").
 pub(super) const CURRENT: &str = "current";
 
-/// A form of the profile.
+/// One of the three formats that hold the user's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Vcard,
@@ -35,19 +35,19 @@ impl Names {
         self.shown().is_empty()
     }
 
-    /// The name for a place that has only one.
+    /// The display name, for a form that holds only one name.
     fn shown(&self) -> &str {
         if self.nickname.is_empty() { &self.full } else { &self.nickname }
     }
 }
 
-/// Who can read a form.
+/// The audience of a form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readers {
     Everybody,
     /// Exactly the users who see the owner's presence.
     Contacts,
-    /// Any other choice.
+    /// Any other access model, such as a whitelist.
     Selected,
 }
 
@@ -68,7 +68,7 @@ impl Readers {
     }
 }
 
-/// A change of the names in one form, as far as the readers of another form may see it.
+/// A name change in one form, limited to the names that the target form's readers may see.
 pub(super) struct Change {
     pub(super) form: Form,
     pub(super) before: Names,
@@ -76,8 +76,8 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// The names that `form` has afterwards, if it has `names` now. A name that the change leaves alone only fills a gap, and a
-    /// removal takes only the copies of the removed name.
+    /// Returns the new names of `form`, given its current `names`. An unchanged name is copied only into an empty field, and
+    /// removing a name clears only the fields that were equal to it.
     pub(super) fn apply(&self, form: Form, names: &Names) -> Names {
         let (before, after) = (&self.before, &self.after);
         match (self.form, form) {
@@ -92,7 +92,7 @@ impl Change {
                 nickname: follow(&names.nickname, &before.nickname, &after.nickname),
             },
             (Form::Nickname, _) if after.nickname == names.shown() => names.clone(),
-            // A full name that differs from the nickname is the user's own.
+            // A full name that differs from the nickname was chosen by the user, and is kept.
             (Form::Nickname, _) => {
                 let nickname = follow(&names.nickname, &before.nickname, &after.nickname);
                 let is_copy =
@@ -116,7 +116,7 @@ fn follow(copy: &str, before: &str, after: &str) -> String {
 impl Form {
     pub(super) const ALL: [Form; 3] = [Form::Vcard, Form::Vcard4, Form::Nickname];
 
-    /// The node of personal eventing, if the form is published.
+    /// The form's PEP node, if it has one.
     pub(super) fn node(self) -> Option<&'static str> {
         match self {
             Form::Vcard => None,
@@ -125,7 +125,7 @@ impl Form {
         }
     }
 
-    /// The form without any content.
+    /// An empty payload of this form.
     pub(super) fn empty(self) -> Element {
         match self {
             Form::Vcard => Element::bare("vCard", ns::VCARD),
@@ -134,7 +134,7 @@ impl Form {
         }
     }
 
-    /// The names in `payload`. A text that is too long for a contact's name counts as none.
+    /// The names in `payload`. A name that is too long for a roster item is treated as missing.
     pub(super) fn read(self, payload: &Element) -> Names {
         let text = |element: Option<&Element>| {
             let text = element.map(Element::text).unwrap_or_default();
@@ -152,7 +152,7 @@ impl Form {
         }
     }
 
-    /// Applies a change of another form to `payload`, whose other content stays. Returns whether it is different afterwards.
+    /// Applies another form's name change to `payload`, preserving its other fields. Returns whether `payload` changed.
     pub(super) fn update(self, payload: &mut Element, change: &Change) -> bool {
         let old = self.read(payload);
         let new = change.apply(self, &old);

@@ -1,4 +1,4 @@
-//! PURE: what notifications need to know of a message. They can wait for an hour, so they keep a short summary instead of the stanza.
+//! PURE: message summaries for notifications. A notification can be queued for an hour, so it keeps a summary instead of the stanza.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -27,40 +27,40 @@ const REPLY: &str = "urn:xmpp:reply:0";
 /// The reason for a notification.
 pub(super) type News = Notice<Arc<Summary>>;
 
-/// One message.
+/// The parts of a message that a notification needs.
 #[derive(Debug)]
 pub(super) struct Summary {
     pub(super) from: Jid,
     pub(super) is_groupchat: bool,
-    /// The beginning of its body.
+    /// The message body, truncated to [`MAX_TEXT`].
     pub(super) body: String,
-    /// What a device shows of it.
+    /// The text that the device displays.
     pub(super) preview: String,
-    /// The id that its room has given it (XEP-0359).
+    /// The stanza id assigned by the room (XEP-0359).
     pub(super) room_id: Option<String>,
     pub(super) room: RoomFacts,
     fingerprint: u64,
 }
 
-/// What is known about a text of a room.
+/// Additional details of a room message.
 #[derive(Debug, Default)]
 pub(super) struct RoomFacts {
-    /// Its author, if a local room sends the notification.
+    /// The message's author, if a local room sends the notification.
     pub(super) author: Option<BareJid>,
-    /// Whether the services must not learn anything of it.
+    /// Whether the message's sender and content must be withheld from push services.
     pub(super) is_hidden: bool,
-    /// Whether it mentions the user, if the setting for each type of client still has to be checked.
+    /// Whether the message mentions the user. Set only if the notification setting for each client type has yet to be checked.
     pub(super) is_mention: Option<bool>,
 }
 
 impl Summary {
-    /// Whether this is the message, or its tombstone.
+    /// Whether `message` is the summarized message or its tombstone.
     pub(super) fn is_of(&self, message: &Stanza) -> bool {
         self.fingerprint == fingerprint(message)
     }
 }
 
-/// The news of a message to `account`.
+/// Builds the notice for a message to `account`.
 pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> News {
     let element = message.element();
     let urgency = match room.author.is_some() || is_alert_for(account, message) || is_call_iq(message) {
@@ -91,12 +91,12 @@ pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> N
     }
 }
 
-/// The message of a notification, if its service may learn of it.
+/// The message's summary, unless it must be withheld from the push service.
 pub(super) fn shown(news: &News) -> Option<&Summary> {
     news.message.as_deref().filter(|summary| !summary.room.is_hidden)
 }
 
-/// Another device of the same user can call too.
+/// Whether this IQ starts a call. The sender is not checked, because users can call their own devices.
 fn is_call_iq(stanza: &Stanza) -> bool {
     matches!(stanza.kind(), Kind::Iq(_)) && is_call(stanza.element())
 }

@@ -1,5 +1,5 @@
-//! Sorts the parts of a source by their owners, in a temporary database. The sources are sorted by kind, and can be larger than
-//! the memory. The index has names and places, but no data; SQLite deletes its file at once after creating it.
+//! Groups a source's records by account or room, in a temporary database. Sources are ordered by data type, and may not fit in
+//! memory. The index holds only names and locations; SQLite unlinks its file immediately after creating it.
 //!
 //! A source can spell one address in several ways: ejabberd has stored `Bert` in its table of accounts, and `bert` in all others. The
 //! index joins such parts under the normalized address. If several spellings each have an account or a room, they may belong to different
@@ -16,22 +16,22 @@ use rusqlite::{Connection, Params, Row};
 use super::output::{Failure, Outcome, Output};
 use crate::model::Position;
 
-/// The normal form of a local part. An invalid one stays as it is, and the loader reports it.
+/// Normalizes a local part. An invalid one is returned unchanged, and the loader reports it.
 pub(super) fn normal_name(name: &str) -> String {
     NodePart::new(name).map_or_else(|_| name.to_owned(), |name| name.as_str().to_owned())
 }
 
-/// The same for a domain.
+/// Normalizes a domain, like [`normal_name`].
 pub(super) fn normal_host(host: &str) -> String {
     DomainPart::new(host).map_or_else(|_| host.to_owned(), |host| host.as_str().to_owned())
 }
 
-/// The same for a whole address.
+/// Normalizes a whole address, like [`normal_name`].
 pub(super) fn normal_address(address: &str) -> String {
     jid::parse(address).map_or_else(|_| address.to_owned(), |address| address.as_str().to_owned())
 }
 
-/// The address of an owner as the source has it, by which its data is looked up there.
+/// An owner's address as the source spells it, which is the key for looking up its data there.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Spelling {
     pub(super) name: String,
@@ -44,7 +44,7 @@ impl Spelling {
     }
 }
 
-/// The accounts or rooms that have one normalized address.
+/// The accounts or rooms that share a normalized address.
 #[derive(Default)]
 struct Namesakes {
     imported: Option<Spelling>,
@@ -52,7 +52,7 @@ struct Namesakes {
 }
 
 impl Namesakes {
-    /// Whether data under `spelling` belongs to one that is skipped. Its name decides, unless only the domains differ.
+    /// Whether data under `spelling` belongs to a skipped owner. Local parts are compared, unless only the domains differ.
     fn is_skipped(&self, spelling: &Spelling) -> bool {
         match &self.imported {
             Some(imported) if imported.name == spelling.name => self.skipped.contains(spelling),
@@ -61,10 +61,10 @@ impl Namesakes {
     }
 }
 
-/// Where a part of the source is.
+/// The owner and location of a record in the source.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Entry {
-    /// If it is empty, only [`Index::visit_attached`] finds the entry.
+    /// The owner's domain. If it is empty, only [`Index::visit_attached`] finds the entry.
     pub(super) host: String,
     pub(super) owner: String,
     /// The kind of data. The entries of an owner are sorted by it, and then by `order`.
@@ -117,7 +117,7 @@ pub(super) struct Index {
     length: u64,
 }
 
-/// The failure of a temporary database.
+/// Converts an error of the temporary database.
 pub(super) fn failed(error: rusqlite::Error) -> Failure {
     format!("the temporary database has failed: {error}. Set TMPDIR to a folder with free space").into()
 }
@@ -200,8 +200,8 @@ impl Index {
         end_owner(out, entries)
     }
 
-    /// Reports the spellings of this owner that are accounts or rooms of their own, except for the one that is imported.
-    /// That is the normalized one if it exists, because the old server has looked up this one.
+    /// Reports and skips the other accounts or rooms whose addresses normalize to this owner's.
+    /// The normalized spelling is imported if it exists, because the old server used it for lookups.
     fn skip_namesakes(&self, owner: &Entry, out: &mut Output<'_>) -> Outcome<Namesakes> {
         let query = "SELECT * FROM entries WHERE host = ? AND owner = ? AND defines_owner \
                      GROUP BY spelled_name, spelled_host \

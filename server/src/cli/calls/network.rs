@@ -1,4 +1,4 @@
-//! The addresses of the relay: which one it announces behind NAT, and which of this machine's own it may send to.
+//! The TURN relay's addresses: the public address that it announces behind NAT, and the local addresses that it may relay to.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
@@ -7,12 +7,12 @@ use anyhow::Context;
 
 use althing_net::servers::targets::is_public;
 
-/// What this machine knows about its addresses.
+/// This machine's addresses, from its interfaces and from DNS.
 #[derive(Debug, Default)]
 pub(super) struct Network {
-    /// Without loopback and link-local addresses. Those of the interface with the default route come first.
+    /// The interface addresses, except loopback and link-local ones. The default route's interface comes first.
     own: Vec<IpAddr>,
-    /// The addresses of the host name that clients are given.
+    /// The addresses that the advertised host name resolves to.
     resolved: Vec<IpAddr>,
 }
 
@@ -49,7 +49,7 @@ impl Network {
         })
     }
 
-    /// PURE. The public IPv4 address is the first of: `given`, one of this machine, that of the host name, and `previous`.
+    /// PURE. Chooses the public IPv4 address in this order: `given`, an interface address, the DNS record, `previous`.
     pub(super) fn addresses(&self, given: Option<Ipv4Addr>, previous: Option<Ipv4Addr>) -> Addresses {
         let public_in = |list: &[IpAddr]| list.iter().filter(|ip| is_public(**ip)).find_map(ipv4);
         let public = given.or(public_in(&self.own)).or(public_in(&self.resolved)).or(previous);
@@ -71,7 +71,7 @@ impl Addresses {
         self.nat.is_some() || self.relays.iter().any(|ip| ip.is_ipv4() && is_public(*ip))
     }
 
-    /// The first address of each /64 that this machine is in. Its neighbours there have public addresses, and often rely on
+    /// The prefix of each /64 network that this machine is in. Other hosts there have public addresses, and often rely on
     /// the router's firewall.
     pub(super) fn ipv6_networks(&self) -> Vec<Ipv6Addr> {
         let network = |ip: &IpAddr| match ip {

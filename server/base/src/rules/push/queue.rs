@@ -1,7 +1,7 @@
-//! PURE: the notifications that wait for one device on one node, and which of them is sent next.
+//! PURE: the pending notifications for one device on one node, and the order in which they are sent.
 //!
-//! The queue has one alert for each conversation, and one notification in flight. It is only in memory: the store knows that
-//! something is owed, which is enough for one alert after a crash. The caller [polls](DeviceQueue::poll) it, gathers the [`Facts`]
+//! The queue has one alert per conversation, and one notification in flight. It is only in memory: the store records that a notification
+//! is pending, which is enough for one alert after a crash. The caller [polls](DeviceQueue::poll) the queue, gathers the [`Facts`]
 //! about a candidate, lets it [decide](DeviceQueue::decide), and reports the service's response.
 
 use std::time::Duration;
@@ -22,9 +22,9 @@ pub const HOLD: Duration = Duration::from_secs(15);
 const PACE: Rate = Rate::per_hour(3_600, 20);
 /// The message of an alert that has waited this long may have been read or retracted.
 const FRESH_TIME: Duration = Duration::from_secs(1);
-/// A call that is older is shown like any other message.
+/// A call older than this no longer rings, and is shown as an ordinary message.
 const RING_TIME: Duration = Duration::from_secs(30);
-/// After this time, a failing notification is left to the store, which retries it without its conversation.
+/// After this time, a failing notification leaves memory. It is then retried from the store, without naming its conversation.
 const MAX_WAITING_TIME: Duration = Duration::from_secs(3_600);
 
 /// The type of a device's push service.
@@ -38,36 +38,36 @@ pub enum Channel {
     Browser,
 }
 
-/// What a notification does. The higher value is sent first.
+/// A notification's effect on the device. The higher value is sent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// It only wakes the app.
+    /// Wakes the app without alerting the user.
     Silent,
-    /// It alerts the user.
+    /// Alerts the user.
     Alert,
-    /// Somebody is waiting for the user to pick up.
+    /// Rings for an incoming call.
     Call,
 }
 
 /// The reason for a notification. `M` describes a message.
 #[derive(Debug, Clone)]
 pub struct Notice<M> {
-    /// What the notification does.
+    /// The notification's effect on the device.
     pub urgency: Urgency,
     /// The contact or room.
     pub conversation: Option<BareJid>,
     /// The message, if it is known.
     pub message: Option<M>,
-    /// Whether it retracts an earlier message of the conversation.
+    /// Whether the message retracts an earlier one in the conversation.
     pub is_retraction: bool,
-    /// Whether its message is older than it, and may have been read or retracted meanwhile.
+    /// Whether the notice was created late, so that its message may already have been read or retracted.
     pub is_overdue: bool,
-    /// The position in the store's ledger that it stands for. Most silent notifications leave the ledger as it is.
+    /// The position in the store's ledger that this notice covers. Most silent notifications have none.
     pub position: Option<PushPosition>,
 }
 
 impl<M> Notice<M> {
-    /// A notice that says nothing of its cause.
+    /// A notice without a conversation or message.
     #[must_use]
     pub const fn generic(urgency: Urgency) -> Self {
         Notice {
@@ -90,7 +90,7 @@ impl<M> Notice<M> {
 /// The result of [`DeviceQueue::poll`].
 #[derive(Debug)]
 pub enum Next<M> {
-    /// Nothing is waiting.
+    /// The queue is empty.
     Idle,
     /// Nothing is due before this time, unless a notice is added.
     Wait(Instant),
@@ -107,12 +107,12 @@ pub struct Candidate<M> {
     pub needs_reading: bool,
 }
 
-/// What has happened since a notice was added.
+/// The current state of a notice's device and message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {
     /// The device's session, if it has one.
     pub reception: Option<Reception>,
-    /// Whether the store no longer has anything owed to the device, for example because it has registered again.
+    /// Whether the store has no pending notification for the device, for example because the device has registered again.
     pub is_settled: bool,
     /// The state of the message.
     pub reading: Reading,
@@ -121,16 +121,16 @@ pub struct Facts {
 /// The state of a message in its conversation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Reading {
-    /// It is not archived here, or was not looked up.
+    /// The message is not in a local archive, or was not looked up.
     #[default]
     Unknown,
-    /// Nothing is left to read up to this message.
+    /// The conversation has been read up to and including this message.
     Read,
-    /// It or an earlier one is unread.
+    /// This message or an earlier one is unread.
     Unread {
         /// The age of the oldest unread message.
         waited: Duration,
-        /// Whether the message itself is gone.
+        /// Whether this message has been retracted.
         is_retracted: bool,
     },
 }
@@ -142,14 +142,14 @@ pub enum Verdict {
     Send {
         /// Whether it may show the message's text, or ring for a call.
         has_text: bool,
-        /// Whether its response settles the ledger. It does not while other alerts are held, which must survive a crash.
+        /// Whether success clears the pending state in the store. False while other alerts are held, since they must survive a crash.
         settles: bool,
     },
-    /// The device needs nothing up to this position.
+    /// The device needs no notification up to this position.
     Unneeded(PushPosition),
-    /// The user has read what this node has held, up to this position. Other nodes may still hold alerts from before it.
+    /// The user has read the messages of this node's held alerts, up to this position. Other nodes may still hold earlier alerts.
     Read(PushPosition),
-    /// Alerts are still held, and stay owed in the store.
+    /// Alerts are still held, and stay pending in the store.
     Held,
 }
 
@@ -161,11 +161,11 @@ struct Entry<M> {
     due: Instant,
     /// Whether the user was at another device when that message was added.
     is_held: bool,
-    /// Whether it was held or has failed, so that an old copy of its text cannot be trusted.
+    /// Whether the notification was held or has failed, so that its cached text may be outdated.
     is_delayed: bool,
-    /// Whether it is waiting for its retry.
+    /// Whether the notification is waiting for a retry.
     is_backing_off: bool,
-    /// Whether the store has a failure on record for it, or for an earlier one that it has replaced.
+    /// Whether the store has recorded a failure for this entry, or for one that it replaced.
     has_failed: bool,
     has_text: bool,
 }
@@ -177,7 +177,7 @@ pub struct DeviceQueue<M> {
     waiting: Vec<Entry<M>>,
     /// The entry that is being examined or sent.
     current: Option<Entry<M>>,
-    /// The position of alerts that were read while others are waiting.
+    /// The latest position of alerts that are done, but cannot be cleared in the store while others are queued.
     read_through: Option<PushPosition>,
     created: Instant,
     pace: Bucket,
@@ -200,7 +200,7 @@ impl<M: Clone> DeviceQueue<M> {
         }
     }
 
-    /// Adds a notice. Beyond `most` waiting ones, the alerts of additional conversations share one that names none.
+    /// Adds a notice. Once `most` are queued, additional conversations share one generic alert.
     pub fn add(&mut self, mut notice: Notice<M>, is_user_elsewhere: bool, most: usize, now: Instant) {
         if notice.is_retraction {
             let is_affected = |entry: &&mut Entry<M>| entry.notice.conversation == notice.conversation;
@@ -246,13 +246,13 @@ impl<M: Clone> DeviceQueue<M> {
         Next::Examine(Candidate { notice: entry.notice.clone(), needs_reading })
     }
 
-    /// Decides about the candidate of the last [`poll`](Self::poll).
+    /// Decides whether to send the candidate from the last [`poll`](Self::poll).
     pub fn decide(&mut self, facts: Facts, now: Instant) -> Verdict {
         let Some(mut entry) = self.current.take() else { return Verdict::Held };
         let (position, age) = (entry.notice.position, now - entry.added);
         let is_back =
             |it: Reception| it.state == DeviceState::Connected && receipt(&it, age) == Receipt::Received;
-        // A success on another node settles the ledger too, but shows another conversation.
+        // A success on another node also settles the ledger, but may name another conversation, so it replaces only a generic alert.
         let is_generic = self.channel == Channel::Xmpp || entry.notice.message.is_none();
         if facts.reception.is_some_and(is_back) || entry.is_backing_off && facts.is_settled && is_generic {
             return Verdict::Unneeded(later(position, self.read_through.take()).unwrap_or_default());
@@ -266,7 +266,7 @@ impl<M: Clone> DeviceQueue<M> {
                 let through = self.read_through.take().unwrap_or_default();
                 return if entry.has_failed { Verdict::Unneeded(through) } else { Verdict::Read(through) };
             }
-            // The user keeps up with the conversation, and each message gets its own time to be read.
+            // The user is following the conversation, so each unread message gets the full hold time.
             Reading::Unread { waited, .. } if entry.is_held && waited.max(age) < HOLD => {
                 entry.due = now + (HOLD - waited.max(age));
                 self.put_back(entry);
@@ -311,7 +311,7 @@ impl<M: Clone> DeviceQueue<M> {
                 ..entry
             });
         }
-        // One retry at a time finds out whether the service is back.
+        // Failed entries share one backoff, so that a single retry probes the service.
         self.waiting.retain_mut(|entry| {
             if entry.is_backing_off {
                 entry.due = now + retry_delay.unwrap_or_default();
@@ -320,7 +320,7 @@ impl<M: Clone> DeviceQueue<M> {
         });
     }
 
-    /// The facts about the candidate are unavailable.
+    /// Requeues the candidate because its [`Facts`] could not be read.
     pub fn postpone(&mut self, now: Instant) {
         if let Some(entry) = self.current.take().filter(|entry| now < entry.added + MAX_WAITING_TIME) {
             self.put_back(Entry { due: now + MIN_RETRY_DELAY, ..entry });
@@ -338,20 +338,20 @@ impl<M: Clone> DeviceQueue<M> {
         self.waiting.len() + usize::from(self.current.is_some())
     }
 
-    /// Whether a notification is on its way or has to wait, so that one from the store would be a duplicate.
+    /// Whether a notification is in flight, queued or rate limited, so that a retry from the store would duplicate it.
     #[must_use]
     pub fn is_busy(&self, now: Instant) -> bool {
         self.current.is_some()
             || self.waiting.iter().any(|entry| !entry.is_backing_off || now < self.paused_until)
     }
 
-    /// Whether a new queue would behave the same.
+    /// Whether the queue can be dropped without losing a notice or resetting a rate limit.
     #[must_use]
     pub fn is_disposable(&self, now: Instant) -> bool {
         self.count() == 0 && self.paused_until <= now && self.pace.is_full(now - self.created)
     }
 
-    /// The waiting entry that would stand for this notice too.
+    /// The index of the queued entry that this notice would be merged with.
     fn slot_of(&self, notice: &Notice<M>) -> Option<usize> {
         let is_one_for_all = self.channel == Channel::Xmpp || !notice.is_alert();
         self.waiting.iter().position(|entry| {
@@ -360,7 +360,7 @@ impl<M: Clone> DeviceQueue<M> {
         })
     }
 
-    /// Returns an entry to the queue, where a later one may have taken its place.
+    /// Requeues an entry, merging it with any newer one for the same slot.
     fn put_back(&mut self, entry: Entry<M>) {
         match self.slot_of(&entry.notice).map(|slot| self.waiting.remove(slot)) {
             Some(newer) => self.waiting.push(merge(entry, newer)),
@@ -369,10 +369,10 @@ impl<M: Clone> DeviceQueue<M> {
     }
 }
 
-/// The newer message is shown, as early as either would have been.
+/// Merges two entries into one with the newer message and the earlier due time.
 fn merge<M>(older: Entry<M>, mut newer: Entry<M>) -> Entry<M> {
     newer.notice.position = later(older.notice.position, newer.notice.position);
-    // A new message is tried immediately, or is held, whatever has happened to the older one.
+    // A new message does not inherit the older one's backoff.
     newer.due = if older.is_backing_off { newer.due } else { newer.due.min(older.due) };
     newer.has_failed |= older.has_failed;
     newer

@@ -30,10 +30,10 @@ pub(super) fn read(
 
     let defaults = Serialized::defaults(Config::default());
     let figment = Figment::from(defaults).merge(ParsedFile { path: file, table }).merge(variables);
-    match figment.extract::<Config>() {
-        Ok(config) => Ok((config, figment)),
-        Err(errors) => Err(ConfigError::new(errors.into_iter().map(|error| problem(&error)).collect())),
-    }
+    // `Figment::extract` would compile each struct several times, for special types that the configuration does not use.
+    let failed = |error| ConfigError::new(vec![problem(&figment, &error)]);
+    let config = figment.find_value("").map_err(failed)?.deserialize().map_err(failed)?;
+    Ok((config, figment))
 }
 
 /// A configuration file as a layer. figment's own provider would read the file again, with a second TOML parser.
@@ -103,9 +103,9 @@ fn on_line(text: &str, error: &toml::de::Error) -> String {
     format!("line {line}: {}", error.message())
 }
 
-fn problem(error: &figment::Error) -> Problem {
-    let source =
-        error.metadata.as_ref().map_or_else(|| "configuration".to_owned(), |m| describe(m, &error.path));
+fn problem(figment: &Figment, error: &figment::Error) -> Problem {
+    // A list comes from one layer as a whole, so the section and the key identify the source.
+    let source = origin(figment, &error.path[..error.path.len().min(2)].join("."));
     let key = match error.path.as_slice() {
         [section, key, ..] => find_key(section, key),
         _ => None,

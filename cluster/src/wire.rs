@@ -1,5 +1,5 @@
 //! PURE: encodes values for other nodes, for logs and for the store, and decodes them. Only this module calls
-//! bincode.
+//! bincode. Its generic functions are compiled for hundreds of types, so they avoid closures and `?` on generic results.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -34,16 +34,28 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
     encode_after(&[], value)
 }
 
-fn encode_after<T: Serialize>(prefix: &[u8], value: &T) -> Result<Vec<u8>, WireError> {
+/// A value without its type.
+trait Encode {
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<usize, bincode::error::EncodeError>;
+}
+
+impl<T: Serialize> Encode for T {
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<usize, bincode::error::EncodeError> {
+        bincode::serde::encode_into_std_write(self, bytes, bincode::config::standard())
+    }
+}
+
+fn encode_after(prefix: &[u8], value: &dyn Encode) -> Result<Vec<u8>, WireError> {
     // Most values fit, so the buffer need not grow step by step.
     let mut bytes = Vec::with_capacity(128);
     bytes.extend_from_slice(prefix);
-    let length = bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
-        .map_err(|error| WireError::Malformed(error.to_string()))?;
-    if length > MAX_VALUE {
-        return Err(WireError::TooLarge(length));
-    }
-    Ok(bytes)
+    let length = value.append_to(&mut bytes).map_err(malformed)?;
+    if length > MAX_VALUE { Err(WireError::TooLarge(length)) } else { Ok(bytes) }
+}
+
+#[cold]
+fn malformed(error: impl ToString) -> WireError {
+    WireError::Malformed(error.to_string())
 }
 
 /// Decodes a value that takes all of `bytes`.
@@ -51,9 +63,10 @@ fn encode_after<T: Serialize>(prefix: &[u8], value: &T) -> Result<Vec<u8>, WireE
 /// # Errors
 /// [`WireError`] if the bytes are truncated, damaged or too many, or claim to contain more than [`MAX_VALUE`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    match decode_first(bytes)? {
-        (value, []) => Ok(value),
-        (_, rest) => Err(WireError::Trailing(rest.len())),
+    match decode_first(bytes) {
+        Ok((value, [])) => Ok(value),
+        Ok((_, rest)) => Err(WireError::Trailing(rest.len())),
+        Err(error) => Err(error),
     }
 }
 
@@ -66,10 +79,10 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Wir
     if bytes.len() > MAX_VALUE {
         return Err(WireError::TooLarge(bytes.len()));
     }
-    let config = bincode::config::standard().with_limit::<MAX_VALUE>();
-    let (value, used) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|error| WireError::Malformed(error.to_string()))?;
-    Ok((value, bytes.get(used..).unwrap_or_default()))
+    match bincode::serde::decode_from_slice(bytes, bincode::config::standard().with_limit::<MAX_VALUE>()) {
+        Ok((value, used)) => Ok((value, bytes.get(used..).unwrap_or_default())),
+        Err(error) => Err(malformed(error)),
+    }
 }
 
 /// Encodes `value` after the number of its kind, a big-endian u16.
@@ -78,7 +91,7 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Wir
 /// As [`encode`].
 pub fn encode_tagged<T: Serialize>(tag: u16, value: &T) -> Result<Bytes, WireError> {
     // Without spare capacity: queues count only the length.
-    Ok(encode_after(&tag.to_be_bytes(), value)?.into_boxed_slice().into())
+    encode_after(&tag.to_be_bytes(), value).map(Vec::into_boxed_slice).map(Bytes::from)
 }
 
 /// Splits the output of [`encode_tagged`] into the number of the kind and the encoded value.
@@ -86,9 +99,8 @@ pub fn encode_tagged<T: Serialize>(tag: u16, value: &T) -> Result<Bytes, WireErr
 /// # Errors
 /// [`WireError::Malformed`] if there are fewer than two bytes.
 pub fn split_tag(bytes: &[u8]) -> Result<(u16, &[u8]), WireError> {
-    let (tag, rest) = bytes
-        .split_first_chunk::<2>()
-        .ok_or_else(|| WireError::Malformed("the number of the kind is missing".to_owned()))?;
+    let (tag, rest) =
+        bytes.split_first_chunk::<2>().ok_or_else(|| malformed("the number of the kind is missing"))?;
     Ok((u16::from_be_bytes(*tag), rest))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use maud::Markup;
 use tokio::time::timeout;
 
-use althing_admin::operations::{Caller, Error, ErrorKind, Operation, Operations};
+use althing_admin::operations::{AnyOperation, AnyOutput, Caller, Error, ErrorKind, Operation, Operations};
 use althing_engine::core::context::NodeContext;
 
 use crate::Console;
@@ -79,16 +79,24 @@ impl Visit {
 
     /// Performs an operation that reads. It does not wait for a silent node.
     pub(crate) async fn read<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        self.read_any(AnyOperation::of(operation)).await?.take()
+    }
+
+    async fn read_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
         let operations = Operations::of(&self.node)?;
         let late =
             |_| Error::unavailable("a node or the store is not responding: reload the page in a moment");
-        timeout(READ_TIMEOUT, Box::pin(operations.run(&self.caller, operation))).await.map_err(late)?
+        timeout(READ_TIMEOUT, operations.start(&self.caller, operation)).await.map_err(late)?
     }
 
     /// Performs a change. It has a task of its own, so the timeout does not end it between its commit and its notifications.
     pub(crate) async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        self.run_any(AnyOperation::of(operation)).await?.take()
+    }
+
+    async fn run_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
         let (operations, caller) = (Operations::of(&self.node)?, self.caller.clone());
-        let task = async move { operations.run(&caller, operation).await };
+        let task = async move { operations.start(&caller, operation).await };
         match timeout(CHANGE_TIMEOUT, tokio::spawn(tracing::Instrument::in_current_span(task))).await {
             Ok(Ok(result)) => result,
             _ => Err(Error::new(

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::running::perform;
 use super::{Call, Caller, Error, ErrorKind, Operations, Scope};
 
 /// An operation. The type is its input, and denies unknown fields. Its documentation and that of its fields are the
@@ -132,7 +133,7 @@ pub struct Performed {
     pub is_pending: bool,
 }
 
-type Performing<'a> = BoxFuture<'a, Result<Performed, Error>>;
+pub(super) type Performing<'a> = BoxFuture<'a, Result<Performed, Error>>;
 
 /// An operation in the table.
 #[derive(Debug)]
@@ -158,16 +159,4 @@ impl Entry {
             perform: perform::<O>,
         }
     }
-}
-
-fn perform<'a, O: Operation>(operations: &'a Operations, caller: &'a Caller, input: Value) -> Performing<'a> {
-    Box::pin(async move {
-        let operation: O = serde_path_to_error::deserialize(input).map_err(|error| {
-            operations.node.metrics.operations.refuse(O::SPEC.name, ErrorKind::Malformed.name());
-            Error::new(ErrorKind::Malformed, error)
-        })?;
-        let output = operations.run(caller, operation).await?;
-        let json = serde_json::to_vec(&output).map_err(|error| Error::new(ErrorKind::Internal, error))?;
-        Ok(Performed { json, is_pending: O::is_pending(&output) })
-    })
 }

@@ -26,6 +26,7 @@ pub mod plugins;
 pub mod profiles;
 pub mod reports;
 pub mod rooms;
+mod running;
 pub mod server;
 pub mod sessions;
 pub mod spam;
@@ -37,15 +38,11 @@ pub mod webhooks;
 pub(crate) mod tests;
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
 
 use althing_engine::core::context::NodeContext;
-use althing_engine::routing::filters::plugins::exempting;
-use althing_storage::with_cause;
 
 use crate::control::members::Members;
 use crate::control::status::StatusSource;
-use audit::{Outcome, Record};
 
 pub use addresses::{parse_account, parse_address, parse_domain};
 pub use call::Call;
@@ -54,6 +51,8 @@ pub use caller::{Caller, Role, Scope};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
 pub(crate) use error::if_found;
 pub use error::{Error, ErrorKind};
+#[doc(hidden)]
+pub use running::{AnyOperation, AnyOutput};
 
 /// The operations of one subject.
 #[derive(Debug)]
@@ -134,29 +133,6 @@ impl Operations {
     /// # Errors
     /// The caller lacks the scope, or the operation has failed.
     pub async fn run<O: Operation>(&self, caller: &Caller, operation: O) -> Result<O::Output, Error> {
-        let began = Instant::now();
-        let audit =
-            if O::IS_AUDITED { Record::begin(&self.node, caller, O::SPEC.name) } else { Record::none() };
-        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method, audit };
-        let result = match caller.need(O::SPEC.scope) {
-            // Boxed, so that adapters which call many operations have small futures.
-            Ok(()) => {
-                exempting(
-                    caller.is_exempt_from_hooks(),
-                    with_cause(caller.cause(), Box::pin(operation.run(&call))),
-                )
-                .await
-            }
-            Err(error) => Err(error),
-        };
-        let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
-        self.node.metrics.operations.record(O::SPEC.name, outcome, began.elapsed());
-        let outcome = match &result {
-            Ok(output) if O::is_pending(output) => Outcome::Pending,
-            Ok(_) => Outcome::Done,
-            Err(error) => Outcome::Failed(error.kind),
-        };
-        Box::pin(call.audit.finish(outcome)).await;
-        result
+        self.start(caller, AnyOperation::of(operation)).await?.take()
     }
 }

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use crate::boxed;
 use crate::controller::{Controller, MemberLimits, MembershipState};
 use crate::disk::LowNodes;
 use crate::executor::{LaneService, TaskExecutor, TaskRefusal};
@@ -288,7 +289,7 @@ impl Cluster {
     pub async fn stop(&self) {
         let Some(runtime) = self.runtime.lock().take() else { return };
         let parts = self.parts.clone();
-        let left = runtime.spawn(async move { parts.leave().await });
+        let left = runtime.spawn(boxed::future(async move { parts.leave().await }));
         // This has a time limit, and a panic is in the log.
         let _ = left.await;
         let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(STOP_STEP_TIMEOUT));
@@ -315,8 +316,8 @@ impl Parts {
         self.end_incarnation().await;
         let (routes, store) = (self.route_group.raft.clone(), self.store_group.raft.clone());
         // An error means that the group has stopped already. If a shutdown were dropped, the next request to openraft would panic.
-        bounded("ending the routes", tokio::spawn(async move { routes.shutdown().await })).await;
-        bounded("ending the store", tokio::spawn(async move { store.shutdown().await })).await;
+        bounded("ending the routes", boxed::spawn(async move { routes.shutdown().await })).await;
+        bounded("ending the store", boxed::spawn(async move { store.shutdown().await })).await;
     }
 
     /// As [`Cluster::end_incarnation`].

@@ -33,6 +33,8 @@
 
 pub mod backoff;
 mod blocking;
+#[doc(hidden)]
+pub mod boxed;
 #[cfg(not(feature = "simulated"))]
 mod bugs;
 #[cfg(feature = "simulated")]

@@ -12,6 +12,7 @@ use super::{
     removed,
 };
 use crate::blocking;
+use crate::boxed;
 use crate::controller::{Controller, MembershipState, NodeParts};
 use crate::disk::{Gate, SpaceLevel};
 use crate::durable::create_private;
@@ -141,7 +142,7 @@ pub(crate) async fn assemble(
     let links = Links::start(hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
     let (dir, peers) = (config.dir.clone(), links.clone());
-    tokio::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));
+    boxed::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));
     let lease = Lease::new(config.lease);
 
     let on_batch = |name: &'static str| {
@@ -158,7 +159,7 @@ pub(crate) async fn assemble(
     let (table, events) = (route_machine.routes(), route_machine.events());
     let conversion =
         store_log.converter().convert_after_upgrade(table.clone(), links.supervisor().incidents().clone());
-    tokio::spawn(links.supervisor().finite("raft_log_format", conversion));
+    boxed::spawn(links.supervisor().finite("raft_log_format", conversion));
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
@@ -244,14 +245,14 @@ fn background(
 ) -> watch::Receiver<String> {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
     let (node, supervisor) = (config.node, links.supervisor().clone());
-    tokio::spawn(supervisor.finite("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
-    tokio::spawn(supervisor.finite("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
+    boxed::spawn(supervisor.finite("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
+    boxed::spawn(supervisor.finite("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
     // With an external store, the leader of `store` has no work to spread.
     if external.is_none() {
         let members = controller.clone();
         let separating =
             separate_leaders(route_group.clone(), store_group.clone(), disk.clone(), move || members.state());
-        tokio::spawn(supervisor.finite("leader_separation", separating));
+        boxed::spawn(supervisor.finite("leader_separation", separating));
     }
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
         Arc::new(RaftGroup::new(route_group.raft.clone(), GroupName::Routes)),
@@ -274,7 +275,7 @@ fn background(
     let stopped = (fatal::stopped(route_group.raft.clone()), fatal::stopped(store_group.raft.clone()));
     let losses = (route_group.loss.clone(), store_group.loss.clone());
     let failing = supervisor.clone();
-    tokio::spawn(supervisor.critical("raft_failure", async move {
+    boxed::spawn(supervisor.critical("raft_failure", async move {
         let (routes, store) = stopped;
         let error = tokio::select! {
             why = routes => why,
@@ -297,7 +298,7 @@ fn background(
         status,
     };
     let (mut applied, peers) = (table.watch(), links.clone());
-    tokio::spawn(supervisor.finite("applied_index", async move {
+    boxed::spawn(supervisor.finite("applied_index", async move {
         loop {
             peers.set_applied(*applied.borrow_and_update());
             if applied.changed().await.is_err() {
@@ -315,7 +316,7 @@ fn background(
         disk,
         external,
     };
-    tokio::spawn(supervisor.clone().finite("membership", async move {
+    boxed::spawn(supervisor.clone().finite("membership", async move {
         let bootstrapped = match founder.bootstrap(&bootstrap).await {
             Ok(bootstrapped) => bootstrapped,
             Err(BootstrapError::Removed) => return controller.advance_to(MembershipState::Returning),
@@ -326,15 +327,15 @@ fn background(
                 return supervisor.fail(error.to_string());
             }
         };
-        tokio::spawn(supervisor.critical("controller", controller.clone().run()));
+        boxed::spawn(supervisor.critical("controller", controller.clone().run()));
         if bootstrap.initial.iter().all(|seed| seed.name == bootstrap.own.name) {
             let own = controller.clone();
-            tokio::spawn(restarting("seed_warning", move || membership::warn_of_founding_again(own.clone())));
+            boxed::spawn(restarting("seed_warning", move || membership::warn_of_founding_again(own.clone())));
         }
-        tokio::spawn(supervisor.critical("lease_grants", grants.run()));
+        boxed::spawn(supervisor.critical("lease_grants", grants.run()));
         let mut leaving = leaving.subscribe();
         let holding = supervisor.critical("lease_holder", holder.run(incarnation));
-        tokio::spawn(supervisor.finite("lease", async move {
+        boxed::spawn(supervisor.finite("lease", async move {
             tokio::select! {
                 () = holding => {}
                 _ = leaving.wait_for(|leaving| *leaving) => {}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Cluster;
+use crate::boxed;
 use crate::bugs::Bug;
 use crate::controller::{Controller, MemberReply, MemberRequest, MembershipState, ReplicaData};
 use crate::lease::{Lease, LeaseState};
@@ -25,8 +26,9 @@ impl Cluster {
         }
         let controller = Arc::clone(&self.controller);
         // On the runtime of the cluster, so that a decision is completed even if the caller stops waiting.
-        let asked =
-            self.runtime().map(|runtime| runtime.spawn(async move { controller.request(request).await }));
+        let asked = self
+            .runtime()
+            .map(|runtime| runtime.spawn(boxed::future(async move { controller.request(request).await })));
         let stopped = || MemberReply::NoLeader("this node stops".to_owned());
         match asked {
             Some(asked) => asked.await.unwrap_or_else(|_| stopped()),

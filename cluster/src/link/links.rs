@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use crate::boxed;
 use crate::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::feature::Feature;
 use crate::link::counts::{LabelledCount, TaskCount};
@@ -131,7 +132,7 @@ impl Links {
         let server =
             Arc::new(Server { context: context.clone(), runner, service, senders: Mutex::default() });
         links.accepting = Some(
-            tokio::spawn(links.supervisor().critical("link_listener", server.run(listener))).abort_handle(),
+            boxed::spawn(links.supervisor().critical("link_listener", server.run(listener))).abort_handle(),
         );
         links.context = Some(context);
         links
@@ -204,7 +205,7 @@ impl Links {
             let limits = if lane == Lane::Tasks { self.limits.tasks } else { self.limits.requests };
             let line = Arc::new(Line::new(lane, peer.clone(), first, limits));
             let task = self.supervisor().critical("link", line.clone().stay_connected(context.clone()));
-            (line, tokio::spawn(task).abort_handle())
+            (line, boxed::spawn(task).abort_handle())
         });
         self.peers.write().insert(peer.node, PeerLines { lines });
         left

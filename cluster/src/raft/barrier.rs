@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::leader::Leader;
 use super::types::Group;
+use crate::boxed;
 use crate::bugs::Bug;
 
 /// Maximum number of reads that wait for the next request. Further reads wait for a place in this queue.
@@ -34,7 +35,7 @@ impl Barrier {
         let (waiters, mut queue) = mpsc::channel::<oneshot::Sender<()>>(QUEUE);
         let barrier = Barrier { waiters, named: Arc::default(), applied: applied.clone() };
         let (named, supervisor) = (Arc::clone(&barrier.named), leader.links.supervisor().clone());
-        tokio::spawn(supervisor.finite("raft_reads", async move {
+        boxed::spawn(supervisor.finite("raft_reads", async move {
             let mut together = Vec::new();
             while queue.recv_many(&mut together, QUEUE).await > 0 {
                 together.retain(|waiter| !waiter.is_closed());
@@ -45,7 +46,7 @@ impl Barrier {
                 let index = if Bug::ReadWithoutLeader.is_active() { 0 } else { leader.read_index().await };
                 named.fetch_max(index, Ordering::AcqRel);
                 let (done, mut applied) = (std::mem::take(&mut together), applied.clone());
-                tokio::spawn(async move {
+                boxed::spawn(async move {
                     if applied.wait_for(|applied| *applied >= index).await.is_ok() {
                         for waiter in done {
                             // An error means that the read does not wait any more.

@@ -29,6 +29,7 @@ use super::service::{Serve, Service};
 use super::spool::{Spool, remove_left_over};
 use super::types::{Group, RouteGroup};
 use crate::blocking;
+use crate::boxed;
 use crate::disk::{Gate, SpaceLevel};
 use crate::executor::LaneService;
 use crate::feature::Feature;
@@ -235,7 +236,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             snapshot_file: S::FILE.map(|file| dir.join(file)),
             space: gate.for_more(SpaceLevel::Enough),
         };
-        tokio::spawn(links.supervisor().finite("raft_compaction", compactor.run()));
+        boxed::spawn(links.supervisor().finite("raft_compaction", compactor.run()));
         let leader_changes = Arc::new(AtomicU64::new(0));
         let following = follow(
             raft.clone(),
@@ -245,7 +246,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             followers,
             deferral,
         );
-        tokio::spawn(links.supervisor().finite("raft_members", following));
+        boxed::spawn(links.supervisor().finite("raft_members", following));
         let search = LeaderSearch::default();
         let leader = Leader {
             raft: raft.clone(),

@@ -50,7 +50,7 @@ impl<R: AsyncRuntime> AsyncRuntime for LongTimeouts<R> {
     fn spawn<F: Future<Output: OptionalSend> + OptionalSend + 'static>(
         future: F,
     ) -> Self::JoinHandle<F::Output> {
-        R::spawn(future)
+        R::spawn(crate::boxed::future(future))
     }
 
     fn sleep(duration: Duration) -> R::Sleep {

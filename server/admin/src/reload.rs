@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use althing_base::config::Config;
 use althing_base::tls::{ServedCertificate, TlsContext};
+use althing_cluster::boxed;
 use althing_engine::assembly::{component_config, stream_config};
 use althing_engine::auth::sources::AccountSources;
 use althing_engine::core::context::NodeContext;
@@ -66,7 +67,7 @@ impl Reloader {
                 info!(changed = ?report.changed, restart = ?report.restart, "configuration reloaded");
                 if report.changed.iter().any(|key| key == "xmpp.admins") {
                     let context = Arc::clone(&self.context);
-                    tokio::spawn(async move { warn_missing_admins(&context).await });
+                    boxed::spawn(async move { warn_missing_admins(&context).await });
                 }
             }
             Err(error) => {

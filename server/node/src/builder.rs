@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
+use futures_util::future::LocalBoxFuture;
 
 use althing_admin::operations::ad_hoc::REGISTRY;
 use althing_admin::reload::Source;
@@ -47,7 +48,16 @@ impl NodeBuilder {
     /// Two modules have the same name, or as [`Node::start`].
     pub async fn start(self) -> anyhow::Result<Node> {
         let modules = with_built_in(&self.modules)?;
-        Box::pin(Node::launch(self.config, self.source, modules)).await
+        self.launch(modules).await
+    }
+
+    /// Boxed here, or each program that starts a node would compile the whole startup again.
+    #[inline(never)]
+    fn launch(
+        self,
+        modules: &'static [&'static dyn Module],
+    ) -> LocalBoxFuture<'static, anyhow::Result<Node>> {
+        Box::pin(Node::launch(self.config, self.source, modules))
     }
 }
 

@@ -16,6 +16,7 @@ use tracing::{debug, info, warn};
 
 use althing_base::config::{Config, OwnSettings, RefusedDomain};
 use althing_base::tls::ServedCertificate;
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_cluster::incidents::Incident;
 use althing_cluster::task::{ReloadDomains, TaskReply};
@@ -243,7 +244,7 @@ async fn end_sessions(node: &NodeContext) {
         node.sessions.filter_map(|session| (!node.serves(session.jid.domain().as_str())).then_some(session));
     for session in gone.await {
         let error = StreamError::new(StreamCondition::HostGone, "this server no longer serves the domain");
-        tokio::spawn(async move { session.end(EndReason::Error(error)).await });
+        boxed::spawn(async move { session.end(EndReason::Error(error)).await });
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use althing_base::rules::own_xml;
 use althing_base::rules::removed_messages::tombstone;
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
@@ -126,7 +127,7 @@ pub async fn erase(
         removed: Removed::default(),
     };
     loop {
-        match Box::pin(erasure.step(position)).await? {
+        match boxed::future(erasure.step(position)).await? {
             Some(next) if Instant::now() < erasure.deadline => position = next,
             next => return Ok((erasure.removed, next)),
         }
@@ -263,7 +264,7 @@ impl Erasure<'_> {
         for (room, _) in page.rows {
             let mut before = begun.take_if(|(other, _)| *other == room).map(|(_, id)| id);
             loop {
-                let step = Box::pin(erase_step(self.node, &room, self.user, before)).await?;
+                let step = boxed::future(erase_step(self.node, &room, self.user, before)).await?;
                 self.removed.room_messages += step.messages;
                 before = step.before;
                 if step.is_done {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator::RoomError;
@@ -100,7 +101,7 @@ pub async fn remove_requests(
     let page = node.storage.ask(ListAccounts::of(domain, after, ACCOUNTS_PER_STEP)).await?;
     let mut count = 0;
     for owner in &page.rows {
-        count += Box::pin(withdraw_requests(node, owner, sender)).await?;
+        count += boxed::future(withdraw_requests(node, owner, sender)).await?;
     }
     Ok(RemovedRequests { count, next: page.rows.get(ACCOUNTS_PER_STEP - 1).cloned() })
 }
@@ -122,7 +123,7 @@ pub async fn purge(
     let deadline = Instant::now() + WORK_TIME;
     let mut work = Work { node, sender, role, deadline, removed: Removed::default() };
     loop {
-        match Box::pin(work.step(position)).await? {
+        match boxed::future(work.step(position)).await? {
             Some(next) if Instant::now() < deadline => position = next,
             next => return Ok((work.removed, next)),
         }
@@ -206,7 +207,7 @@ impl Work<'_> {
         }
         let reason = Some("Spam".to_owned());
         let request = Purge { room: room.clone(), author: self.sender.clone(), reason, before };
-        match Box::pin(purge::purge(self.node, request, self.role)).await {
+        match boxed::future(purge::purge(self.node, request, self.role)).await {
             Ok(purged) => {
                 self.removed.room_messages += purged.removed;
                 Ok(purged.next)

@@ -18,6 +18,7 @@ use tracing::{debug, info};
 
 use althing_base::runtime::clock::Stopwatch;
 use althing_base::runtime::rate_limit::{Bucket, Limiter, Rate, network};
+use althing_cluster::boxed;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 
@@ -142,7 +143,7 @@ impl Usage {
         if noted.is_none_or(|noted| noted.elapsed() >= USE_INTERVAL) {
             *noted = Some(Instant::now());
             let (node, id) = (Arc::clone(node), key.id);
-            tokio::spawn(async move {
+            boxed::spawn(async move {
                 if let Err(error) = node.storage.run(NoteApiKeyUse { id, at }).await {
                     tracing::warn!(
                         %error,

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use althing_cluster::boxed;
 use althing_cluster::link::LinkError;
 use althing_cluster::task::{EndKeySessions, TaskReply};
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -72,7 +73,7 @@ pub async fn end_here(node: &NodeContext) -> Result<(), StorageError> {
             info!(sessions = sessions.len(), "ending the sessions of a revoked API key");
             for session in sessions {
                 let error = StreamError::new(StreamCondition::NotAuthorized, "the login token was revoked");
-                ending.push(tokio::spawn(async move { session.end(EndReason::Error(error)).await }));
+                ending.push(boxed::spawn(async move { session.end(EndReason::Error(error)).await }));
             }
         }
     }

@@ -11,6 +11,7 @@ pub mod tokens;
 
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Hash, PasswordError, PasswordStamp, Secret, decoy};
 use althing_proto::stream::{AccountRestriction, CredentialsReply, PasswordVerdict};
@@ -232,7 +233,7 @@ impl PasswordCheck {
 
 /// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], or else a password.
 pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret) -> PasswordCheck {
-    match Box::pin(login_tokens::check(node, user, &secret)).await {
+    match boxed::future(login_tokens::check(node, user, &secret)).await {
         Some(check) => check,
         None => check_password(node, user, secret).await,
     }
@@ -241,7 +242,7 @@ pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
     if let Some(source) = sources::source_of(node, user) {
-        return Box::pin(source.log_in(node, user, &password)).await;
+        return boxed::future(source.log_in(node, user, &password)).await;
     }
     let standing = match node.storage.ask(GetAccess { user: user.clone() }).await {
         Ok(standing) => standing,
@@ -270,7 +271,7 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
         None => PasswordVerdict::Unavailable,
     };
     if let Some((keys, password)) = incomplete.filter(|_| verdict == PasswordVerdict::Right)
-        && let Err(error) = Box::pin(complete_keys(node, user, keys, password)).await
+        && let Err(error) = boxed::future(complete_keys(node, user, keys, password)).await
     {
         tracing::warn!(
             jid = %user, %error,

@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use tracing::{debug, warn};
 
 use althing_base::config::Network;
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{Ban, ListBans, StorageError};
@@ -73,7 +74,7 @@ pub async fn reload(node: &NodeContext) -> Result<u64, StorageError> {
     for session in node.sessions.all() {
         if session.client().is_some_and(|client| node.is_banned(client.address)) {
             ended += 1;
-            tokio::spawn(async move { session.end(end_reason()).await });
+            boxed::spawn(async move { session.end(end_reason()).await });
         }
     }
     Ok(ended)

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tracing::warn;
 
+use althing_cluster::boxed;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 use super::handle::EndReason;
@@ -31,7 +32,7 @@ pub(super) fn record_growth(node: &Arc<NodeContext>, bytes: usize) {
     if growth.fetch_add(bytes, Ordering::Relaxed) + bytes >= threshold
         && growth.swap(0, Ordering::Relaxed) >= threshold
     {
-        tokio::spawn(enforce_budget(Arc::clone(node)));
+        boxed::spawn(enforce_budget(Arc::clone(node)));
     }
 }
 
@@ -53,7 +54,7 @@ async fn enforce_budget(node: Arc<NodeContext>) {
             node.metrics.slow_consumer();
             let text = "the client is reading too slowly, and the server's buffers are full";
             let error = StreamError::new(StreamCondition::PolicyViolation, text);
-            tokio::spawn(async move { session.end(EndReason::Error(error)).await });
+            boxed::spawn(async move { session.end(EndReason::Error(error)).await });
         }
     }
 }

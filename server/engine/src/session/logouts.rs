@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use althing_base::metrics::Dropped;
+use althing_cluster::boxed;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
@@ -104,7 +105,7 @@ impl Logouts {
             }
         };
         if begin {
-            tokio::spawn(node.restarting("logouts", write));
+            boxed::spawn(node.restarting("logouts", write));
         }
         async move {
             // An error means that the logout was discarded.
@@ -185,7 +186,7 @@ pub fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
         return;
     }
     let (node, now) = (Arc::clone(node), node.now());
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         for lost in lost.chunks(LOST_SESSIONS_PER_BATCH) {
             let left = lost.iter().filter(|jid| node.routes.locate_account(&jid.to_bare()).is_empty());
             let last = |jid: &FullJid| althing_base::rules::known_presences::unavailable(jid, jid.to_bare());

@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
 use althing_base::rules::known_presences::Lost;
+use althing_cluster::boxed;
 use althing_cluster::routes::table::is_session;
 use althing_cluster::routes::{Ended, NodeState};
 use althing_proto::jid::FullJid;
@@ -93,7 +94,7 @@ fn notify_of_stop(node: &Arc<NodeContext>) {
     node.components().notify_lost(&lost);
     let (connected, sleeping) = node.sessions.connected_and_sleeping();
     connected.iter().for_each(|session| notify(&node, session, &lost));
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         for step in sleeping.chunks(SLEEPERS_PER_STEP) {
             step.iter().for_each(|session| notify(&node, session, &lost));
             tokio::time::sleep(STEP_INTERVAL).await;

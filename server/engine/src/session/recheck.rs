@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tracing::info;
 
+use althing_cluster::boxed;
 use althing_proto::jid::BareJid;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::{
@@ -86,7 +87,7 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
             if !access.is_some_and(|access| may_continue(&session, &access)) {
                 info!(jid = %session.jid, "ending a session whose access was revoked");
                 let reason = EndReason::Error(StreamCondition::NotAuthorized.into());
-                tokio::spawn(async move {
+                boxed::spawn(async move {
                     sleep(GRACE_PERIOD).await;
                     session.end(reason).await;
                 });

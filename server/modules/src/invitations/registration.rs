@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use althing_base::metrics::Registration;
+use althing_cluster::boxed;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::{CreateError, derive};
 use althing_engine::core::context::NodeContext;
@@ -124,7 +125,7 @@ pub(crate) async fn register(
         RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
     let node = Arc::clone(node);
     // The task continues if a browser closes its connection.
-    let task = tokio::spawn(async move {
+    let task = boxed::spawn(async move {
         let _permit = permit;
         commit(&node, change, &invitation, peer, is_disabled).await
     });

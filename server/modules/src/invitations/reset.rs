@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::auth;
 use althing_engine::core::context::NodeContext;
@@ -72,7 +73,7 @@ pub(super) async fn set_password(
     let change = UseResetLink { hash, presented, credentials: derive_keys(node, password).await? };
     let (node, user) = (Arc::clone(node), user.clone());
     // The task continues if a browser closes its connection.
-    let task = tokio::spawn(async move { commit(&node, change, &user, peer).await });
+    let task = boxed::spawn(async move { commit(&node, change, &user, peer).await });
     task.await.unwrap_or(Err(InvitationError::Unavailable))
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::Effects;
 use althing_engine::routing;
@@ -90,9 +91,9 @@ impl AccountBookmarks {
         if before == Some(BookmarkFields::read(&payload, NODE)) {
             return Ok(false);
         }
-        Box::pin(make_private(request)).await?;
+        boxed::future(make_private(request)).await?;
         let (item, created) = (new_item(request, id, Some(&payload)), private_node());
-        let effects = Box::pin(publish_item(request, NODE, Some(&item), None, &created)).await?;
+        let effects = boxed::future(publish_item(request, NODE, Some(&item), None, &created)).await?;
         self.notify(effects).await;
         Ok(true)
     }
@@ -103,7 +104,7 @@ impl AccountBookmarks {
         let Some((id, _)) = self.find(room).await? else { return Ok(false) };
         let (state, ids) = (request.find(NODE).await?, [id]);
         let how = Retraction { publisher: None, notifies: true };
-        let retracted = Box::pin(retract_items(request, (NODE, &state), &ids, how)).await?;
+        let retracted = boxed::future(retract_items(request, (NODE, &state), &ids, how)).await?;
         let Some(effects) = retracted else { return Ok(false) };
         self.notify(effects).await;
         Ok(true)
@@ -112,15 +113,15 @@ impl AccountBookmarks {
     /// The id and the payload of the item for `room`. It first publishes what old clients have stored, which would undo a change.
     async fn find(&self, room: &BareJid) -> Result<Option<(String, Element)>, PublishError> {
         let request = &self.0;
-        let effects = Box::pin(take_over(request)).await?;
-        Box::pin(routing::drive(&request.node, effects)).await;
+        let effects = boxed::future(take_over(request)).await?;
+        boxed::future(routing::drive(&request.node, effects)).await;
         let mut known = rooms(&request.node, &request.owner).await?;
         Ok(known.remove(room.as_str()).map(|bookmark| (bookmark.id, bookmark.payload)))
     }
 
     /// Sends the notifications for new clients, and the whole list to old ones.
     async fn notify(&self, mut effects: Effects) {
-        effects.extend(Box::pin(announce_list(&self.0)).await);
-        Box::pin(routing::drive(&self.0.node, effects)).await;
+        effects.extend(boxed::future(announce_list(&self.0)).await);
+        boxed::future(routing::drive(&self.0.node, effects)).await;
     }
 }

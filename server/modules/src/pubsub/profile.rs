@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing;
 use althing_proto::jid::BareJid;
@@ -64,8 +65,8 @@ impl PublishedProfile {
         let nick = Element::builder("nick", NICK).append(nickname).build();
         let (item, created) =
             (new_item(request, CURRENT.to_owned(), Some(&nick)), request.default_config(None));
-        let effects = Box::pin(publish_item(request, NICK, Some(&item), None, &created)).await?;
-        Box::pin(routing::drive(&request.node, effects)).await;
+        let effects = boxed::future(publish_item(request, NICK, Some(&item), None, &created)).await?;
+        boxed::future(routing::drive(&request.node, effects)).await;
         Ok(true)
     }
 
@@ -90,16 +91,16 @@ impl PublishedProfile {
                 }
             }
         };
-        let is_changed = Box::pin(vcard::edit(&request.node, &request.owner, replace_photo)).await?;
+        let is_changed = boxed::future(vcard::edit(&request.node, &request.owner, replace_photo)).await?;
         let avatar = Avatar::read(request).await?;
         let effects = match photo {
             Some(photo) if avatar.photo.as_ref() != Some(photo) => {
-                Box::pin(publish_avatar(request, photo)).await?
+                boxed::future(publish_avatar(request, photo)).await?
             }
-            None if self.has_avatar().await? => Box::pin(disable_avatar(request, avatar.id)).await?,
+            None if self.has_avatar().await? => boxed::future(disable_avatar(request, avatar.id)).await?,
             _ => return Ok(is_changed),
         };
-        Box::pin(routing::drive(&request.node, effects)).await;
+        boxed::future(routing::drive(&request.node, effects)).await;
         Ok(true)
     }
 

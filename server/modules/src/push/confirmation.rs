@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use althing_base::rules::push::{Receipt, SILENCE, receipt};
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
@@ -82,7 +83,7 @@ pub(super) fn settle_when_received(
 ) {
     if !devices.is_empty() && node.state::<Pushes>().unconfirmed.add(account, |next| next.extend(devices)) {
         let account = account.clone();
-        tokio::spawn(node.restarting("push_confirmation", move |node| confirm(node, account.clone())));
+        boxed::spawn(node.restarting("push_confirmation", move |node| confirm(node, account.clone())));
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tracing::debug;
 
 use althing_base::metrics::Pushed;
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::SessionHandle;
@@ -76,7 +77,7 @@ pub(super) async fn register(
             && Some(earlier) != registration.resource.as_ref()
             && let Ok(earlier) = owner.with_resource_str(earlier)
         {
-            tokio::spawn(end_earlier_session(Arc::clone(node), earlier));
+            boxed::spawn(end_earlier_session(Arc::clone(node), earlier));
         }
         // The device is connected, so nothing is owed to it, and earlier failures do not count any more.
         let result = PushResult { service, through: Some(PushPosition::END), outcome: PushOutcome::Done };

@@ -12,6 +12,7 @@ use tracing::debug;
 
 use althing_base::metrics::Pushed;
 use althing_base::rules::push::{Candidate, DeviceQueue, Facts, Failure, HOLD, Next, Reading, Verdict};
+use althing_cluster::boxed;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
@@ -125,7 +126,7 @@ pub(super) fn enqueue(node: &Arc<NodeContext>, target: Target, news: Vec<News>) 
         Some(Some(added)) => {
             let mut fresh = Some(target);
             let start = move |node| run(node, key.clone(), Arc::clone(&added), fresh.take());
-            tokio::spawn(node.restarting("device_push", start));
+            boxed::spawn(node.restarting("device_push", start));
         }
     }
 }
@@ -200,7 +201,7 @@ async fn examine(
                 (Arc::clone(node), key.0.clone(), result(through, PushOutcome::DoneSilently));
             // The ledger has one position for all conversations, and must keep what other nodes still hold.
             let delay = if node.nodes_up().len() > 1 { OTHER_HOLDS_TIME } else { Duration::ZERO };
-            tokio::spawn(async move {
+            boxed::spawn(async move {
                 sleep(delay).await;
                 record(&node, &account, results).await;
             });

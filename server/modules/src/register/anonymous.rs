@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use althing_cluster::boxed;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
@@ -23,7 +24,7 @@ const ACCOUNTS_PER_PAGE: usize = 200;
 pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
     if is_anonymous(&user) && node.routes.locate_account(&user).is_empty() {
         let node = Arc::clone(node);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             if let Err(error) = remove_account(&node, &user).await {
                 tracing::debug!(
                     jid = %user,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use althing_cluster::boxed;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
 use althing_engine::auth::{CreateError, has_old_password, set_password};
@@ -201,7 +202,7 @@ fn cancel(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcom
             return refused;
         }
         let user = account.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let removed = remove(&node, &account).await;
             if matches!(removed, Ok(true)) {
                 tracing::info!(jid = %account, "account removed in band");

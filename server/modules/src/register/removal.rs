@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_engine::auth::life_cycle::notify_modules;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, UserEvent};
@@ -19,7 +20,7 @@ use althing_storage::{GetAccount, LifeCycle, StorageError, current_cause, with_c
 /// [`StorageError`]. The account then still exists, or its state is unknown.
 pub async fn remove_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
     let (node, user) = (Arc::clone(node), user.clone());
-    let removal = tokio::spawn(with_cause(current_cause(), async move {
+    let removal = boxed::spawn(with_cause(current_cause(), async move {
         routing::drive(&node, vec![sessions_end(&user)]).await;
         let removed = remove(&node, &user).await;
         if matches!(removed, Ok(true)) {

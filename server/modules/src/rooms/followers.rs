@@ -16,6 +16,7 @@ use tracing::{debug, warn};
 
 use althing_base::metrics::Pushed;
 use althing_base::rules::own_xml;
+use althing_cluster::boxed;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
@@ -109,7 +110,7 @@ pub(super) fn take_over(node: &Arc<NodeContext>, room: &BareJid) {
 fn schedule(node: &Arc<NodeContext>, room: &BareJid, add: impl FnOnce(&mut Round)) {
     if node.state::<Rounds>().next.add(room, add) {
         let room = room.clone();
-        tokio::spawn(node.restarting("room_push", move |node| run(node, room.clone())));
+        boxed::spawn(node.restarting("room_push", move |node| run(node, room.clone())));
     }
 }
 
@@ -135,7 +136,7 @@ fn schedule_check(node: &Arc<NodeContext>, room: &BareJid, Check { texts, throug
     };
     if node.state::<Rounds>().checks.add(room, add) {
         let room = room.clone();
-        tokio::spawn(node.restarting("room_push", move |node| run_checks(node, room.clone())));
+        boxed::spawn(node.restarting("room_push", move |node| run_checks(node, room.clone())));
     }
 }
 

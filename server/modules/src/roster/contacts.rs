@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use althing_cluster::boxed;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::UserEvent;
 use althing_engine::routing;
@@ -84,8 +85,8 @@ pub async fn put(
     let is_changed = set(node, owner, contact, Some(fields), sides).await? || !stanzas.is_empty();
     for kind in stanzas {
         let stanza = subscription_stanza(kind, owner, contact);
-        let effects = Box::pin(subscription::send(node, owner, contact, kind, stanza)).await??;
-        Box::pin(routing::drive(node, effects)).await;
+        let effects = boxed::future(subscription::send(node, owner, contact, kind, stanza)).await??;
+        boxed::future(routing::drive(node, effects)).await;
     }
     Ok(is_changed)
 }
@@ -94,8 +95,8 @@ pub async fn put(
 pub async fn cancel(node: &Arc<NodeContext>, owner: &BareJid, item: &RosterItem) -> Result<(), ContactError> {
     for kind in item.cancellations() {
         let stanza = subscription_stanza(kind, owner, &item.jid);
-        let effects = Box::pin(subscription::send(node, owner, &item.jid, kind, stanza)).await??;
-        Box::pin(routing::drive(node, effects)).await;
+        let effects = boxed::future(subscription::send(node, owner, &item.jid, kind, stanza)).await??;
+        boxed::future(routing::drive(node, effects)).await;
     }
     Ok(())
 }
@@ -147,7 +148,7 @@ pub async fn remove(
 ) -> Result<(), ContactError> {
     if sides == Sides::Foreign {
         let effects = change_item(node, owner, contact, RosterChange::Remove).await??;
-        Box::pin(routing::drive(node, effects)).await;
+        boxed::future(routing::drive(node, effects)).await;
     } else if !set(node, owner, contact, None, sides).await? {
         return Err(RosterError::UnknownItem.into());
     }
@@ -169,7 +170,7 @@ async fn set(
     let changed = node.storage.run(change).await??;
     let is_changed = changed.own.is_some() || changed.other.is_some();
     if is_changed {
-        Box::pin(notify(node, owner, contact, changed)).await;
+        boxed::future(notify(node, owner, contact, changed)).await;
     }
     Ok(is_changed)
 }

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::UserEvent;
@@ -288,13 +289,13 @@ impl Update {
         may_be_repeated: bool,
     ) -> Result<Self, StorageError> {
         let task = async move {
-            let committed = Box::pin(self.commit(&changes)).await;
+            let committed = boxed::future(self.commit(&changes)).await;
             if may_be_repeated || committed.is_err() || self.outcomes.contains(&GroupMemberOutcome::Changed) {
-                Box::pin(self.notify_members(&changes)).await?;
+                boxed::future(self.notify_members(&changes)).await?;
             }
             committed.map(|()| self)
         };
-        tokio::spawn(with_cause(current_cause(), task)).await.unwrap_or(Err(StorageError::Closed))
+        boxed::spawn(with_cause(current_cause(), task)).await.unwrap_or(Err(StorageError::Closed))
     }
 
     async fn commit(&mut self, changes: &[(BareJid, bool)]) -> Result<(), StorageError> {
@@ -358,7 +359,7 @@ impl Update {
         let mut skipped = 0;
         loop {
             let updated = self.node.storage.run(step.clone()).await?;
-            Box::pin(notify(&self.node, &step.user, &updated)).await;
+            boxed::future(notify(&self.node, &step.user, &updated)).await;
             skipped += updated.skipped;
             if !updated.more {
                 break;

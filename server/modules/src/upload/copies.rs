@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use althing_cluster::boxed;
 use althing_cluster::executor::TaskRefusal;
 use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::link::LinkError;
@@ -109,7 +110,7 @@ pub(super) async fn fetch(
 ) -> Result<Digest, CopyError> {
     let start = || {
         let node = Arc::clone(node);
-        let work = tokio::spawn(async move {
+        let work = boxed::spawn(async move {
             let result = copy(&node, source, file, pause).await;
             node.state::<Uploads>().copies.jobs.lock().remove(&file.id);
             result

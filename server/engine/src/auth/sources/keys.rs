@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use althing_base::config::{JwtSource, read_pem};
 use althing_base::runtime::http_client::{HttpClient, empty};
+use althing_cluster::boxed;
 use althing_proto::text::decode_pem;
 
 use super::steps::{Step, quote};
@@ -297,7 +298,9 @@ impl KeySet {
             KeyLocation::File(file) => {
                 parse(&decode_pem(timeout(time_limit, tokio::fs::read(file)).await??)?, true)
             }
-            KeyLocation::Url(url, client) => parse(&Box::pin(url.fetch(client, time_limit)).await?, false),
+            KeyLocation::Url(url, client) => {
+                parse(&boxed::future(url.fetch(client, time_limit)).await?, false)
+            }
         }
     }
 }

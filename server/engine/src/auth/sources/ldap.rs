@@ -15,6 +15,7 @@ use rustls::ClientConfig;
 
 use althing_base::config::{Hidden, LdapSource};
 use althing_base::runtime::clock;
+use althing_cluster::boxed;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::x509;
@@ -69,7 +70,8 @@ impl Directory {
         let mut last_failure = None;
         for (index, url) in self.servers() {
             steps.extend(last_failure.take());
-            match guarded(self.share(time_limit), Box::pin(self.ask_server(url, user, password, steps))).await
+            match guarded(self.share(time_limit), boxed::future(self.ask_server(url, user, password, steps)))
+                .await
             {
                 // The next server is asked only if one gives no answer, so a wrong password counts once towards a lock.
                 Err(step) if step.result == StepResult::Unavailable => {
@@ -122,7 +124,7 @@ impl Directory {
     async fn connect(&self, url: &str) -> Result<(LdapConnAsync, Ldap), Step> {
         let settings =
             LdapConnSettings::new().set_config(Arc::clone(&self.tls)).set_starttls(self.config.starttls);
-        Box::pin(LdapConnAsync::with_settings(settings, url)).await.map_err(not_connected)
+        boxed::future(LdapConnAsync::with_settings(settings, url)).await.map_err(not_connected)
     }
 
     async fn ask_server(

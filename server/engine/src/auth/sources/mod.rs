@@ -40,6 +40,7 @@ use tracing::{info, warn};
 
 use althing_base::config::Config;
 use althing_base::metrics::{SourceAnswer, SourceKind};
+use althing_cluster::boxed;
 use althing_cluster::incidents::Incident;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::oauth::unverified_claims;
@@ -169,7 +170,7 @@ impl Source {
     /// No server answers, or the source is no directory.
     pub async fn open_reader(&self) -> Result<Reader, Step> {
         match &self.backend {
-            Some(Backend::Ldap(directory)) => Box::pin(directory.open_reader(self.time_limit)).await,
+            Some(Backend::Ldap(directory)) => boxed::future(directory.open_reader(self.time_limit)).await,
             _ => Err(Step::unavailable("connect", "the domain has no directory", "Check sources.ldap.")),
         }
     }
@@ -179,7 +180,7 @@ impl Source {
     /// # Errors
     /// The step at which the source has refused the user, or has failed.
     pub async fn find_entry(&self, node: &NodeContext, user: &BareJid) -> Result<Vec<u8>, Step> {
-        Box::pin(self.ask_and_count(node, user, None)).await
+        boxed::future(self.ask_and_count(node, user, None)).await
     }
 
     /// The issuer, if it has to check `secret`. Beside another source it gets what has the form of a token, so that a token
@@ -206,7 +207,7 @@ impl Source {
         steps: &mut Vec<Step>,
     ) -> Result<Vec<u8>, Step> {
         let answer =
-            timeout(self.time_limit + TIMEOUT_MARGIN, Box::pin(self.ask_backend(user, password, steps)))
+            timeout(self.time_limit + TIMEOUT_MARGIN, boxed::future(self.ask_backend(user, password, steps)))
                 .await;
         answer.unwrap_or_else(|_| Err(self.overloaded())).inspect_err(|failure| steps.push(failure.clone()))
     }
@@ -278,7 +279,7 @@ impl Source {
         password: &Secret,
     ) -> PasswordCheck {
         match self.ask_and_count(node, user, Some(password)).await {
-            Ok(entry) => match Box::pin(self.admit(node, user, entry)).await {
+            Ok(entry) => match boxed::future(self.admit(node, user, entry)).await {
                 Ok(check) => check,
                 Err(error) => {
                     warn!(%error, "storage request failed: the client cannot log in");
@@ -377,7 +378,7 @@ pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
         Err(step) if step.result == StepResult::Refused => return Lookup::Missing,
         Err(_) => return Lookup::Unavailable,
     };
-    match Box::pin(source.admit(node, user, entry)).await {
+    match boxed::future(source.admit(node, user, entry)).await {
         Ok(_) => Lookup::Exists,
         Err(error) => {
             warn!(%error, "cannot create the account of a user from an account source");

@@ -12,6 +12,7 @@ use tracing::debug;
 
 use althing_base::rules::known_presences;
 use althing_base::rules::known_presences::Lost;
+use althing_cluster::boxed;
 use althing_cluster::supervisor::catch_panic;
 use althing_proto::disco::{Info, Item};
 use althing_proto::jid::{FullJid, Jid};
@@ -47,7 +48,7 @@ pub async fn start(
 ) -> anyhow::Result<Arc<ComponentHandle>> {
     let origin = Origin { peer: None, description: component.description() };
     let handle = attach(node, domain, false, origin).await?;
-    tokio::spawn(run(Arc::clone(node), Arc::clone(&handle), component));
+    boxed::spawn(run(Arc::clone(node), Arc::clone(&handle), component));
     Ok(handle)
 }
 
@@ -93,7 +94,7 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
         .await
         .unwrap_or_else(|_| Ending::Error(StreamCondition::InternalServerError.into()));
     let items = std::mem::take(&mut host.items);
-    let mut detaching = tokio::spawn({
+    let mut detaching = boxed::spawn({
         let (node, handle) = (Arc::clone(&node), Arc::clone(&handle));
         async move { attach::detach(&node, &handle, items).await }
     });

@@ -27,6 +27,7 @@ use tracing::debug;
 use althing_base::config::{Config, FilterKind, FilterOutage, FilterRelation};
 use althing_base::metrics::{Dropped, NodeMetrics};
 use althing_base::runtime::shares::Holder;
+use althing_cluster::boxed;
 use althing_cluster::incidents::Incident;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
@@ -294,7 +295,7 @@ impl<E: Environment> Case<'_, E> {
                 }
                 Action::Report => record(RuleResult::Report),
                 Action::Ask(hook) => {
-                    let verdict = Box::pin(self.ask(rule, hook, message, receiver)).await;
+                    let verdict = boxed::future(self.ask(rule, hook, message, receiver)).await;
                     match verdict {
                         FilterVerdict::Pass => {}
                         FilterVerdict::Rewrite(stanza) => {

@@ -24,6 +24,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     althing_services::add_state(context);
     context.add_state(operations::CurrentOperations::default());
     context.add_state(operations::audit::Audit::default());
+    context.add_state(operations::server::check::CurrentCheck::default());
     context.add_state(health::SharedState::default());
     api::add_state(context);
     context.add_state(plugins::API);

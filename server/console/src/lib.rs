@@ -36,8 +36,6 @@ mod prelude {
 #[derive(Default)]
 struct Console {
     sessions: session::KnownSessions,
-    /// Held while `althing check` runs.
-    checking: tokio::sync::Mutex<()>,
 }
 
 /// Serves the console at the ports of the node's API.

@@ -22,7 +22,7 @@ use super::ConfigFile;
 use super::cert::cluster;
 use super::console::Format;
 use super::node_user::NodeUser;
-use super::reload::uncovered_text;
+use althing_check::uncovered_text;
 
 /// Arguments of `althing check-config`.
 #[derive(Debug, Args)]

@@ -53,6 +53,7 @@ mod user;
 mod web_console;
 mod webhook;
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -61,6 +62,8 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use althing_admin::control::AdminClient;
+use althing_admin::control::check::Asking;
+use althing_admin::control::client::OTHER_ANSWER;
 use althing_admin::control::protocol::SOCKET;
 use althing_admin::control::remote::RemoteServer;
 use althing_base::config::Config;
@@ -70,9 +73,6 @@ use console::{OutputClosed, print_line};
 
 /// The path of the configuration, unless an option or the environment contains another one.
 const DEFAULT_CONFIG: &str = "/etc/althing/althing.toml";
-
-/// The error if the node's answer belongs to another request.
-const OTHER_ANSWER: &str = "the node's response does not match the request";
 
 /// Runs and administers Althing, a clustered XMPP server.
 #[derive(Debug, Parser)]
@@ -250,17 +250,28 @@ impl NodeOptions {
         }
     }
 
+    /// Whether the configuration alone names the node.
+    fn is_local(&self) -> bool {
+        self.socket.is_none() && self.server.name().is_none()
+    }
+
     async fn connect(&self) -> anyhow::Result<AdminClient> {
-        if let Some(remote) = self.remote()? {
-            return Ok(remote.connect().await?.client);
-        }
-        let path = match &self.socket {
-            Some(socket) => socket.clone(),
-            None => Config::data_dir(&self.config.path)?.join(SOCKET),
-        };
-        AdminClient::connect_to(&path)
-            .await?
-            .with_context(|| format!("nothing is listening on {}: the node is not running", path.display()))
+        Ok(self.locate().await?.0)
+    }
+
+    /// Connects to a node. Returns its address too, unless it runs on this machine.
+    fn locate(&self) -> Asking<'_, (AdminClient, Option<IpAddr>)> {
+        Box::pin(async move {
+            if let Some(remote) = self.remote()? {
+                return remote.connect().await.map(|node| (node.client, Some(node.address.ip())));
+            }
+            let path = match &self.socket {
+                Some(socket) => socket.clone(),
+                None => Config::data_dir(&self.config.path)?.join(SOCKET),
+            };
+            let absent = || format!("nothing is listening on {}: the node is not running", path.display());
+            Ok((AdminClient::connect_to(&path).await?.with_context(absent)?, None))
+        })
     }
 }
 

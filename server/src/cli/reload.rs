@@ -5,6 +5,7 @@ use clap::Args;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, ReloadReport, Request};
+use althing_check::uncovered_text;
 
 use super::console::Format;
 use super::{NodeOptions, OTHER_ANSWER};
@@ -28,15 +29,6 @@ pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
 pub(super) async fn reload_node(node: &mut AdminClient) -> anyhow::Result<ReloadReport> {
     let Answer::Reloaded(report) = node.ask(&Request::Reload).await? else { bail!(OTHER_ANSWER) };
     Ok(report)
-}
-
-/// The text of `check-config` and `reload` about domains that the certificate does not cover.
-pub(super) fn uncovered_text(domains: &[String]) -> String {
-    format!(
-        "tls.certificate does not cover {}: clients there will refuse it; get one that covers all of \
-         xmpp.domains",
-        domains.join(", ")
-    )
 }
 
 /// What has changed, and what needs attention.

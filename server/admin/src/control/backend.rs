@@ -70,7 +70,7 @@ impl NodeAdmin {
         NodeAdmin { operations: Operations { members, ..self.operations }, ..self }
     }
 
-    fn perform(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Answer>> {
+    pub(crate) fn perform(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Answer>> {
         Box::pin(async move {
             let mut gate = Gate::new(self);
             let answer = Box::pin(adapters::answer(&mut gate, request)).await;

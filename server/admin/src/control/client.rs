@@ -20,6 +20,10 @@ use crate::operations::values::Page;
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The error if the node's answer belongs to another request.
+#[doc(hidden)]
+pub const OTHER_ANSWER: &str = "the node's response does not match the request";
+
 /// A stream of bytes in both directions: a Unix socket, TCP or TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
 
@@ -81,9 +85,7 @@ impl AdminClient {
         O: Operation<Output: DeserializeOwned>,
     {
         let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
-        let Answer::Operation { output } = self.ask(&request).await? else {
-            bail!("the node's response does not match the request")
-        };
+        let Answer::Operation { output } = self.ask(&request).await? else { bail!(OTHER_ANSWER) };
         serde_json::from_value(output).context("the node's response is from a different release")
     }
 

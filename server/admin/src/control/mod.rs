@@ -3,6 +3,8 @@
 mod adapters;
 pub mod backend;
 pub mod bans;
+#[doc(hidden)]
+pub mod check;
 pub mod client;
 pub mod domain_check;
 mod gate;
@@ -18,11 +20,11 @@ pub mod protocol;
 pub mod recovery;
 pub mod remote;
 pub mod restore;
-pub mod setup;
 pub mod socket;
 pub mod status;
 pub mod users;
 
+pub use althing_check::setup;
 pub use althing_services::acme::report as certificates;
 pub use althing_services::health::{self, Check, Health};
 pub use backend::{AdminBackend, NodeAdmin, account_address};

@@ -18,6 +18,7 @@ use althing_services::database::report::DatabaseReport;
 use althing_storage::{BackupRun, DiskFile};
 
 use super::servers::ServersReport;
+pub use super::setup::{CheckedSlot, UploadCheck};
 use super::status::ClusterStatus;
 pub use crate::operations::server::{NodeStatistics, StatisticsReport, TopAccount, TopAccountsReport};
 pub use crate::operations::sessions::ReachedSessions as Reached;
@@ -699,32 +700,6 @@ pub struct ListedDetails {
     pub transport: Option<String>,
     /// Whether the connection uses TLS.
     pub tls: Option<bool>,
-}
-
-/// What is necessary to test the file upload of a domain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UploadCheck {
-    /// The domain.
-    pub domain: String,
-    /// A slot for a small file. `None` if clients get no slot.
-    pub small: Option<CheckedSlot>,
-    /// A slot for the largest file that is allowed, if this user can upload it and it comes to this server.
-    pub large: Option<CheckedSlot>,
-    /// Why clients get no slot.
-    pub problem: Option<String>,
-}
-
-/// A slot for a test file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedSlot {
-    /// The size of the file in bytes.
-    pub size: u64,
-    /// The URL for the upload.
-    pub put: String,
-    /// The value of the header `Authorization` for the upload. `None` if there is none.
-    pub authorization: Option<String>,
-    /// The URL for the download.
-    pub get: String,
 }
 
 /// Encodes bytes as Base64 in JSON.

@@ -1,13 +1,8 @@
-//! Runs `althing check` against this node, as a process of its own, so it tests the same ways as on the command line.
+//! Checks this node, as `althing check` does.
 
-use std::path::PathBuf;
-use std::process::Stdio;
+use althing_admin::operations::server::check::{CheckFinding, CheckServer, Verdict};
 
-use serde::Deserialize;
-use tokio::process::Command;
-
-use althing_admin::control::protocol::SOCKET;
-
+use super::parts::word;
 use crate::prelude::*;
 
 pub(super) const SECTION: Section = Section {
@@ -30,22 +25,6 @@ const PARTS: &[(&str, &str)] = &[
     ("database", "Database"),
 ];
 
-/// A line of `althing check --json`.
-#[derive(Deserialize)]
-struct Report {
-    domain: String,
-    checks: Vec<Finding>,
-}
-
-#[derive(Deserialize)]
-struct Finding {
-    part: String,
-    step: String,
-    verdict: String,
-    text: String,
-    cure: Option<String>,
-}
-
 fn page(visit: &Visit, results: &Markup) -> Reply {
     let form = Form::new("/console/check", "Run the check")
         .fields(ui::select("What to test", "part", PARTS, &visit.field("part")))
@@ -61,54 +40,36 @@ async fn show(visit: Visit) -> Answer {
     Ok(page(&visit, &Markup::default()))
 }
 
-/// On Linux, the link stays valid after an upgrade has replaced the file.
-fn own_program() -> std::io::Result<PathBuf> {
-    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
-}
-
 async fn run(visit: Visit) -> Answer {
-    let asked = visit.field("part");
-    let (part, _) =
-        PARTS.iter().find(|(part, _)| *part == asked).ok_or_else(|| Error::invalid("no such part"))?;
-    let _running =
-        visit.console.checking.try_lock().map_err(|_| Error::conflict("a check is already running"))?;
-    let failed =
-        |error: std::io::Error| Error::unavailable(format!("`althing check` failed to start: {error}"));
-    let socket = visit.node.config().node.data_dir.join(SOCKET);
-    let mut command = Command::new(own_program().map_err(failed)?);
-    command
-        .arg("check")
-        .args(Some(*part).filter(|part| !part.is_empty()))
-        .args(["--json", "--socket"])
-        .arg(socket);
-    let role = &visit.caller.role;
-    tracing::info!("check started by {role}");
-    let output = command.env_remove("ALTHING_SERVER").stdin(Stdio::null()).output().await.map_err(failed)?;
-    let reports: Vec<Report> =
-        serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();
-    if reports.is_empty() {
-        return Err(Error::conflict(String::from_utf8_lossy(&output.stderr).trim()));
+    let asked = Some(visit.field("part")).filter(|part| !part.is_empty());
+    let part = serde_json::from_value(asked.into()).map_err(|_| Error::invalid("no such part"))?;
+    let mut report = visit.run(CheckServer { part }).await?;
+    while report.waiting_for.is_some() {
+        report = visit.run(CheckServer { part }).await?;
+    }
+    if report.findings.is_empty() {
+        return Err(Error::conflict(report.summary));
     }
     let head = ["Result", "Part", "Step", "Finding"];
     let results = html! {
-        @if output.status.success() { (ui::notice(Tone::Good, "No steps failed.")) }
-        @else { (ui::notice(Tone::Bad, String::from_utf8_lossy(&output.stderr).trim())) }
-        @for report in &reports {
-            (ui::card(&report.domain, ui::table(&head, report.checks.iter().map(row), Markup::default())))
+        @if report.works { (ui::notice(Tone::Good, format!("No steps failed. {}", report.summary))) }
+        @else { (ui::notice(Tone::Bad, &report.summary)) }
+        @for findings in report.findings.chunk_by(|one, next| one.domain == next.domain) {
+            (ui::card(&findings[0].domain, ui::table(&head, findings.iter().map(row), Markup::default())))
         }
     };
     Ok(page(&visit, &results))
 }
 
-fn row(finding: &Finding) -> Markup {
-    let tone = match finding.verdict.as_str() {
-        "ok" => Tone::Good,
-        "off" => Tone::Plain,
-        "failed" => Tone::Bad,
+fn row(finding: &CheckFinding) -> Markup {
+    let tone = match finding.verdict {
+        Verdict::Ok => Tone::Good,
+        Verdict::Off => Tone::Plain,
+        Verdict::Failed => Tone::Bad,
         _ => Tone::Warning,
     };
     html! {
-        td { (ui::badge(tone, &finding.verdict)) } td { (finding.part) } td { (finding.step) }
-        td { (finding.text) @if let Some(cure) = &finding.cure { pre { (cure) } } }
+        td { (ui::badge(tone, &word(&finding.verdict))) } td { (word(&finding.part)) } td { (finding.step) }
+        td { (finding.text) @if let Some(fix) = &finding.fix { pre { (fix) } } }
     }
 }

@@ -1,45 +1,18 @@
-//! `althing check`: tests a running server on the ways that clients and other servers take, and names the cure for each defect.
-//!
-//! | file           | content                                                  |
-//! |----------------|----------------------------------------------------------|
-//! | `checklist`    | runs the parts and prints their results                  |
-//! | `finding`      | the result of one step                                   |
-//! | `database`     | the PostgreSQL database                                  |
-//! | `records`      | DNS records for clients and servers, and where they lead |
-//! | `certificates` | the certificates at the node's ports, and ACME           |
-//! | `login`        | a login and a message, with a temporary account          |
-//! | `websocket`    | the WebSocket, BOSH and host-meta                        |
-//! | `upload`       | file upload                                              |
-//! | `calls`        | STUN and TURN                                            |
-//! | `port`         | what answers at an address                               |
-//! | `client`       | a small XMPP client                                      |
-//! | `chat`         | `althing check chat`                                     |
-//! | `user_login`   | `althing check login USER`                               |
-//! | `domain`       | `althing check domain`                                   |
+//! `althing check`: tests a running server with the crate `althing-check`, and prints the fix for each defect.
 
-mod bosh;
-mod calls;
-mod certificates;
 mod chat;
 mod checklist;
-pub(super) mod client;
-mod database;
 mod domain;
-mod finding;
-mod login;
-mod port;
-mod records;
-mod upload;
 mod user_login;
-mod websocket;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use althing_check::Part;
+
 use super::NodeOptions;
 use super::console::Format;
-use checklist::Part;
 
 /// Arguments of `althing check`.
 #[derive(Debug, Args)]

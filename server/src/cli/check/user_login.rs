@@ -6,11 +6,11 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
+use althing_check::Verdict;
 use althing_engine::auth::sources::{Step, StepResult};
 use althing_proto::sasl::Secret;
 
 use super::Options;
-use super::finding::Verdict;
 use crate::cli::OTHER_ANSWER;
 use crate::cli::user::read_password;
 

@@ -16,6 +16,7 @@ use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::operations::entries;
 use althing_admin::operations::plugins::{GetPluginLog, PutPlugin};
 use althing_base::config::Config;
+use althing_check::{Client, Target, escaped};
 use althing_node::Node;
 use althing_plugins::api::{camel_case, unknown};
 use althing_proto::ns;
@@ -25,7 +26,6 @@ use althing_proto::xml::writer;
 
 use super::{log_line, summarize};
 use crate::cli::OTHER_ANSWER;
-use crate::cli::check::client::{Client, Target, escaped};
 use crate::cli::console::print_line;
 
 const DOMAIN: &str = "localhost";

@@ -50,6 +50,7 @@ pub const CODE: &[&str] = &[
     "server/modules/src/",
     "server/net/src/",
     "server/services/src/",
+    "server/check/src/",
     "server/plugins/src/",
     "server/admin/src/",
     "server/node/src/",
@@ -131,6 +132,7 @@ const ACTIX_PLACES: &[&str] = &[
 ];
 const NET_PLACES: &[&str] = &[
     "server/net/src/",
+    "server/check/src/",
     "server/admin/src/control/",
     "server/node/src/probes.rs",
     "server/src/cli/",

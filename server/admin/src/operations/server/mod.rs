@@ -2,6 +2,8 @@
 
 mod add_ban;
 mod bans;
+#[doc(hidden)]
+pub mod check;
 mod cluster;
 mod confirm_clock;
 mod drain;
@@ -47,6 +49,7 @@ pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetHealth>(),
     Entry::of::<TestHealth>(),
+    Entry::of::<check::CheckServer>(),
     Entry::of::<GetStatistics>(),
     Entry::of::<ListTopAccounts>(),
     Entry::of::<ListServers>(),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -11,16 +11,12 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
-use althing_admin::control::AdminClient;
-use althing_admin::control::protocol::{Answer, CheckedSlot, Request, UploadCheck};
-use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty, full, read_body};
 use althing_base::runtime::s3::ErrorResponse;
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::finding::{Finding, Verdict};
-use crate::cli::OTHER_ANSWER;
-use crate::cli::console::Format;
+use super::setup::{CheckedSlot, DomainSetup, Setup, UploadCheck};
 
 /// The timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,7 +26,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result for one domain.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub struct UploadReport {
     domain: String,
     /// The URL of the test file.
     url: Option<String>,
@@ -45,15 +41,29 @@ struct Step {
     problem: Option<String>,
 }
 
-impl Report {
+impl UploadReport {
     /// The report of a domain that is not tested.
-    pub(super) fn empty(domain: &str) -> Report {
-        Report { domain: domain.to_owned(), url: None, steps: Vec::new() }
+    pub fn empty(domain: &str) -> UploadReport {
+        UploadReport { domain: domain.to_owned(), url: None, steps: Vec::new() }
     }
 
     /// The end of the heading.
-    pub(super) fn place(&self) -> String {
+    pub fn place(&self) -> String {
         self.url.as_ref().map_or_else(String::new, |url| format!(", at {url}"))
+    }
+
+    /// Whether no step has failed.
+    pub fn works(&self) -> bool {
+        self.steps.iter().all(|step| step.problem.is_none())
+    }
+
+    /// The report as text, outside a checklist.
+    pub fn text(&self) -> String {
+        let mut text = format!("file upload of {}{}", self.domain, self.place());
+        for Step { step, problem } in &self.steps {
+            text += &format!("\n  {step:<12}{}", problem.as_deref().unwrap_or("ok"));
+        }
+        text
     }
 
     /// The lines in the checklist.
@@ -87,63 +97,36 @@ impl Step {
     }
 }
 
-/// Asks the node for the slots of all domains.
-pub(super) async fn slots(node: &mut AdminClient) -> anyhow::Result<Vec<UploadCheck>> {
-    let Answer::UploadChecks { domains } = node.ask(&Request::UploadCheck).await? else {
-        bail!(OTHER_ANSWER)
-    };
-    Ok(domains)
-}
-
 /// The part of the checklist.
-pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Report {
-    match context.slots.iter().find(|slots| slots.domain == domain.name) {
-        Some(slots) => test(&context.http, slots.clone()).await,
-        None => Report::empty(&domain.name),
+pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> UploadReport {
+    match checklist.slots.iter().find(|slots| slots.domain == domain.name) {
+        Some(slots) => test_upload(&checklist.http, slots.clone()).await,
+        None => UploadReport::empty(&domain.name),
     }
-}
-
-/// Tests a node that does not know the other parts. Returns an error if a step has failed.
-pub(super) async fn check_alone(
-    node: &mut AdminClient,
-    client: &HttpClient,
-    format: Format,
-) -> anyhow::Result<()> {
-    let mut is_good = true;
-    for domain in slots(node).await? {
-        let report = test(client, domain).await;
-        format.print(&report, || text(&report))?;
-        is_good &= report.steps.iter().all(|step| step.problem.is_none());
-    }
-    ensure!(is_good, "file upload or download is not working correctly");
-    Ok(())
-}
-
-fn text(report: &Report) -> String {
-    let mut text = format!("file upload of {}{}", report.domain, report.place());
-    for Step { step, problem } in &report.steps {
-        text += &format!("\n  {step:<12}{}", problem.as_deref().unwrap_or("ok"));
-    }
-    text
 }
 
 /// Tests one domain. The test ends with the first step that fails.
-async fn test(client: &HttpClient, check: UploadCheck) -> Report {
-    let UploadCheck { domain, small, large, problem } = check;
-    let url = small.as_ref().map(|slot| slot.get.clone());
-    let mut steps = vec![Step { step: "slot", problem }];
-    if let Some(slot) = small {
-        let upload = problem_of(upload(client, &slot).await);
-        let is_uploaded = upload.is_none();
-        steps.push(Step { step: "upload", problem: upload });
-        if is_uploaded {
-            steps.push(Step { step: "download", problem: problem_of(download(client, &slot).await) });
-            if let Some(slot) = large {
-                steps.push(Step { step: "large file", problem: problem_of(announce(client, &slot).await) });
+pub fn test_upload(client: &HttpClient, check: UploadCheck) -> LocalBoxFuture<'_, UploadReport> {
+    Box::pin(async move {
+        let UploadCheck { domain, small, large, problem } = check;
+        let url = small.as_ref().map(|slot| slot.get.clone());
+        let mut steps = vec![Step { step: "slot", problem }];
+        if let Some(slot) = small {
+            let upload = problem_of(upload(client, &slot).await);
+            let is_uploaded = upload.is_none();
+            steps.push(Step { step: "upload", problem: upload });
+            if is_uploaded {
+                steps.push(Step { step: "download", problem: problem_of(download(client, &slot).await) });
+                if let Some(slot) = large {
+                    steps.push(Step {
+                        step: "large file",
+                        problem: problem_of(announce(client, &slot).await),
+                    });
+                }
             }
         }
-    }
-    Report { domain, url, steps }
+        UploadReport { domain, url, steps }
+    })
 }
 
 /// Why a step has failed.
@@ -266,7 +249,7 @@ mod tests {
         assert_eq!(problem_of(Ok(())), None);
         let steps =
             vec![Step { step: "slot", problem: None }, Step { step: "upload", problem: Some("no".into()) }];
-        let report = Report { domain: "a.example".into(), url: None, steps };
-        assert_eq!(text(&report), "file upload of a.example\n  slot        ok\n  upload      no");
+        let report = UploadReport { domain: "a.example".into(), url: None, steps };
+        assert_eq!(report.text(), "file upload of a.example\n  slot        ok\n  upload      no");
     }
 }

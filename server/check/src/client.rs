@@ -1,15 +1,18 @@
 //! A small XMPP client: it logs in, binds a resource, and exchanges a message (RFC 6120).
 
-use anyhow::{Context, bail, ensure};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use futures_util::future::LocalBoxFuture;
 use minidom::Element;
 use rustls_pki_types::{CertificateDer, ServerName};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use althing_admin::control::client::Transport;
 use althing_base::config::Listen;
 use althing_base::tls::a_label;
 use althing_proto::ns;
@@ -19,19 +22,28 @@ use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::write_attr_value;
 
-use super::chat::random_text;
+use super::random::random_text;
+
+/// Timeout for each step of a client.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// TCP or TLS.
+pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Transport for T {}
 
 /// How a client reaches the server.
-pub(in crate::cli) struct Target {
+pub struct Target {
     /// `host:port`.
-    pub(in crate::cli) address: String,
-    pub(in crate::cli) domain: String,
+    pub address: String,
+    /// The domain that the stream is addressed to.
+    pub domain: String,
     /// The namespace of the stream: that of clients, or of servers (RFC 6120 §4.8.2).
-    pub(in crate::cli) content: &'static str,
+    pub content: &'static str,
     /// `None` for a server without a certificate.
-    pub(in crate::cli) tls: Option<TlsConnector>,
+    pub tls: Option<TlsConnector>,
     /// Whether the port begins with TLS (XEP-0368) instead of STARTTLS.
-    pub(in crate::cli) is_direct_tls: bool,
+    pub is_direct_tls: bool,
 }
 
 /// No TCP connection was made.
@@ -40,7 +52,7 @@ pub(in crate::cli) struct Target {
 pub(super) struct NoConnection(std::io::Error);
 
 /// A stream to the server. No method has a timeout of its own.
-pub(in crate::cli) struct Client {
+pub struct Client {
     socket: BufReader<Box<dyn Transport>>,
     reader: StreamReader,
     domain: String,
@@ -51,18 +63,20 @@ pub(in crate::cli) struct Client {
 impl Client {
     /// Connects and negotiates TLS. In a network of `listen.proxy_protocol`, a node expects a header from this machine. A load
     /// balancer in between adds its own, and then the second attempt, without a header, succeeds.
-    pub(in crate::cli) async fn connect(target: &Target, listen: &Listen) -> anyhow::Result<Self> {
-        let mut tcp = TcpStream::connect(&target.address).await.map_err(NoConnection)?;
-        if !listen.expects_proxy_header(tcp.local_addr()?.ip()) {
-            return Client::negotiate(tcp, target).await;
-        }
-        tcp.write_all(b"PROXY UNKNOWN\r\n").await?;
-        let first = match Client::negotiate(tcp, target).await {
-            Ok(client) => return Ok(client),
-            Err(error) => error,
-        };
-        let second = Client::negotiate(TcpStream::connect(&target.address).await?, target).await;
-        second.with_context(|| format!("with a PROXY header: {first:#}; without one"))
+    pub fn connect<'a>(target: &'a Target, listen: &'a Listen) -> LocalBoxFuture<'a, anyhow::Result<Self>> {
+        Box::pin(async move {
+            let mut tcp = TcpStream::connect(&target.address).await.map_err(NoConnection)?;
+            if !listen.expects_proxy_header(tcp.local_addr()?.ip()) {
+                return Client::negotiate(tcp, target).await;
+            }
+            tcp.write_all(b"PROXY UNKNOWN\r\n").await?;
+            let first = match Client::negotiate(tcp, target).await {
+                Ok(client) => return Ok(client),
+                Err(error) => error,
+            };
+            let second = Client::negotiate(TcpStream::connect(&target.address).await?, target).await;
+            second.with_context(|| format!("with a PROXY header: {first:#}; without one"))
+        })
     }
 
     async fn negotiate(tcp: TcpStream, target: &Target) -> anyhow::Result<Self> {
@@ -97,32 +111,40 @@ impl Client {
     }
 
     /// Authenticates and binds a resource. Returns the full JID.
-    pub(in crate::cli) async fn log_in(&mut self, user: &str, password: &Secret) -> anyhow::Result<String> {
-        let features = self.open_stream().await?;
-        let offered = features.get_child("mechanisms", ns::SASL).into_iter().flat_map(Element::children);
-        let offered: Vec<String> = offered.map(Element::text).collect();
-        let mut known = offered.iter().filter_map(|name| Mechanism::from_name(name));
-        if let Some(scram) = known.find(|mechanism| mechanism.hash().is_some() && !mechanism.is_plus()) {
-            let (binding, nonce) = (ClientBinding::Unsupported, random_text()?);
-            let client = ScramClient::new(scram, user, password.expose(), None, binding, &nonce)?;
-            self.send_auth(scram.name(), &client.first()).await?;
-            let (verify, proof) = client.respond(&BASE64.decode(self.expect("challenge").await?.text())?)?;
-            self.send(&format!("<response xmlns='{}'>{}</response>", ns::SASL, BASE64.encode(proof))).await?;
-            verify.finish(&BASE64.decode(self.expect("success").await?.text())?)?;
-        } else {
-            ensure!(
-                offered.iter().any(|name| name == "PLAIN"),
-                "this check needs PLAIN, or SCRAM without channel binding, but the server offers [{}]",
-                offered.join(", ")
-            );
-            self.send_auth("PLAIN", format!("\0{user}\0{}", password.expose()).as_bytes()).await?;
-            self.expect("success").await?;
-        }
-        self.open_stream().await?;
-        self.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND)).await?;
-        let result = self.expect("iq").await?;
-        let jid = result.get_child("bind", ns::BIND).and_then(|bind| bind.get_child("jid", ns::BIND));
-        Ok(jid.context("the server did not bind a resource")?.text())
+    pub fn log_in<'a>(
+        &'a mut self,
+        user: &'a str,
+        password: &'a Secret,
+    ) -> LocalBoxFuture<'a, anyhow::Result<String>> {
+        Box::pin(async move {
+            let features = self.open_stream().await?;
+            let offered = features.get_child("mechanisms", ns::SASL).into_iter().flat_map(Element::children);
+            let offered: Vec<String> = offered.map(Element::text).collect();
+            let mut known = offered.iter().filter_map(|name| Mechanism::from_name(name));
+            if let Some(scram) = known.find(|mechanism| mechanism.hash().is_some() && !mechanism.is_plus()) {
+                let (binding, nonce) = (ClientBinding::Unsupported, random_text()?);
+                let client = ScramClient::new(scram, user, password.expose(), None, binding, &nonce)?;
+                self.send_auth(scram.name(), &client.first()).await?;
+                let (verify, proof) =
+                    client.respond(&BASE64.decode(self.expect("challenge").await?.text())?)?;
+                self.send(&format!("<response xmlns='{}'>{}</response>", ns::SASL, BASE64.encode(proof)))
+                    .await?;
+                verify.finish(&BASE64.decode(self.expect("success").await?.text())?)?;
+            } else {
+                ensure!(
+                    offered.iter().any(|name| name == "PLAIN"),
+                    "this check needs PLAIN, or SCRAM without channel binding, but the server offers [{}]",
+                    offered.join(", ")
+                );
+                self.send_auth("PLAIN", format!("\0{user}\0{}", password.expose()).as_bytes()).await?;
+                self.expect("success").await?;
+            }
+            self.open_stream().await?;
+            self.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND)).await?;
+            let result = self.expect("iq").await?;
+            let jid = result.get_child("bind", ns::BIND).and_then(|bind| bind.get_child("jid", ns::BIND));
+            Ok(jid.context("the server did not bind a resource")?.text())
+        })
     }
 
     /// Sends a chat message. `body` needs no escaping.
@@ -156,14 +178,16 @@ impl Client {
     }
 
     /// Begins a new stream, and returns its features.
-    pub(in crate::cli) async fn open_stream(&mut self) -> anyhow::Result<Element> {
-        self.reader = StreamReader::new(Limits::AFTER_LOGIN);
-        let (content, stream, to) = (self.content, ns::STREAM, escaped(&self.domain));
-        self.send(&format!(
-            "<stream:stream xmlns='{content}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
-        ))
-        .await?;
-        self.expect("features").await
+    pub fn open_stream(&mut self) -> LocalBoxFuture<'_, anyhow::Result<Element>> {
+        Box::pin(async move {
+            self.reader = StreamReader::new(Limits::AFTER_LOGIN);
+            let (content, stream, to) = (self.content, ns::STREAM, escaped(&self.domain));
+            self.send(&format!(
+                "<stream:stream xmlns='{content}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
+            ))
+            .await?;
+            self.expect("features").await
+        })
     }
 
     async fn send_auth(&mut self, mechanism: &str, data: &[u8]) -> anyhow::Result<()> {
@@ -171,9 +195,12 @@ impl Client {
         self.send(&format!("<auth xmlns='{}' mechanism='{mechanism}'>{data}</auth>", ns::SASL)).await
     }
 
-    pub(in crate::cli) async fn send(&mut self, xml: &str) -> anyhow::Result<()> {
-        self.socket.write_all(xml.as_bytes()).await?;
-        Ok(self.socket.flush().await?)
+    /// Sends raw XML.
+    pub fn send<'a>(&'a mut self, xml: &'a str) -> LocalBoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            self.socket.write_all(xml.as_bytes()).await?;
+            Ok(self.socket.flush().await?)
+        })
     }
 
     async fn expect(&mut self, name: &str) -> anyhow::Result<Element> {
@@ -201,25 +228,34 @@ impl Client {
         Ok(element)
     }
 
-    pub(in crate::cli) async fn event(&mut self) -> anyhow::Result<XmlEvent> {
-        // The first pass has no new bytes: the reader may have another event from earlier ones.
-        loop {
-            let mut input = self.socket.buffer();
-            let before = input.len();
-            let event = self.reader.next(&mut input).context("the response is not an XMPP stream")?;
-            let consumed = before - input.len();
-            self.socket.consume(consumed);
-            if let Some(event) = event {
-                return Ok(event);
+    /// Reads the next event. Cancel safe.
+    pub fn event(&mut self) -> LocalBoxFuture<'_, anyhow::Result<XmlEvent>> {
+        Box::pin(async move {
+            // The first pass has no new bytes: the reader may have another event from earlier ones.
+            loop {
+                let mut input = self.socket.buffer();
+                let before = input.len();
+                let event = self.reader.next(&mut input).context("the response is not an XMPP stream")?;
+                let consumed = before - input.len();
+                self.socket.consume(consumed);
+                if let Some(event) = event {
+                    return Ok(event);
+                }
+                ensure!(!self.socket.fill_buf().await?.is_empty(), "the server has closed the connection");
             }
-            ensure!(!self.socket.fill_buf().await?.is_empty(), "the server has closed the connection");
-        }
+        })
     }
 }
 
 /// The text of an attribute.
-pub(in crate::cli) fn escaped(value: &str) -> String {
+pub fn escaped(value: &str) -> String {
     let mut out = Vec::new();
     write_attr_value(value, &mut out);
     String::from_utf8_lossy(&out).into_owned()
+}
+
+/// Runs a step of a client, with a timeout.
+pub(super) async fn limited<T>(step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let late = |_| Err(anyhow!("no response in {} s", STEP_TIMEOUT.as_secs()));
+    timeout(STEP_TIMEOUT, step).await.unwrap_or_else(late)
 }

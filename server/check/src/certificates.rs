@@ -3,43 +3,49 @@
 use futures_util::future::join_all;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use althing_admin::control::certificates::NameReport;
-use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::clock;
 use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, uncovered, validity};
 use althing_base::tls::trust::verify_chain;
 use althing_proto::time::Timestamp;
+use althing_services::acme::report::NameReport;
 use althing_services::certificates::expiry::expires_soon;
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
+use super::setup::DomainSetup;
 
 /// The certificates of a domain and of its services.
-pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
     if domain.sha256.is_none() {
         return vec![Verdict::Off.of("domain", "the node has no certificate, and no TLS")];
     }
     let mut protocols = vec![Protocol::Client, Protocol::Web];
     protocols.extend((!domain.is_anonymous).then_some(Protocol::Server));
-    let own = served(context, "domain", &domain.name, &protocols);
+    let own = served(checklist, "domain", &domain.name, &protocols);
     let services =
-        domain.services.iter().map(|service| served(context, "service", service, &[Protocol::Server]));
+        domain.services.iter().map(|service| served(checklist, "service", service, &[Protocol::Server]));
     let (mut findings, services) = tokio::join!(own, join_all(services));
     for mut finding in services.into_iter().flatten() {
         // Many servers accept dialback instead, and users can chat without the services.
         finding.soften();
         findings.push(finding);
     }
-    findings.extend(orders(context, domain));
+    findings.extend(orders(checklist, domain));
     findings
 }
 
 /// One finding for each certificate that the ports of `protocols` serve for `name`, and for each port that fails.
-async fn served(context: &Context, step: &'static str, name: &str, protocols: &[Protocol]) -> Vec<Finding> {
-    let ports: Vec<Port> = protocols.iter().flat_map(|protocol| Port::of_node(context, *protocol)).collect();
-    let probes = join_all(ports.iter().map(|port| Box::pin(port.probe(&context.setup, name)))).await;
+async fn served(
+    checklist: &Checklist,
+    step: &'static str,
+    name: &str,
+    protocols: &[Protocol],
+) -> Vec<Finding> {
+    let ports: Vec<Port> =
+        protocols.iter().flat_map(|protocol| Port::of_node(checklist, *protocol)).collect();
+    let probes = join_all(ports.iter().map(|port| Box::pin(port.probe(&checklist.setup, name)))).await;
     let mut findings = Vec::new();
     let mut chains: Vec<(Vec<CertificateDer<'static>>, Vec<String>)> = Vec::new();
     for (port, probe) in ports.iter().zip(probes) {
@@ -59,7 +65,7 @@ async fn served(context: &Context, step: &'static str, name: &str, protocols: &[
         }
     }
     for (chain, numbers) in chains {
-        let mut finding = judge(context, step, name, &chain, protocols == [Protocol::Server]);
+        let mut finding = judge(checklist, step, name, &chain, protocols == [Protocol::Server]);
         finding.text = format!("{name} on port {}: {}", numbers.join(", "), finding.text);
         findings.push(finding);
     }
@@ -72,7 +78,7 @@ fn day(time: Timestamp) -> String {
 
 /// Tests the name, the dates and the chain, in this order.
 fn judge(
-    context: &Context,
+    checklist: &Checklist,
     step: &'static str,
     name: &str,
     chain: &[CertificateDer<'_>],
@@ -85,7 +91,7 @@ fn judge(
         Ok(parsed) => parsed,
         Err(error) => return Verdict::Failed.of(step, error.to_string()),
     };
-    let is_ordered = context.certificates.as_ref().is_some_and(|report| report.directory.is_some());
+    let is_ordered = checklist.certificates.as_ref().is_some_and(|report| report.directory.is_some());
     let renewal = match is_ordered {
         true => "`althing cert status` shows the order, and `althing cert renew` retries it.",
         false => "Put a new certificate into the files named in [tls], or set acme.enabled = true.",
@@ -110,13 +116,13 @@ fn judge(
         return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
     }
     // Only a warning: the clients may trust an authority that this machine does not know.
-    let Err(error) = verify_chain(context.http.authorities(), leaf, intermediates, UnixTime::now()) else {
+    let Err(error) = verify_chain(checklist.http.authorities(), leaf, intermediates, UnixTime::now()) else {
         return Verdict::Ok.of(step, expiry);
     };
     if parsed.issuer().as_raw() == parsed.subject().as_raw() {
         return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
     }
-    let cure = match (context.http.has_authorities(), intermediates.is_empty()) {
+    let cure = match (checklist.http.has_authorities(), intermediates.is_empty()) {
         (false, _) => "This machine trusts no CA: install the package ca-certificates, or use --ca FILE.",
         (true, true) => {
             "If the CA is public, tls.certificate lacks the chain: use fullchain.pem, not cert.pem.\nIf it \
@@ -128,8 +134,8 @@ fn judge(
 }
 
 /// The state of ACME for the names of `domain`. The first domain also has the names that belong to none.
-fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
-    let Some(report) = context.certificates.as_ref().filter(|report| report.directory.is_some()) else {
+fn orders(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
+    let Some(report) = checklist.certificates.as_ref().filter(|report| report.directory.is_some()) else {
         return vec![
             Verdict::Off.of("ACME", "acme.enabled is false, so you must renew the files in [tls] yourself"),
         ];
@@ -137,7 +143,7 @@ fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
     if let Some(problem) = &report.problem {
         return vec![Verdict::Warning.of("ACME", format!("the order status is unknown: {problem}"))];
     }
-    let domains = &context.setup.domains;
+    let domains = &checklist.setup.domains;
     let is_own = |name: &&NameReport| {
         let has_name = |other: &&DomainSetup| {
             other.services.iter().chain([&other.name]).any(|own| a_label(own) == name.name.as_str())

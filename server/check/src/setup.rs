@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
-use althing_engine::core::context::NodeContext;
+use althing_engine::core::checklist::NodeContext;
 use althing_net::servers::targets::is_public;
 use althing_net::web::host_meta::{bosh_url, websocket_url};
 
@@ -85,8 +85,35 @@ pub struct DomainSetup {
     pub sha256: Option<String>,
 }
 
+/// What is necessary to test the file upload of a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadCheck {
+    /// The domain.
+    pub domain: String,
+    /// A slot for a small file. `None` if clients get no slot.
+    pub small: Option<CheckedSlot>,
+    /// A slot for the largest file that is allowed, if this user can upload it and it comes to this server.
+    pub large: Option<CheckedSlot>,
+    /// Why clients get no slot.
+    pub problem: Option<String>,
+}
+
+/// A slot for a test file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckedSlot {
+    /// The size of the file in bytes.
+    pub size: u64,
+    /// The URL for the upload.
+    pub put: String,
+    /// The value of the header `Authorization` for the upload. `None` if there is none.
+    pub authorization: Option<String>,
+    /// The URL for the download.
+    pub get: String,
+}
+
 /// Describes `node`.
-pub(super) fn describe(node: &NodeContext) -> Setup {
+#[doc(hidden)]
+pub fn describe(node: &NodeContext) -> Setup {
     let (config, tls) = (node.config(), node.tls());
     let federated = config.federated_services();
     let domain = |name: &String| {

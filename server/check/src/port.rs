@@ -1,7 +1,7 @@
 //! Connects to a port as a client, a server or a browser does, to see what answers there.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use rustls_pki_types::CertificateDer;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use althing_admin::control::setup::{Listeners, Setup};
 use althing_base::config::Listen;
 use althing_base::tls::trust::Trust;
 use althing_proto::ns;
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::client::{Client, NoConnection, Target};
 use super::finding::Verdict;
+use super::setup::{Listeners, Setup};
 
 /// Timeout for a connection with its handshakes.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -60,16 +60,13 @@ pub(super) struct Port {
 
 impl Port {
     /// The listeners of the node that can have TLS, at the addresses by which this machine reaches them.
-    pub(super) fn of_node(context: &Context, protocol: Protocol) -> Vec<Port> {
-        let port = |bound: &SocketAddr, is_direct_tls| {
-            let local = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
-            Port {
-                address: SocketAddr::new(context.host.unwrap_or(local), bound.port()),
-                protocol,
-                is_direct_tls,
-            }
+    pub(super) fn of_node(checklist: &Checklist, protocol: Protocol) -> Vec<Port> {
+        let port = |bound, is_direct_tls| Port {
+            address: reachable(bound, checklist.host),
+            protocol,
+            is_direct_tls,
         };
-        let listeners = protocol.listeners(&context.setup);
+        let listeners = protocol.listeners(&checklist.setup);
         let starttls =
             listeners.plain.iter().filter(|_| protocol != Protocol::Web).map(|bound| port(bound, false));
         starttls.chain(listeners.direct_tls.iter().map(|bound| port(bound, true))).collect()
@@ -102,7 +99,7 @@ impl Port {
             is_direct_tls: self.is_direct_tls,
         };
         let listen = Listen { proxy_protocol: setup.proxy_protocol.clone(), ..Listen::default() };
-        timeout(TIMEOUT, Box::pin(Client::connect(&target, &listen))).await?
+        timeout(TIMEOUT, Client::connect(&target, &listen)).await?
     }
 
     /// Tests whether the port serves the domain `name`. Returns its certificates, which are not verified.
@@ -121,6 +118,12 @@ impl Port {
         }
         Ok(chain)
     }
+}
+
+/// PURE: the address of a listener, on `host` or on this machine.
+pub(super) fn reachable(bound: &SocketAddr, host: Option<IpAddr>) -> SocketAddr {
+    let local = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
+    SocketAddr::new(host.unwrap_or(local), bound.port())
 }
 
 /// Whether `error` is a wrong answer, or one that other machines may not get.

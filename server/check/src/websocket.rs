@@ -14,19 +14,19 @@ use minidom::Element;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::http_client::{HttpClient, HttpError, empty, read_body};
 use althing_base::tls::a_label;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::client::escaped;
 use super::finding::{Finding, Verdict};
 use super::port::{is_unknown_authority, reason};
+use super::random::random_bytes;
 use super::records::needs_no_record;
-use crate::cli::backup::number;
+use super::setup::DomainSetup;
 
 /// Timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -52,9 +52,9 @@ const UPGRADE_CURE: &str = "The reverse proxy must forward /xmpp-websocket to li
     proxy_http_version 1.1;\n  proxy_set_header Upgrade $http_upgrade;\n  proxy_set_header Connection upgrade;";
 
 /// The WebSocket of `domain`, and its host-meta.
-pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
     let Some(url) = &domain.websocket_url else {
-        if context.setup.web.is_empty() {
+        if checklist.setup.web.is_empty() {
             return vec![Verdict::Off.of("WebSocket", "listen.web_tls and listen.web have no address")];
         }
         return vec![
@@ -62,17 +62,17 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
         ];
     };
     let (mut findings, host_meta) = tokio::join!(
-        Box::pin(stream(context, &domain.name, url)),
-        Box::pin(host_meta(context, &domain.name, url))
+        Box::pin(stream(checklist, &domain.name, url)),
+        Box::pin(host_meta(checklist, &domain.name, url))
     );
     findings.push(host_meta);
     findings
 }
 
-async fn stream(context: &Context, domain: &str, url: &str) -> Vec<Finding> {
-    let response = match handshake(&context.http, url).await {
+async fn stream(checklist: &Checklist, domain: &str, url: &str) -> Vec<Finding> {
+    let response = match handshake(&checklist.http, url).await {
         Ok(response) => response,
-        Err(error) => return vec![refused(url, &error, context.setup.has_websocket_url)],
+        Err(error) => return vec![refused(url, &error, checklist.setup.has_websocket_url)],
     };
     let features = timeout(TIMEOUT, Box::pin(features(response, domain))).await;
     let login = match features.map_err(anyhow::Error::from).and_then(|features| features) {
@@ -89,7 +89,7 @@ async fn stream(context: &Context, domain: &str, url: &str) -> Vec<Finding> {
 
 /// RFC 6455 §4.1.
 async fn handshake(http: &HttpClient, url: &str) -> anyhow::Result<Response<Incoming>> {
-    let key = BASE64.encode([number()?.to_be_bytes(), number()?.to_be_bytes()].concat());
+    let key = BASE64.encode(random_bytes::<16>()?);
     let request = Request::get(url.replacen("wss://", "https://", 1))
         .header(header::UPGRADE, "websocket")
         .header(header::CONNECTION, "Upgrade")
@@ -165,7 +165,7 @@ fn frame(opcode: u8, payload: &[u8]) -> anyhow::Result<Vec<u8>> {
             frame.extend(u16::try_from(payload.len())?.to_be_bytes());
         }
     }
-    let random = number()?.to_be_bytes();
+    let random = random_bytes::<8>()?;
     frame.extend(&random[..4]);
     frame.extend(payload.iter().zip(random[..4].iter().cycle()).map(|(byte, mask)| byte ^ mask));
     Ok(frame)
@@ -195,16 +195,16 @@ async fn read_message(socket: &mut (impl AsyncRead + Unpin)) -> anyhow::Result<V
 }
 
 /// Never more than a warning: many web clients have the URL in their settings.
-async fn host_meta(context: &Context, domain: &str, url: &str) -> Finding {
+async fn host_meta(checklist: &Checklist, domain: &str, url: &str) -> Finding {
     const STEP: &str = "host-meta";
-    let setup = &context.setup;
+    let setup = &checklist.setup;
     if needs_no_record(domain) || (setup.web.is_loopback() && !setup.has_websocket_url) {
         return Verdict::Off.of(STEP, "clients request it on port 443 of a public domain");
     }
     let address = format!("https://{}/.well-known/host-meta", a_label(domain));
     let cure = "Without it, users have to enter the WebSocket URL. Use port 443 in listen.web_tls, or let the\n\
                 domain's web server forward /.well-known/host-meta and host-meta.json to the node.";
-    let fetched = timeout(TIMEOUT, Box::pin(fetch(&context.http, &address))).await;
+    let fetched = timeout(TIMEOUT, Box::pin(fetch(&checklist.http, &address))).await;
     let response = match fetched.map_err(anyhow::Error::from).and_then(|response| response) {
         Ok(response) => response,
         Err(error) => {

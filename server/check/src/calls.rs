@@ -11,19 +11,18 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-use althing_admin::control::client::Transport;
-use althing_admin::control::setup::DomainSetup;
 use althing_base::tls::a_label;
 use althing_net::servers::targets::is_public;
 use althing_proto::ns;
 use althing_proto::stun::{self, Credentials, HEADER_BYTES, Refusal, Request, Response, TransactionId};
 
-use super::chat::limited;
-use super::checklist::Context;
+use super::checklist::Checklist;
+use super::client::{Transport, limited};
 use super::finding::{Finding, Verdict, alternatives};
 use super::login::open_session;
 use super::port::{reason, verdict_of};
-use crate::cli::backup::number;
+use super::random::random_bytes;
+use super::setup::DomainSetup;
 
 /// Timeout for a lookup, a connection or a request.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -85,7 +84,7 @@ impl<'a> Service<'a> {
 }
 
 /// Asks the node for its services as a user does, and tests each.
-pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
     let none = || {
         vec![Verdict::Off.of(
             "TURN",
@@ -93,10 +92,10 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
                  see `althing calls setup`",
         )]
     };
-    if !context.setup.has_services {
+    if !checklist.setup.has_services {
         return none();
     }
-    let mut session = match Box::pin(open_session(context, domain)).await {
+    let mut session = match Box::pin(open_session(checklist, domain)).await {
         Ok(session) => session,
         Err(finding) => return vec![Finding { step: "TURN", ..finding }],
     };
@@ -114,7 +113,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
         return none();
     }
     let mut findings =
-        join_all(services.iter().map(|service| Box::pin(test(context, service)))).await.concat();
+        join_all(services.iter().map(|service| Box::pin(test(checklist, service)))).await.concat();
     if !services.iter().any(Service::is_turn) {
         findings.push(
             Verdict::Off.of("TURN", "services.external has only STUN, so calls on mobile networks can fail"),
@@ -124,7 +123,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Findin
 }
 
 /// Tests each address of a service.
-async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
+async fn test(checklist: &Checklist, service: &Service<'_>) -> Vec<Finding> {
     let (step, host) = (service.step(), a_label(service.host));
     if service.is_udp && service.has_tls() {
         let finding = Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not support"));
@@ -142,7 +141,7 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
     }
     let visits = addresses.into_iter().map(|address| async move {
         let (port, transport) = (service.port, service.transport());
-        let mut finding = Box::pin(visit(context, service, address)).await.unwrap_or_else(|error| {
+        let mut finding = Box::pin(visit(checklist, service, address)).await.unwrap_or_else(|error| {
             let cure = format!(
                 "Start the {step} server, and open {transport} port {port} in the firewall.{}",
                 if service.has_tls() {
@@ -160,8 +159,8 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
     alternatives(join_all(visits).await)
 }
 
-async fn visit(context: &Context, service: &Service<'_>, address: SocketAddr) -> anyhow::Result<Finding> {
-    let mut link = timeout(TIMEOUT, Link::open(context, service, address)).await??;
+async fn visit(checklist: &Checklist, service: &Service<'_>, address: SocketAddr) -> anyhow::Result<Finding> {
+    let mut link = timeout(TIMEOUT, Link::open(checklist, service, address)).await??;
     if service.is_turn() {
         return allocate(&mut link, service, address).await;
     }
@@ -252,7 +251,7 @@ enum Link {
 }
 
 impl Link {
-    async fn open(context: &Context, service: &Service<'_>, address: SocketAddr) -> anyhow::Result<Link> {
+    async fn open(checklist: &Checklist, service: &Service<'_>, address: SocketAddr) -> anyhow::Result<Link> {
         if service.is_udp {
             let any: IpAddr =
                 if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -265,7 +264,7 @@ impl Link {
             return Ok(Link::Stream(Box::new(tcp)));
         }
         let name = ServerName::try_from(a_label(service.host).into_owned())?;
-        let stream = Box::pin(context.http.connector().connect(name, tcp)).await.context("TLS")?;
+        let stream = Box::pin(checklist.http.connector().connect(name, tcp)).await.context("TLS")?;
         Ok(Link::Stream(Box::new(stream)))
     }
 
@@ -274,7 +273,7 @@ impl Link {
         request: Request,
         credentials: Option<&Credentials<'_>>,
     ) -> anyhow::Result<Response> {
-        let random = [number()?.to_be_bytes(), number()?.to_be_bytes()].concat();
+        let random = random_bytes::<16>()?;
         let id: TransactionId = std::array::from_fn(|at| random[at]);
         let message = request.write(&id, credentials)?;
         timeout(TIMEOUT, self.exchange(&message, &id)).await?

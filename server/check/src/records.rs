@@ -5,15 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::future::join_all;
 use hyper::Uri;
 
-use althing_admin::control::setup::{DomainSetup, Setup};
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
 use althing_net::servers::resolve::{Dns, DnsError};
 use althing_net::servers::targets::{Service, is_public, order};
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::finding::{Finding, Verdict, alternatives};
 use super::port::{Port, Protocol, reason, verdict_of};
+use super::setup::{DomainSetup, Setup};
 
 /// Maximum number of addresses of a host that are tested.
 const MAX_ADDRESSES: usize = 8;
@@ -36,16 +36,16 @@ fn is_private_name(name: &str) -> bool {
 }
 
 /// The records for clients, and those for the hosts in URLs.
-pub(super) async fn for_clients(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+pub(super) async fn for_clients(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
     let name = a_label(&domain.name);
-    let search = Search { context, domain, protocol: Protocol::Client, name: &name, parent_host: None };
+    let search = Search { checklist, domain, protocol: Protocol::Client, name: &name, parent_host: None };
     let urls = domain.upload_url.iter().chain(&domain.websocket_url).chain(&domain.bosh_url);
     // The parts for these URLs report one that is invalid.
     let mut hosts: Vec<String> =
         urls.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned())).collect();
     hosts.dedup();
     hosts.retain(|host| !needs_no_record(host));
-    let web = join_all(hosts.iter().map(|host| web_host(context, host)));
+    let web = join_all(hosts.iter().map(|host| web_host(checklist, host)));
     let (mut findings, web) = tokio::join!(search.run(), web);
     // If the domain is the host and has no address, one line says so.
     let web: Vec<Finding> =
@@ -55,15 +55,15 @@ pub(super) async fn for_clients(context: &Context, domain: &DomainSetup) -> Vec<
 }
 
 /// The records for other servers: those of the domain, and of its services.
-pub(super) async fn for_servers(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
-    if context.setup.servers.is_empty() {
+pub(super) async fn for_servers(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
+    if checklist.setup.servers.is_empty() {
         return vec![Verdict::Off.of("servers", "federation.enabled is false, or [federation] has no port")];
     }
     if domain.is_anonymous {
         return vec![Verdict::Off.of("servers", "anonymous users do not federate")];
     }
     let name = a_label(&domain.name);
-    let search = Search { context, domain, protocol: Protocol::Server, name: &name, parent_host: None };
+    let search = Search { checklist, domain, protocol: Protocol::Server, name: &name, parent_host: None };
     if let Some(off) = search.off() {
         return vec![off];
     }
@@ -81,8 +81,8 @@ pub(super) async fn for_servers(context: &Context, domain: &DomainSetup) -> Vec<
     findings
 }
 
-async fn web_host(context: &Context, host: &str) -> Finding {
-    match addresses(context, "web", host).await {
+async fn web_host(checklist: &Checklist, host: &str) -> Finding {
+    match addresses(checklist, "web", host).await {
         Ok(found) => Verdict::Ok.of("web", format!("{host} has {}", list(&found))),
         // Web clients and uploads have their own verdicts.
         Err(mut finding) => {
@@ -93,8 +93,9 @@ async fn web_host(context: &Context, host: &str) -> Finding {
 }
 
 /// The addresses of `host` in DNS. There is at least one.
-async fn addresses(context: &Context, step: &'static str, host: &str) -> Result<Vec<IpAddr>, Finding> {
-    let mut found = context.dns.addresses(host).await.map_err(|error| lookup_failure(step, host, &error))?;
+async fn addresses(checklist: &Checklist, step: &'static str, host: &str) -> Result<Vec<IpAddr>, Finding> {
+    let mut found =
+        checklist.dns.addresses(host).await.map_err(|error| lookup_failure(step, host, &error))?;
     // RFC 6147: the resolver makes these up from the IPv4 addresses.
     found.retain(|ip| !matches!(ip, IpAddr::V6(ip) if ip.segments()[..2] == [0x64, 0xff9b]));
     found.truncate(MAX_ADDRESSES);
@@ -109,7 +110,7 @@ async fn addresses(context: &Context, step: &'static str, host: &str) -> Result<
         (false, true) => Verdict::Unconfirmed.of(step, format!("{host} has no address in DNS")),
         (false, false) => Verdict::Failed.of(step, format!("{host} has no address in DNS")),
     };
-    Err(finding.with_cure(format!("Add to DNS:{}", address_records(&context.setup, host))))
+    Err(finding.with_cure(format!("Add to DNS:{}", address_records(&checklist.setup, host))))
 }
 
 fn lookup_failure(step: &'static str, name: &str, error: &DnsError) -> Finding {
@@ -132,7 +133,7 @@ fn list(addresses: &[IpAddr]) -> String {
 /// The search for one name, as clients or other servers do it.
 #[derive(Clone, Copy)]
 struct Search<'a> {
-    context: &'a Context,
+    checklist: &'a Checklist,
     domain: &'a DomainSetup,
     protocol: Protocol,
     /// The domain or one of its services, in A-labels.

@@ -1,59 +1,19 @@
 //! The part of `althing check` for PostgreSQL: connections, TLS, rights, a commit, owner and durability.
 
 use std::net::IpAddr;
-use std::path::Path;
 
-use anyhow::{bail, ensure};
-use serde_json::json;
-use tokio::runtime::Builder;
-
-use althing_admin::control::AdminClient;
-use althing_admin::control::protocol::{Answer, Request};
 use althing_services::database::report::{
     DatabaseReport, Failure, Host, MORE_CONNECTIONS, Ownership, Server, Step,
 };
-use althing_storage::postgres::{FORMAT, PostgresOptions};
+use althing_storage::postgres::FORMAT;
 
-use super::finding::{Finding, Verdict};
-use crate::cli::OTHER_ANSWER;
-use crate::cli::console::Format;
-use crate::cli::node_user::NodeUser;
+use super::finding::{Finding, Verdict, has_failure};
 
 /// A change takes two or three round trips. Above this time, in microseconds, users notice them.
 const SLOW_ROUND_TRIP_US: u64 = 20_000;
 
-/// Has the node test its database.
-pub(super) async fn check(node: &mut AdminClient) -> anyhow::Result<Vec<Finding>> {
-    let Answer::Database(report) = node.ask(&Request::DatabaseCheck).await? else { bail!(OTHER_ANSWER) };
-    Ok(findings(&report))
-}
-
-/// Tests the database of a node that does not run, and prints the result. Returns an error if a step has failed.
-pub(super) async fn check_alone(
-    options: &PostgresOptions,
-    data_dir: &Path,
-    format: Format,
-) -> anyhow::Result<()> {
-    let read = || DatabaseReport::read(options, |_| Ownership::Unknown);
-    // Peer authentication and file permissions depend on the system user.
-    let report = match NodeUser::of_data_dir(data_dir) {
-        Some(user) => {
-            user.run(|| Ok(Builder::new_current_thread().enable_all().build()?.block_on(read())?))?
-        }
-        None => read().await?,
-    };
-    let findings = findings(&report);
-    let works = findings.iter().all(|finding| finding.verdict != Verdict::Failed);
-    format.print(&json!({ "works": works, "checks": findings }), || {
-        let lines: Vec<String> = findings.iter().map(Finding::lines).collect();
-        format!("database in the configuration; the node is not running\n{}", lines.join("\n"))
-    })?;
-    ensure!(works, "the database cannot be used");
-    Ok(())
-}
-
-/// PURE.
-fn findings(report: &DatabaseReport) -> Vec<Finding> {
+/// PURE: judges the report of a database test.
+pub fn database_findings(report: &DatabaseReport) -> Vec<Finding> {
     let servers = report.hosts.iter().filter_map(|host| host.answer.as_ref().ok());
     let (answers, primaries) = (servers.clone().count(), servers.filter(|server| server.is_primary).count());
     let mut findings = Vec::new();
@@ -86,7 +46,7 @@ fn findings(report: &DatabaseReport) -> Vec<Finding> {
         let cure = "Unless these are names of one distributed database, stop the former primary: nodes can write to either.";
         findings.push(Verdict::Warning.of("primary", "several hosts accept writes").with_cure(cure));
     }
-    if findings.iter().all(|finding| finding.verdict != Verdict::Failed) {
+    if !has_failure(&findings) {
         findings.extend(report.problem.iter().map(|problem| Verdict::Failed.of("node", problem.clone())));
     }
     findings

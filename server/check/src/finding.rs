@@ -1,6 +1,8 @@
 //! PURE. The result of one step of `althing check`, and its lines in the checklist.
 
-use serde::Serialize;
+use anyhow::ensure;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The width of the column with the verdict.
 const VERDICT_WIDTH: usize = 9;
@@ -8,9 +10,11 @@ const VERDICT_WIDTH: usize = 9;
 const STEP_WIDTH: usize = 12;
 
 /// How a step has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Verdict {
+#[schemars(rename = "CheckVerdict")]
+pub enum Verdict {
+    /// The step has passed.
     Ok,
     /// The feature is not configured.
     Off,
@@ -18,6 +22,7 @@ pub(super) enum Verdict {
     Warning,
     /// Nothing answers this machine. The internet may get an answer, for example if a router does not lead connections from
     /// inside back to its own address. The checklist makes a warning or a failure of it.
+    #[schemars(skip)]
     Unconfirmed,
     /// Users are affected, wherever they are.
     Failed,
@@ -25,24 +30,27 @@ pub(super) enum Verdict {
 
 /// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
-    pub(super) step: &'static str,
-    pub(super) verdict: Verdict,
+pub struct Finding {
+    /// What was tested.
+    pub step: &'static str,
+    /// How it has ended.
+    pub verdict: Verdict,
     /// The observation.
-    pub(super) text: String,
+    pub text: String,
     /// The cure. It can have several lines.
-    pub(super) cure: Option<String>,
+    pub cure: Option<String>,
 }
 
 impl Verdict {
     /// A finding with this verdict.
-    pub(super) fn of(self, step: &'static str, text: impl Into<String>) -> Finding {
+    pub fn of(self, step: &'static str, text: impl Into<String>) -> Finding {
         Finding { step, verdict: self, text: text.into(), cure: None }
     }
 }
 
 impl Finding {
-    pub(super) fn with_cure(self, cure: impl Into<String>) -> Finding {
+    /// Adds the fix.
+    pub fn with_cure(self, cure: impl Into<String>) -> Finding {
         Finding { cure: Some(cure.into()), ..self }
     }
 
@@ -54,12 +62,12 @@ impl Finding {
     }
 
     /// The lines in the checklist. Only problems have a word in the margin.
-    pub(super) fn lines(&self) -> String {
+    pub fn lines(&self) -> String {
         self.lines_as(self.step)
     }
 
     /// The same lines with another name of the step, such as one that a node has reported.
-    pub(super) fn lines_as(&self, step: &str) -> String {
+    pub fn lines_as(&self, step: &str) -> String {
         let (margin, prefix) = match self.verdict {
             Verdict::Ok if self.text.is_empty() => ("", "ok"),
             Verdict::Ok => ("", "ok: "),
@@ -97,6 +105,21 @@ pub(super) fn alternatives(ways: Vec<Vec<Finding>>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Whether a step has failed.
+pub fn has_failure(findings: &[Finding]) -> bool {
+    findings.iter().any(|finding| finding.verdict == Verdict::Failed)
+}
+
+/// Counts the verdicts of a whole check in one line, which is an error if a step has failed or nothing was tested.
+pub fn summarize(verdicts: &[Verdict]) -> anyhow::Result<String> {
+    let count = |wanted: Verdict| verdicts.iter().filter(|verdict| **verdict == wanted).count();
+    let [ok, off, warned, failed] = [Verdict::Ok, Verdict::Off, Verdict::Warning, Verdict::Failed].map(count);
+    let summary = format!("{ok} ok, {off} off, {warned} with a warning, {failed} failed");
+    ensure!(failed == 0, "{summary}");
+    ensure!(off < verdicts.len(), "this feature is disabled, so nothing was tested");
+    Ok(summary)
 }
 
 #[cfg(test)]

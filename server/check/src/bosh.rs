@@ -7,16 +7,16 @@ use hyper::{Request, StatusCode, header};
 use minidom::Element;
 use tokio::time::timeout;
 
-use althing_admin::control::setup::DomainSetup;
 use althing_base::runtime::http_client::{HttpClient, HttpError, full};
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 
-use super::checklist::Context;
+use super::checklist::Checklist;
 use super::client::escaped;
 use super::finding::{Finding, Verdict};
 use super::port::reason;
+use super::setup::DomainSetup;
 use super::websocket::NO_LOGIN_CURE;
 
 const STEP: &str = "BOSH";
@@ -26,14 +26,14 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_BYTES: usize = 64 * 1024;
 
 /// Never more than a warning, because web clients prefer the WebSocket. `None` if the node serves no web clients.
-pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Option<Finding> {
-    if context.setup.web.is_empty() {
+pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Option<Finding> {
+    if checklist.setup.web.is_empty() {
         return None;
     }
     let Some(url) = &domain.bosh_url else {
         return Some(Verdict::Off.of(STEP, "web.bosh_url is not set, so its public URL is unknown"));
     };
-    let features = timeout(TIMEOUT, Box::pin(features(&context.http, url, &domain.name))).await;
+    let features = timeout(TIMEOUT, Box::pin(features(&checklist.http, url, &domain.name))).await;
     Some(match features.map_err(anyhow::Error::from).and_then(|features| features) {
         Ok(features) if features.has_child("mechanisms", ns::SASL) => Verdict::Ok.of(STEP, url),
         Ok(_) => Verdict::Warning.of(STEP, format!("{url} offers no login")).with_cure(NO_LOGIN_CURE),

@@ -76,7 +76,7 @@ impl<'de> Deserialize<'de> for Password {
 }
 
 /// The maximum number of items of a page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Limit(pub usize);
 
 impl Limit {

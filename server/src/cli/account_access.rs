@@ -2,20 +2,20 @@
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use serde::de::DeserializeOwned;
 
-use althing_admin::control::protocol::{Answer, DataUsage, OperationInput, Reached, Request};
+use althing_admin::control::protocol::{Answer, DataUsage, Reached, Request};
 use althing_admin::control::remote::RemoteServer;
 use althing_admin::control::users::UserDetails;
 use althing_admin::control::{AdminClient, account_address};
-use althing_admin::operations::Operation;
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::PurgedSender;
 
 use super::accounts::Accounts;
-use super::{ConfigFile, OTHER_ANSWER, ServerOption};
+use super::connection::Connection;
+use super::console::Format;
+use super::{ConfigFile, ServerOption};
 
 /// The options that say where the accounts are.
 #[derive(Debug, Args)]
@@ -24,6 +24,17 @@ pub(super) struct AccountOptions {
     config: ConfigFile,
     #[command(flatten)]
     server: ServerOption,
+}
+
+/// Arguments that name an account, and the form of the output.
+#[derive(Debug, Args)]
+pub(super) struct AccountQuery {
+    #[command(flatten)]
+    pub(super) config: AccountOptions,
+    /// Address of the account: user@domain
+    pub(super) jid: String,
+    #[command(flatten)]
+    pub(super) format: Format,
 }
 
 /// How the accounts are accessed.
@@ -62,14 +73,9 @@ impl AccountAccess {
         Ok(Self::through(AccountSource::Node(node.client), &config).await)
     }
 
-    /// As [`open`](Self::open), for a command that needs a running server.
-    pub(super) async fn open_node(options: &AccountOptions) -> anyhow::Result<Self> {
-        let access = Self::open(options).await?;
-        if matches!(access.source, AccountSource::Store(_)) {
-            access.close().await?;
-            bail!("the server is not running: start it first");
-        }
-        Ok(access)
+    /// Whether a running node responds.
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.source, AccountSource::Node(_))
     }
 
     /// The server knows the domains that were added at run time. A node of an older release has none, and cannot tell.
@@ -125,56 +131,48 @@ impl AccountAccess {
         self.source.ask(request).await
     }
 
-    /// Runs the operation `O`. `input` is an object with its fields.
-    pub(super) async fn run<O>(&mut self, input: serde_json::Value) -> anyhow::Result<O::Output>
-    where
-        O: Operation<Output: DeserializeOwned>,
-    {
-        let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
-        let Answer::Operation { output } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
-        Ok(serde_json::from_value(output)?)
+    /// Writes all changes to the disk and closes the store, if it is open.
+    pub(super) async fn close(self) -> anyhow::Result<()> {
+        match self.source {
+            AccountSource::Store(accounts) => accounts.close().await,
+            AccountSource::Node(_) => Ok(()),
+        }
     }
+}
 
-    /// Requests a change. Returns whether anything has changed.
-    async fn change(&mut self, request: Request) -> anyhow::Result<bool> {
-        let Answer::Done { changed } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
-        Ok(changed)
-    }
-
+impl Connection {
     /// Creates an account. Returns `false` if it exists, and does not change it then.
-    pub(super) async fn add(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        self.change(Request::UserAdd { jid: jid.to_owned(), password }).await
+    pub(super) fn add(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
+        self.change(Request::UserAdd { jid: jid.to_owned(), password })
     }
 
     /// Sets the password. Returns `false` if the account does not exist.
-    pub(super) async fn set_password(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        self.change(Request::UserSetPassword { jid: jid.to_owned(), password }).await
+    pub(super) fn set_password(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
+        self.change(Request::UserSetPassword { jid: jid.to_owned(), password })
     }
 
     /// Deletes the account and all its data. Returns `false` if the account does not exist.
-    pub(super) async fn delete(&mut self, jid: &str) -> anyhow::Result<bool> {
-        self.change(Request::UserDelete { jid: jid.to_owned() }).await
+    pub(super) fn delete(&mut self, jid: &str) -> anyhow::Result<bool> {
+        self.change(Request::UserDelete { jid: jid.to_owned() })
     }
 
     /// Disables the account and ends its sessions, or enables it again. Returns `false` if the account does not exist.
-    pub(super) async fn set_disabled(&mut self, jid: &str, disabled: bool) -> anyhow::Result<bool> {
-        self.change(Request::UserSetDisabled { jid: jid.to_owned(), disabled }).await
+    pub(super) fn set_disabled(&mut self, jid: &str, disabled: bool) -> anyhow::Result<bool> {
+        self.change(Request::UserSetDisabled { jid: jid.to_owned(), disabled })
     }
 
     /// Removes the pending messages of a sender from all accounts. Calls `on_step` with the totals so far, and returns them.
-    pub(super) async fn purge_sender(
+    pub(super) fn purge_sender(
         &mut self,
         sender: &BareJid,
         mut on_step: impl FnMut(&PurgedSender),
     ) -> anyhow::Result<PurgedSender> {
         let mut all = PurgedSender::default();
-        for domain in &self.domains {
+        for domain in self.access.domains.clone() {
             loop {
                 let after = all.next.take();
                 let request = Request::PurgeSender { sender: sender.clone(), domain: domain.clone(), after };
-                let Answer::Purged { messages, accounts, next } = self.source.ask(request).await? else {
-                    bail!(OTHER_ANSWER)
-                };
+                expect_answer!(Answer::Purged { messages, accounts, next } = self.ask(request)?);
                 all = PurgedSender {
                     messages: all.messages + messages,
                     accounts: all.accounts + accounts,
@@ -190,51 +188,41 @@ impl AccountAccess {
     }
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.
-    pub(super) async fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<DataUsage>> {
+    pub(super) fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<DataUsage>> {
         let request = Request::UserUsage { jid: jid.to_owned() };
-        let Answer::UserUsage { usage } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::UserUsage { usage } = self.ask(request)?);
         Ok(usage)
     }
 
     /// Describes those of the accounts that exist. There are at most as many addresses as one answer has accounts.
-    pub(super) async fn details(&mut self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
+    pub(super) fn details(&mut self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
         let request = Request::UserDetails { jids: jids.to_vec() };
-        let Answer::UserDetails { users } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::UserDetails { users } = self.ask(request)?);
         Ok(users)
     }
 
-    /// Ends all sessions of the account. Their clients get `reason`.
-    pub(super) async fn end_sessions(&mut self, jid: &str, reason: &str) -> anyhow::Result<Reached> {
-        let request = Request::SessionKick { jid: jid.to_owned(), reason: Some(reason.to_owned()) };
-        let Answer::Reached(reached) = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+    /// Ends a session, or all of an account. Their clients get `reason`.
+    pub(super) fn end_sessions(&mut self, jid: &str, reason: Option<String>) -> anyhow::Result<Reached> {
+        let request = Request::SessionKick { jid: jid.to_owned(), reason };
+        expect_answer!(Answer::Reached(reached) = self.ask(request)?);
         Ok(reached)
     }
 
     /// Calls `each` for all accounts of all domains, or only for disabled ones.
-    pub(super) async fn list(
+    pub(super) fn each_user(
         &mut self,
         disabled: bool,
         mut each: impl FnMut(&str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut after = None;
         loop {
-            let Answer::Users { users, more } = self.ask(Request::UserList { after, disabled }).await? else {
-                bail!(OTHER_ANSWER);
-            };
+            expect_answer!(Answer::Users { users, more } = self.ask(Request::UserList { after, disabled })?);
             users.iter().try_for_each(|jid| each(jid))?;
             if !more {
                 return Ok(());
             }
             after = users.into_iter().next_back();
             ensure!(after.is_some(), "the node reported more results after an empty page");
-        }
-    }
-
-    /// Writes all changes to the disk and closes the store, if it is open.
-    pub(super) async fn close(self) -> anyhow::Result<()> {
-        match self.source {
-            AccountSource::Store(accounts) => accounts.close().await,
-            AccountSource::Node(_) => Ok(()),
         }
     }
 }
@@ -254,13 +242,13 @@ mod tests {
         config
     }
 
-    async fn listed(access: &mut AccountAccess) -> Vec<String> {
+    fn listed(access: &mut Connection) -> Vec<String> {
         let mut listed = Vec::new();
         let each = |jid: &str| {
             listed.push(jid.to_owned());
             Ok(())
         };
-        access.list(false, each).await.unwrap();
+        access.each_user(false, each).unwrap();
         listed
     }
 
@@ -268,34 +256,42 @@ mod tests {
     fn a_running_node_is_asked_and_else_the_store() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
-        actix_rt::System::new().block_on(async {
+        let mut socket = None;
+        // The socket is served by the runtime of the connection.
+        let opening = Box::pin(async {
             let context = althing_node::testing::context();
             context.configure(|config| config.auth.scram_iterations = 4096);
             let context = Arc::new(context);
             let backend = NodeAdmin::new(Arc::clone(&context), status::single(&context), None);
-            let socket = AdminSocket::open(dir.path(), Arc::new(backend)).unwrap();
-            let mut access = AccountAccess::by(&config).await.unwrap();
-            assert!(access.add("alice@localhost", Secret::new("a")).await.unwrap());
-            assert!(!access.add("alice@localhost", Secret::new("a")).await.unwrap());
-            assert!(access.set_password("alice@localhost", Secret::new("b")).await.unwrap());
-            assert_eq!(listed(&mut access).await, ["alice@localhost"]);
-            assert_eq!(access.usage("alice@localhost").await.unwrap()[0].data, "accounts");
-            assert_eq!(access.usage("bob@localhost").await.unwrap(), []);
-            assert!(access.set_disabled("alice@localhost", true).await.unwrap());
-            assert!(!access.set_disabled("bob@localhost", true).await.unwrap());
-            assert!(access.delete("alice@localhost").await.unwrap());
-            let error = access.add("alice@elsewhere", Secret::new("a")).await.unwrap_err();
-            assert!(error.to_string().contains("is not a domain of this server"), "{error}");
-            drop(socket);
-
-            let mut access = AccountAccess::by(&config).await.unwrap();
-            assert!(access.add("bob@localhost", Secret::new("b")).await.unwrap());
-            assert!(access.set_disabled("bob@localhost", true).await.unwrap());
-            assert!(access.set_disabled("bob@localhost", false).await.unwrap());
-            assert_eq!(listed(&mut access).await, ["bob@localhost"]);
-            assert_eq!(access.usage("bob@localhost").await.unwrap()[0].data, "accounts");
-            access.close().await.unwrap();
+            socket = Some(AdminSocket::open(dir.path(), Arc::new(backend)).unwrap());
+            AccountAccess::by(&config).await
         });
+        Connection::with(opening, |access| {
+            assert!(access.add("alice@localhost", Secret::new("a")).unwrap());
+            assert!(!access.add("alice@localhost", Secret::new("a")).unwrap());
+            assert!(access.set_password("alice@localhost", Secret::new("b")).unwrap());
+            assert_eq!(listed(access), ["alice@localhost"]);
+            assert_eq!(access.usage("alice@localhost").unwrap()[0].data, "accounts");
+            assert_eq!(access.usage("bob@localhost").unwrap(), []);
+            assert!(access.set_disabled("alice@localhost", true).unwrap());
+            assert!(!access.set_disabled("bob@localhost", true).unwrap());
+            assert!(access.delete("alice@localhost").unwrap());
+            let error = access.add("alice@elsewhere", Secret::new("a")).unwrap_err();
+            assert!(error.to_string().contains("is not a domain of this server"), "{error}");
+            Ok(())
+        })
+        .unwrap();
+        drop(socket);
+
+        Connection::with(Box::pin(AccountAccess::by(&config)), |access| {
+            assert!(access.add("bob@localhost", Secret::new("b")).unwrap());
+            assert!(access.set_disabled("bob@localhost", true).unwrap());
+            assert!(access.set_disabled("bob@localhost", false).unwrap());
+            assert_eq!(listed(access), ["bob@localhost"]);
+            assert_eq!(access.usage("bob@localhost").unwrap()[0].data, "accounts");
+            Ok(())
+        })
+        .unwrap();
     }
 
     #[test]

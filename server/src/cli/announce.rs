@@ -9,9 +9,8 @@ use serde::Serialize;
 use althing_admin::control::protocol::{Answer, REQUEST_BYTES, Request};
 use althing_base::config::decode_text;
 
-use super::console::Format;
+use super::CommonOptions;
 use super::session::counted;
-use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing announce`.
 #[derive(Debug, Args)]
@@ -25,9 +24,7 @@ pub(super) struct AnnounceArgs {
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 /// The output with `--json`.
@@ -36,17 +33,14 @@ struct Announced {
     sessions: u64,
 }
 
-pub(super) async fn announce(args: AnnounceArgs) -> anyhow::Result<()> {
-    let AnnounceArgs { text, user, domain, node_options, format } = args;
+pub(super) fn announce(AnnounceArgs { text, user, domain, common }: AnnounceArgs) -> anyhow::Result<()> {
     let text = match text {
         Some(text) => text,
         None => read_text()?,
     };
     let request = Request::Announce { text, user, domain };
-    let Answer::Reached(reached) = node_options.connect().await?.ask(&request).await? else {
-        bail!(OTHER_ANSWER)
-    };
-    format.print(&Announced { sessions: reached.sessions }, || {
+    expect_answer!(Answer::Reached(reached) = common.open()?.ask(request)?);
+    common.format.print(&Announced { sessions: reached.sessions }, || {
         format!("sent to {}", counted(reached.sessions))
     })?;
     match reached.unanswered {

@@ -4,24 +4,22 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::Scope;
 use althing_admin::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
-use althing_admin::operations::values::Time;
+use althing_admin::operations::values::{Limit, Time};
 use althing_base::runtime::clock;
 
-use super::NodeOptions;
-use super::console::{Format, print_json_lines, print_line, print_next};
+use super::console::print_line;
 use super::invite::parse_seconds;
-use super::table::table;
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ApiKeyCommand {
     /// Create a key and print it; it cannot be shown again
     Create(CreateArgs),
     /// List the keys, with their last use
-    List(ListArgs),
+    List(CommonOptions),
     /// Revoke a key immediately on all nodes, with its login tokens and their sessions
     Revoke(RevokeArgs),
 }
@@ -62,42 +60,27 @@ fn scopes() -> PossibleValuesParser {
     Scope::ALL.iter().map(|scope| PossibleValue::new(scope.name()).help(scope.about())).into()
 }
 
-#[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-pub(super) async fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
+pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
     match command {
-        ApiKeyCommand::Create(args) => create(args).await,
-        ApiKeyCommand::List(args) => list(args).await,
+        ApiKeyCommand::Create(args) => create(args),
+        ApiKeyCommand::List(args) => list(args),
         ApiKeyCommand::Revoke(RevokeArgs { key: NameArgs { name, node_options }, keep_sessions }) => {
-            // Older nodes reject the field.
-            let input = if keep_sessions {
-                json!({ "name": name, "keep_sessions": true })
-            } else {
-                json!({ "name": name })
-            };
-            node_options.connect().await?.run::<RevokeKey>(input).await?;
+            node_options.open()?.run(&RevokeKey { name: name.clone(), keep_sessions })?;
             Ok(print_line(format_args!("{name}: revoked"))?)
         }
     }
 }
 
-async fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow::Result<()> {
+fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow::Result<()> {
     let expires = duration_s.map(|seconds| Time(clock::now().after(Duration::from_secs(seconds))));
-    let input = json!({ "name": key.name, "scopes": scopes, "domains": domains, "expires": expires });
-    Ok(print_line(key.node_options.connect().await?.run::<CreateKey>(input).await?.key)?)
+    // The argument parser accepts only known names.
+    let scopes = scopes.iter().filter_map(|name| Scope::named(name)).collect();
+    let input = CreateKey { name: key.name, scopes, domains, expires };
+    Ok(print_line(key.node_options.open()?.run(&input)?.key)?)
 }
 
-async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
-    let keys = node_options.connect().await?.list::<ListKeys, _>(json!({})).await?;
-    if format.json {
-        return print_json_lines(&keys);
-    }
+fn list(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
+    let keys = node_options.open()?.list(&ListKeys { after: None, limit: Limit::default() })?;
     let time = |time: Option<Time>| time.map_or_else(|| "never".to_owned(), |Time(time)| time.to_xep0082());
     let row = |key: Key| {
         let scopes: Vec<_> = key.scopes.iter().map(|scope| scope.name()).collect();
@@ -105,5 +88,5 @@ async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()>
         vec![key.name, scopes.join(","), domains, time(key.expires), time(key.last_used)]
     };
     let head = ["NAME", "SCOPES", "DOMAINS", "EXPIRES", "LAST USED"];
-    print_next(table(&head, keys.into_iter().map(row)).trim_end())
+    format.list(&head, keys, row)
 }

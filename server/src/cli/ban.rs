@@ -1,17 +1,15 @@
 //! `althing ban`: refuses clients by their IP address, on all nodes.
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
 
 use althing_admin::control::bans::{BanAnswer, BanRequest, ListedBan};
 use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::note;
-use super::console::{Format, print_json_lines, print_line, print_next};
+use super::console::print_line;
 use super::invite::parse_seconds;
 use super::session::counted;
-use super::table::table;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {
@@ -20,7 +18,7 @@ pub(super) enum BanCommand {
     /// Lift the ban on an address or network
     Remove(NetworkArgs),
     /// List the bans
-    List(ListArgs),
+    List(CommonOptions),
 }
 
 #[derive(Debug, Args)]
@@ -43,46 +41,33 @@ pub(super) struct AddArgs {
     reason: Option<String>,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-pub(super) async fn ban(command: BanCommand) -> anyhow::Result<()> {
+pub(super) fn ban(command: BanCommand) -> anyhow::Result<()> {
     match command {
-        BanCommand::Add(args) => add(args).await,
-        BanCommand::Remove(args) => remove(args).await,
-        BanCommand::List(args) => list(args).await,
+        BanCommand::Add(args) => add(args),
+        BanCommand::Remove(args) => remove(args),
+        BanCommand::List(args) => list(args),
     }
 }
 
-async fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnswer> {
-    match node_options.connect().await?.ask(&Request::Ban { action }).await? {
-        Answer::Ban { result } => Ok(result),
-        _ => bail!(OTHER_ANSWER),
-    }
+fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnswer> {
+    expect_answer!(Answer::Ban { result } = node_options.open()?.ask(Request::Ban { action })?);
+    Ok(result)
 }
 
-async fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
+fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
     let request = BanRequest::Add { network: network.address, duration_s, reason };
-    let BanAnswer::Added { ban, reached } = ask(&network.node_options, request).await? else {
-        bail!(OTHER_ANSWER)
-    };
+    expect_answer!(BanAnswer::Added { ban, reached } = ask(&network.node_options, request)?);
     let until = ban.until.map(|until| format!(" until {until}")).unwrap_or_default();
     print_line(format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)))?;
     note_unanswered(reached.unanswered);
     Ok(())
 }
 
-async fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::Result<()> {
-    let BanAnswer::Removed { network, unanswered } =
-        ask(&node_options, BanRequest::Remove { network: address }).await?
-    else {
-        bail!(OTHER_ANSWER)
-    };
+fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::Result<()> {
+    expect_answer!(
+        BanAnswer::Removed { network, unanswered } =
+            ask(&node_options, BanRequest::Remove { network: address })?
+    );
     print_line(format_args!("{network}: ban removed"))?;
     note_unanswered(unanswered);
     Ok(())
@@ -96,13 +81,10 @@ fn note_unanswered(nodes: usize) {
     }
 }
 
-async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
-    let BanAnswer::Bans { bans } = ask(&node_options, BanRequest::List).await? else { bail!(OTHER_ANSWER) };
-    if format.json {
-        return print_json_lines(&bans);
-    }
+fn list(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
+    expect_answer!(BanAnswer::Bans { bans } = ask(&node_options, BanRequest::List)?);
     let row = |ListedBan { network, since, until, reason }: ListedBan| {
         vec![network, since, until.unwrap_or_else(|| "-".to_owned()), reason.unwrap_or_default()]
     };
-    print_next(table(&["ADDRESS", "SINCE", "UNTIL", "REASON"], bans.into_iter().map(row)).trim_end())
+    format.list(&["ADDRESS", "SINCE", "UNTIL", "REASON"], bans, row)
 }

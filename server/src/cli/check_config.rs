@@ -10,6 +10,7 @@ use serde::Serialize;
 use althing_admin::telemetry::show_warnings;
 use althing_base::config::{Config, ConfigError, Problem};
 use althing_base::tls::TlsContext;
+use althing_check::uncovered_text;
 use althing_engine::assembly::component_config;
 use althing_engine::auth::sources::AccountSources;
 use althing_engine::routing::filters::Rules;
@@ -18,11 +19,10 @@ use althing_net::servers::trust::Authorities;
 use althing_services::backup::destination::Destination;
 use althing_storage::postgres::Postgres;
 
-use super::ConfigFile;
 use super::cert::cluster;
 use super::console::Format;
 use super::node_user::NodeUser;
-use althing_check::uncovered_text;
+use super::{ConfigFile, exit_code};
 
 /// Arguments of `althing check-config`.
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(super) fn check_config(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
         let warnings = report.warnings.iter().map(|warning| format!("warning: {warning}\n"));
         format!("{}{}: can be used", warnings.collect::<String>(), report.file)
     })?;
-    Ok(if report.usable { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(exit_code(report.usable))
 }
 
 fn problems(file: &str, error: &anyhow::Error) -> Vec<Problem> {

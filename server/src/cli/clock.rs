@@ -1,7 +1,6 @@
 //! `althing clock`: confirms the time after a clock jump or long downtime.
 
 use clap::Subcommand;
-use serde_json::json;
 
 use althing_admin::operations::server::{ConfirmClock, ConfirmedClock};
 use althing_admin::operations::values::Time;
@@ -20,8 +19,7 @@ pub(super) enum ClockCommand {
     },
 }
 
-pub(super) async fn clock(ClockCommand::Confirm { date, node_options }: ClockCommand) -> anyhow::Result<()> {
-    let ConfirmedClock { node, time: Time(time) } =
-        node_options.connect_to_one().await?.run::<ConfirmClock>(json!({ "date": date })).await?;
+pub(super) fn clock(ClockCommand::Confirm { date, node_options }: ClockCommand) -> anyhow::Result<()> {
+    let ConfirmedClock { node, time: Time(time) } = node_options.open_one()?.run(&ConfirmClock { date })?;
     Ok(print_line(format_args!("{node}: confirmed {}", time.to_xep0082()))?)
 }

@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind, Write};
 use clap::Args;
 use serde::Serialize;
 
+use super::table::table;
+
 /// The option of all commands that print data.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct Format {
@@ -26,6 +28,19 @@ impl Format {
     pub(super) fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
         let text = if self.json { serde_json::to_string(value)? } else { text() };
         Ok(print_line(text.trim_end())?)
+    }
+
+    /// Prints a list: one line of JSON for each item, or a table. The errors are those of [`print_next`].
+    pub(super) fn list<T: Serialize>(
+        self,
+        head: &[&'static str],
+        items: Vec<T>,
+        row: impl Fn(T) -> Vec<String>,
+    ) -> anyhow::Result<()> {
+        match self.json {
+            true => print_json_lines(&items),
+            false => print_next(table(head, items.into_iter().map(row)).trim_end()),
+        }
     }
 }
 

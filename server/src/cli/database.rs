@@ -27,11 +27,11 @@ pub(super) struct TakeOverArgs {
     force: bool,
 }
 
-pub(super) async fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
+pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     let DatabaseCommand::TakeOver(args) = command;
-    let (mut node, mut progress) = (args.node_options.connect().await?, Progress::default());
+    let (mut node, mut progress) = (args.node_options.open()?, Progress::default());
     let changed = loop {
-        match node.ask(&Request::DatabaseTakeOver { force: args.force }).await? {
+        match node.ask(Request::DatabaseTakeOver { force: args.force })? {
             Answer::Progress { waiting_for: Some(what) } => progress.report(|| format!("waiting for {what}")),
             Answer::Done { changed } => break changed,
             _ => bail!(OTHER_ANSWER),

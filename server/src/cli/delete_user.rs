@@ -2,12 +2,12 @@
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::json;
 
 use althing_admin::operations::users::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 
-use super::account_access::{AccountAccess, AccountOptions};
+use super::account_access::AccountOptions;
 use super::backup::note;
+use super::connection::Connection;
 use super::console::print_line;
 
 /// Arguments of `user delete`.
@@ -22,24 +22,21 @@ pub(super) struct DeleteArgs {
     transfer_to: Option<String>,
 }
 
-pub(super) async fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
-    let mut access = AccountAccess::open(&args.config).await?;
-    let outcome = transfer_and_delete(&mut access, args).await;
-    access.close().await?;
-    outcome
+pub(super) fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
+    args.config.with(|access| transfer_and_delete(access, args))
 }
 
-async fn transfer_and_delete(access: &mut AccountAccess, args: &DeleteArgs) -> anyhow::Result<()> {
+fn transfer_and_delete(access: &mut Connection, args: &DeleteArgs) -> anyhow::Result<()> {
     let jid = &args.jid;
     if let Some(to) = &args.transfer_to {
-        let transferred = access.run::<TransferOwnership>(json!({ "user": jid, "to": to })).await;
+        let transferred = access.run(&TransferOwnership { user: jid.clone(), to: to.clone() });
         for item in transferred.with_context(|| format!("{jid} was not deleted"))?.items {
             print_line(format_args!("{}: transferred to {to}", label(&item)))?;
         }
     }
     // A node of an older release cannot list them, which must not prevent the deletion.
-    let owned = access.run::<GetOwnership>(json!({ "user": jid })).await;
-    ensure!(access.delete(jid).await?, "{jid}: no such account");
+    let owned = access.run(&GetOwnership { user: jid.clone() });
+    ensure!(access.delete(jid)?, "{jid}: no such account");
     print_line(format_args!("{jid}: deleted"))?;
     match owned {
         Ok(Ownership { items }) => items.iter().for_each(report),

@@ -1,6 +1,6 @@
 //! `althing user devices` and `althing user revoke`: the devices of an account that have login tokens.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use serde::Serialize;
 
@@ -8,39 +8,21 @@ use althing_admin::control::protocol::{Answer, Request};
 use althing_engine::auth::devices::{ListedDevice, Revoked};
 use althing_proto::sasl::DeviceId;
 
-use super::OTHER_ANSWER;
-use super::account_access::{AccountAccess, AccountOptions};
+use super::account_access::AccountQuery;
 use super::backup::note;
-use super::console::{Format, print_json_lines, print_next};
 use super::session::counted;
-use super::table::table;
-
-/// Arguments of `user devices`.
-#[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    #[command(flatten)]
-    config: AccountOptions,
-    /// Address of the account: user@domain
-    jid: String,
-    #[command(flatten)]
-    format: Format,
-}
 
 /// Arguments of `user revoke`.
 #[derive(Debug, Args)]
 pub(super) struct RevokeArgs {
     #[command(flatten)]
-    config: AccountOptions,
-    /// Address of the account: user@domain
-    jid: String,
+    account: AccountQuery,
     /// Device ID, from `althing user devices`
     #[arg(required_unless_present = "all", conflicts_with = "all", value_parser = device_id)]
     device: Option<DeviceId>,
     /// Revoke all devices of the account
     #[arg(long)]
     all: bool,
-    #[command(flatten)]
-    format: Format,
 }
 
 fn device_id(text: &str) -> anyhow::Result<DeviceId> {
@@ -55,24 +37,11 @@ struct RevokedOf<'a> {
     sessions: usize,
 }
 
-async fn ask(options: &AccountOptions, request: Request) -> anyhow::Result<Answer> {
-    let mut access = AccountAccess::open(options).await?;
-    let answer = access.ask(request).await;
-    access.close().await?;
-    answer
-}
-
-pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow::Result<()> {
-    let Answer::UserDevices { list } = ask(config, Request::UserDevices { jid: jid.clone() }).await? else {
-        bail!(OTHER_ANSWER)
-    };
+pub(super) fn list(AccountQuery { config, jid, format }: &AccountQuery) -> anyhow::Result<()> {
+    let answer = config.with(|node| node.ask(Request::UserDevices { jid: jid.clone() }))?;
+    expect_answer!(Answer::UserDevices { list } = answer);
     let list = list.with_context(|| format!("{jid}: no such account"))?;
-    if format.json {
-        print_json_lines(&list.devices)?;
-    } else {
-        let head = ["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"];
-        print_next(table(&head, list.devices.iter().map(row)).trim_end())?;
-    }
+    format.list(&["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"], list.devices, row)?;
     if !list.other_resources.is_empty() {
         let sessions = counted(list.other_resources.len() as u64);
         note(format_args!("{jid} also has {sessions} without a token: `althing session list {jid}`"));
@@ -83,18 +52,17 @@ pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow:
     Ok(())
 }
 
-fn row(device: &ListedDevice) -> Vec<String> {
-    let texts = [&device.last_login, &device.expires, &device.software, &device.device];
-    let texts = texts.map(|text| text.clone().unwrap_or_else(|| "-".to_owned()));
-    [device.id.clone(), device.state.name().to_owned()].into_iter().chain(texts).collect()
+fn row(device: ListedDevice) -> Vec<String> {
+    let texts = [device.last_login, device.expires, device.software, device.device];
+    let texts = texts.map(|text| text.unwrap_or_else(|| "-".to_owned()));
+    [device.id, device.state.name().to_owned()].into_iter().chain(texts).collect()
 }
 
-pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
-    let jid = &args.jid;
-    let answer = ask(&args.config, Request::RevokeDevices { jid: jid.clone(), device: args.device }).await?;
-    let Answer::RevokedDevices(Revoked { devices, sessions, unanswered }) = answer else {
-        bail!(OTHER_ANSWER)
-    };
+pub(super) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
+    let AccountQuery { config, jid, format } = &args.account;
+    let answer =
+        config.with(|node| node.ask(Request::RevokeDevices { jid: jid.clone(), device: args.device }))?;
+    expect_answer!(Answer::RevokedDevices(Revoked { devices, sessions, unanswered }) = answer);
     ensure!(
         unanswered == 0,
         "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions did not respond; rerun the \
@@ -104,11 +72,11 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         args.all || devices > 0 || sessions > 0,
         "{jid}: no such device; see `althing user devices {jid}`"
     );
-    args.format.print(&RevokedOf { jid, devices, sessions }, || {
+    format.print(&RevokedOf { jid, devices, sessions }, || {
         let noun = if devices == 1 { "device" } else { "devices" };
         format!("{jid}: {devices} {noun} revoked, {} ended", counted(sessions as u64))
     })?;
-    if !args.format.json {
+    if !format.json {
         note(format_args!(
             "a device that has stored the password can log in again: see `althing user passwd`"
         ));

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::directories::{
     AdoptAccount, Directory, DirectoryRound, ListDirectories, SyncDirectory,
 };
 use althing_admin::operations::users::ListUsers;
 
-use super::NodeOptions;
-use super::console::{Format, print_line, print_next};
+use super::console::{print_line, print_next};
+use super::{CommonOptions, NodeOptions};
 
 /// Interval at which the command looks whether a round has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,9 +32,7 @@ pub(super) struct StatusArgs {
     /// Only this domain
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -59,35 +56,39 @@ pub(super) struct AdoptArgs {
     node_options: NodeOptions,
 }
 
-pub(super) async fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
+pub(super) fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
     match command {
-        DirectoryCommand::Status(args) => status(args, None).await,
-        DirectoryCommand::Sync(SyncArgs { status: args, force }) => status(args, Some(force)).await,
-        DirectoryCommand::Adopt(args) => adopt(args).await,
+        DirectoryCommand::Status(args) => status(args, None),
+        DirectoryCommand::Sync(SyncArgs { status: args, force }) => status(args, Some(force)),
+        DirectoryCommand::Adopt(args) => adopt(args),
     }
 }
 
 /// Prints the state of the directories. With `force`, each has a round first.
-async fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
-    let mut node = args.node_options.connect().await?;
-    let mut directories = node.run::<ListDirectories>(json!({})).await?.directories;
+fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
+    let mut node = args.common.open()?;
+    let mut directories = node.run(&ListDirectories {})?.directories;
     directories
         .retain(|it| args.domain.as_ref().is_none_or(|domain| domain.eq_ignore_ascii_case(&it.domain)));
     ensure!(!directories.is_empty(), NO_DIRECTORY);
     let mut has_failed = false;
     for mut directory in directories {
         if let Some(force) = force {
-            let input = json!({ "domain": directory.domain, "force": force });
-            let request = node.run::<SyncDirectory>(input).await?.request;
+            let input = SyncDirectory { domain: directory.domain.clone(), force };
+            let request = node.run(&input)?.request;
             while directory.last_round.as_ref().is_none_or(|round| round.request < request) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let all = node.run::<ListDirectories>(json!({})).await?.directories;
+                std::thread::sleep(POLL_INTERVAL);
+                let all = node.run(&ListDirectories {})?.directories;
                 let found = all.into_iter().find(|it| it.domain == directory.domain);
                 directory = found.ok_or_else(|| anyhow::anyhow!(NO_DIRECTORY))?;
             }
         }
         has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
-        print_next(if args.format.json { serde_json::to_string(&directory)? } else { describe(&directory) })?;
+        print_next(if args.common.format.json {
+            serde_json::to_string(&directory)?
+        } else {
+            describe(&directory)
+        })?;
     }
     ensure!(!has_failed, "the last synchronization failed");
     Ok(())
@@ -115,15 +116,15 @@ fn describe(Directory { domain, admins, last_round, last_success }: &Directory) 
     lines.join("\n")
 }
 
-async fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
-    let mut node = node_options.connect().await?;
-    if let Some(domain) = &all {
-        let listed = node.list::<ListUsers, _>(json!({ "domain": domain, "disabled": false })).await?;
+fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
+    let mut node = node_options.open()?;
+    if all.is_some() {
+        let listed = node.list(&ListUsers { domain: all, disabled: Some(false), ..ListUsers::default() })?;
         users.extend(listed.into_iter().map(|item| item.user));
     }
     let mut failures = 0;
     for user in &users {
-        match node.run::<AdoptAccount>(json!({ "user": user })).await {
+        match node.run(&AdoptAccount { user: user.clone() }) {
             Ok(result) => {
                 print_line(format_args!("{user}: {}", if result.changed { "adopted" } else { "unchanged" }))?
             }

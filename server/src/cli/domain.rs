@@ -2,17 +2,17 @@
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::domains::{
-    Domain, DomainSetting, DomainState, GetDomainSettings, ListDomains, PutDomain, PutDomainSettings,
-    RemoveDomain,
+    Domain, DomainAction, DomainSetting, DomainState, GetDomainSettings, ListDomains, PutDomain,
+    PutDomainSettings, RemoveDomain,
 };
+use althing_admin::operations::values::Limit;
 use althing_base::config::OwnSettings;
 
-use super::NodeOptions;
+use super::CommonOptions;
 use super::backup::{Progress, note};
-use super::console::{Format, print_json_lines, print_line};
+use super::console::{print_json_lines, print_line};
 use super::table::table;
 
 #[derive(Debug, Subcommand)]
@@ -20,7 +20,7 @@ pub(super) enum DomainCommand {
     /// Add a domain on all nodes without a restart; a previously removed domain gets its data back
     Add(SettingsArgs),
     /// List the domains, with their services, administrators and retention
-    List(ListArgs),
+    List(CommonOptions),
     /// Change the addresses, administrators, retention or isolation of an added domain
     Change(ChangeArgs),
     /// Show or change registration, limits, archiving and federation for any domain, without a restart
@@ -52,9 +52,7 @@ pub(super) struct SettingsArgs {
     #[arg(long)]
     isolated: bool,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -83,17 +81,7 @@ pub(super) struct OwnSettingsArgs {
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -107,41 +95,35 @@ pub(super) struct RemoveArgs {
     #[arg(long, conflicts_with = "keep_data")]
     purge: bool,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn domain(command: DomainCommand) -> anyhow::Result<()> {
+pub(super) fn domain(command: DomainCommand) -> anyhow::Result<()> {
     match command {
         DomainCommand::Add(settings) => {
             put(ChangeArgs { settings, no_admins: false, reset_retention: false, no_isolated: false }, true)
-                .await
         }
-        DomainCommand::Change(args) => put(args, false).await,
-        DomainCommand::Settings(args) => own_settings(args).await,
-        DomainCommand::List(args) => list(args).await,
-        DomainCommand::Remove(args) => remove(args).await,
+        DomainCommand::Change(args) => put(args, false),
+        DomainCommand::Settings(args) => own_settings(args),
+        DomainCommand::List(args) => list(args),
+        DomainCommand::Remove(args) => remove(args),
     }
 }
 
-async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
+fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
     let ChangeArgs { settings, no_admins, reset_retention, no_isolated } = args;
-    let mut input = json!({
-        "domain": settings.domain,
-        "rooms": settings.rooms,
-        "pubsub": settings.pubsub,
-        "upload": settings.upload,
-        "admins": (no_admins || !settings.admins.is_empty()).then_some(&settings.admins),
-        "retention_days": settings.retention_days,
-        "reset_retention": reset_retention,
-        "only": if is_new { "create" } else { "change" },
-    });
-    // A node of an earlier release rejects fields that it does not know.
-    if settings.isolated || no_isolated {
-        input["isolated"] = settings.isolated.into();
-    }
-    let change = settings.node_options.connect().await?.run::<PutDomain>(input).await?;
+    let input = PutDomain {
+        domain: settings.domain,
+        rooms: settings.rooms,
+        pubsub: settings.pubsub,
+        upload: settings.upload,
+        admins: (no_admins || !settings.admins.is_empty()).then_some(settings.admins),
+        retention_days: settings.retention_days,
+        reset_retention,
+        isolated: (settings.isolated || no_isolated).then_some(settings.isolated),
+        only: Some(if is_new { DomainAction::Create } else { DomainAction::Change }),
+    };
+    let change = settings.common.open()?.run(&input)?;
     let name = &change.domain.domain;
     ensure!(change.created || !is_new, "{name} has already been added; `althing domain change` changes it");
     note_unanswered(change.unanswered);
@@ -159,15 +141,14 @@ async fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
         true => "changed",
         false => "unchanged",
     };
-    settings.format.print(&change, || format!("{name}: {result}"))
+    settings.common.format.print(&change, || format!("{name}: {result}"))
 }
 
-async fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
-    let OwnSettingsArgs { domain, values: pairs, reset, node_options, format } = args;
+fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
+    let OwnSettingsArgs { domain, values: pairs, reset, common } = args;
     if pairs.is_empty() && reset.is_empty() {
-        let found =
-            node_options.connect().await?.run::<GetDomainSettings>(json!({ "domain": domain })).await?;
-        return format.print(&found, || settings_table(&found.settings));
+        let found = common.open()?.run(&GetDomainSettings { domain })?;
+        return common.format.print(&found, || settings_table(&found.settings));
     }
     let mut values = OwnSettings::new();
     for pair in &pairs {
@@ -176,8 +157,8 @@ async fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
             .with_context(|| format!("\"{pair}\" has no value: write NAME=VALUE, such as max_accounts=50"))?;
         ensure!(values.insert(name.to_owned(), value.to_owned()).is_none(), "{name} is given twice");
     }
-    let input = serde_json::to_value(PutDomainSettings::from_text(&domain, &values, reset)?)?;
-    let change = node_options.connect().await?.run::<PutDomainSettings>(input).await?;
+    let input = PutDomainSettings::from_text(&domain, &values, reset)?;
+    let change = common.open()?.run(&input)?;
     note_unanswered(change.unanswered);
     for DomainSetting { name, value, own_value, .. } in &change.settings {
         if own_value.as_ref().is_some_and(|own| own != value) {
@@ -185,7 +166,7 @@ async fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
             note(format!("{name} is {value} in effect, because of {limit}"));
         }
     }
-    format.print(&change, || settings_table(&change.settings))
+    common.format.print(&change, || settings_table(&change.settings))
 }
 
 fn settings_table(settings: &[DomainSetting]) -> String {
@@ -196,22 +177,17 @@ fn settings_table(settings: &[DomainSetting]) -> String {
     table(&["SETTING", "IN EFFECT", "DOMAIN", "SERVER"], rows)
 }
 
-async fn remove(
-    RemoveArgs { domain, keep_data, purge, node_options, format }: RemoveArgs,
-) -> anyhow::Result<()> {
-    let mut input = json!({ "domain": domain, "keep_data": keep_data });
-    if purge {
-        input["purge"] = true.into();
-    }
-    let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
+fn remove(RemoveArgs { domain, keep_data, purge, common }: RemoveArgs) -> anyhow::Result<()> {
+    let input = RemoveDomain { domain: domain.clone(), keep_data, purge };
+    let (mut node, mut progress) = (common.open()?, Progress::default());
     let removal = loop {
-        let removal = node.run::<RemoveDomain>(input.clone()).await?;
+        let removal = node.run(&input)?;
         let Some(work) = &removal.waiting_for else { break removal };
         progress.report(|| format!("waiting for {work}"));
     };
     drop(progress);
     note_unanswered(removal.unanswered);
-    format.print(&removal, || match removal.kept.is_empty() {
+    common.format.print(&removal, || match removal.kept.is_empty() {
         true => format!("{domain}: removed"),
         false => format!("{domain}: removed; kept until it is added again: {}", removal.kept.join(", ")),
     })
@@ -223,8 +199,8 @@ fn note_unanswered(nodes: usize) {
     }
 }
 
-async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
-    let domains = node_options.connect().await?.list::<ListDomains, _>(json!({})).await?;
+fn list(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
+    let domains = node_options.open()?.list(&ListDomains { after: None, limit: Limit::default() })?;
     if format.json {
         return print_json_lines(&domains);
     }

@@ -1,15 +1,14 @@
 //! `althing events`: prints the event log, and turns its kinds on and off.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use althing_admin::operations::events::{EventKindState, ListEventKinds, ListEvents, SwitchEventKinds};
 use althing_admin::operations::values::Limit;
 use althing_services::events::Event;
 
-use super::NodeOptions;
-use super::console::{Format, print_json_lines, print_line, print_next};
-use super::table::table;
+use super::console::{print_line, print_next};
+use super::{CommonOptions, NodeOptions};
 
 /// How long each request of `--follow` waits for an event, in seconds.
 const FOLLOW_WAIT_S: u64 = 10;
@@ -32,9 +31,7 @@ pub(super) struct EventsArgs {
     #[arg(long, value_name = "DOMAIN")]
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -44,7 +41,7 @@ enum EventsCommand {
     /// Stop recording these event types
     Disable(SwitchArgs),
     /// List the event types and whether they are enabled
-    Kinds(KindsArgs),
+    Kinds(CommonOptions),
 }
 
 #[derive(Debug, Args)]
@@ -56,62 +53,45 @@ struct SwitchArgs {
     node_options: NodeOptions,
 }
 
-#[derive(Debug, Args)]
-struct KindsArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-pub(super) async fn events(mut args: EventsArgs) -> anyhow::Result<()> {
+pub(super) fn events(mut args: EventsArgs) -> anyhow::Result<()> {
     match args.command.take() {
-        Some(EventsCommand::Enable(args)) => {
-            switch(&args.node_options, json!({ "enable": args.kinds })).await
-        }
-        Some(EventsCommand::Disable(args)) => {
-            switch(&args.node_options, json!({ "disable": args.kinds })).await
-        }
-        Some(EventsCommand::Kinds(args)) => list_kinds(args).await,
-        None => print_events(args).await,
+        Some(EventsCommand::Enable(args)) => switch(&args.node_options, args.kinds, Vec::new()),
+        Some(EventsCommand::Disable(args)) => switch(&args.node_options, Vec::new(), args.kinds),
+        Some(EventsCommand::Kinds(args)) => list_kinds(args),
+        None => print_events(args),
     }
 }
 
-async fn switch(node_options: &NodeOptions, input: Value) -> anyhow::Result<()> {
-    let kinds = node_options.connect().await?.run::<SwitchEventKinds>(input).await?.items;
+fn switch(node_options: &NodeOptions, enable: Vec<String>, disable: Vec<String>) -> anyhow::Result<()> {
+    let kinds = node_options.open()?.run(&SwitchEventKinds { enable, disable })?.items;
     let enabled = Vec::from_iter(kinds.iter().filter(|kind| kind.enabled).map(|kind| kind.name.as_str()));
     let names = if enabled.is_empty() { "none".to_owned() } else { enabled.join(" ") };
     Ok(print_line(format_args!("enabled: {names}"))?)
 }
 
-async fn list_kinds(KindsArgs { node_options, format }: KindsArgs) -> anyhow::Result<()> {
-    let kinds = node_options.connect().await?.run::<ListEventKinds>(json!({})).await?.items;
-    if format.json {
-        return print_json_lines(&kinds);
-    }
+fn list_kinds(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
+    let kinds = node_options.open()?.run(&ListEventKinds {})?.items;
     let row = |kind: EventKindState| {
         vec![kind.name, if kind.enabled { "on" } else { "off" }.to_owned(), kind.description]
     };
-    print_next(table(&["KIND", "STATE", "WRITTEN WHEN"], kinds.into_iter().map(row)).trim_end())
+    format.list(&["KIND", "STATE", "WRITTEN WHEN"], kinds, row)
 }
 
-async fn print_events(args: EventsArgs) -> anyhow::Result<()> {
-    let EventsArgs { follow, after, kinds, domain, node_options, format, .. } = args;
-    let mut node = node_options.connect().await?;
-    let mut after = after.or_else(|| follow.then(|| "now".to_owned()));
+fn print_events(EventsArgs { follow, after, kinds, domain, common, .. }: EventsArgs) -> anyhow::Result<()> {
+    let mut node = common.open()?;
+    let after = after.or_else(|| follow.then(|| "now".to_owned()));
     let (kinds, wait) =
         ((!kinds.is_empty()).then(|| kinds.join(",")), if follow { FOLLOW_WAIT_S } else { 0 });
+    let mut input = ListEvents { after, kinds, domain, limit: Limit(Limit::MAX), wait };
     loop {
-        let input =
-            json!({ "after": after, "kinds": kinds, "domain": domain, "limit": Limit::MAX, "wait": wait });
-        let batch = node.run::<ListEvents>(input).await?;
+        let batch = node.run(&input)?;
         for event in batch.items {
-            print_next(if format.json { serde_json::to_string(&event)? } else { line(event) })?;
+            print_next(if common.format.json { serde_json::to_string(&event)? } else { line(event) })?;
         }
         if batch.lag == 0 && !follow {
             return Ok(());
         }
-        after = Some(batch.next);
+        input.after = Some(batch.next);
     }
 }
 

@@ -4,16 +4,15 @@ use std::cmp::Reverse;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::files::{ListFiles, TakeDownFile, UploadedFile};
 use althing_admin::operations::values::Limit;
 
-use super::NodeOptions;
 use super::backup::Progress;
-use super::console::{Format, print_line, print_next};
+use super::console::{print_line, print_next};
 use super::room::print_json;
 use super::table::table;
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FileCommand {
@@ -42,18 +41,16 @@ pub(super) struct FileListArgs {
     #[arg(long, value_name = "BYTES")]
     min_size: Option<u64>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn file(command: FileCommand) -> anyhow::Result<()> {
+pub(super) fn file(command: FileCommand) -> anyhow::Result<()> {
     match command {
-        FileCommand::List(args) => list(&args).await,
+        FileCommand::List(args) => list(args),
         FileCommand::Delete { urls, node_options } => {
-            let mut node = node_options.connect().await?;
+            let mut node = node_options.open()?;
             for url in urls {
-                let deleted = node.run::<TakeDownFile>(json!({ "url": url })).await;
+                let deleted = node.run(&TakeDownFile { url: url.clone() });
                 let file = deleted.with_context(|| format!("cannot delete {url}"))?;
                 print_line(format_args!("{}: deleted; {} bytes of {}", file.url, file.size, file.owner))?;
             }
@@ -62,25 +59,23 @@ pub(super) async fn file(command: FileCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn list(
-    FileListArgs { owner, url, min_size, node_options, format }: &FileListArgs,
-) -> anyhow::Result<()> {
-    let mut node = node_options.connect().await?;
-    let mut input = json!({ "owner": owner, "url": url, "min_size": min_size, "limit": Limit::MAX });
+fn list(FileListArgs { owner, url, min_size, common }: FileListArgs) -> anyhow::Result<()> {
+    let mut node = common.open()?;
+    let mut input = ListFiles { owner, url, min_size, after: None, limit: Limit(Limit::MAX) };
     let (mut files, mut progress) = (Vec::<UploadedFile>::new(), Progress::default());
     loop {
-        let page = node.run::<ListFiles>(input.clone()).await?;
+        let page = node.run(&input)?;
         files.extend(page.items);
         let Some(next) = page.next else { break };
-        input["after"] = next.into();
+        input.after = Some(next);
         progress.report(|| format!("{} files so far", files.len()));
     }
     drop(progress);
-    if url.is_some() && files.is_empty() {
+    if input.url.is_some() && files.is_empty() {
         bail!("no file matches this URL or id: it may have expired, or be on another server");
     }
     files.sort_by_key(|file| Reverse(file.size));
-    if format.json {
+    if common.format.json {
         return files.iter().try_for_each(print_json);
     }
     let row = |file: UploadedFile| {

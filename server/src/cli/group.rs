@@ -4,16 +4,16 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use althing_admin::control::AdminClient;
 use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_admin::control::protocol::{Answer, Request};
 use althing_proto::jid::DomainPart;
 use althing_storage::GroupName;
 
 use super::backup::{Progress, note};
+use super::connection::Connection;
 use super::console::{Format, print_json_lines, print_line, print_next};
 use super::table::{Table, table};
-use super::{NodeOptions, OTHER_ANSWER};
+use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
@@ -63,9 +63,7 @@ pub(super) struct ListArgs {
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -83,47 +81,43 @@ struct ShownGroup<'a> {
     members: &'a [ListedMember],
 }
 
-pub(super) async fn group(command: GroupCommand) -> anyhow::Result<()> {
+pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
     match command {
-        GroupCommand::Create(args) => create(args).await,
-        GroupCommand::Delete(args) => delete(args).await,
-        GroupCommand::Add(args) => set_members(args, true).await,
-        GroupCommand::Remove(args) => set_members(args, false).await,
-        GroupCommand::List(args) => list(args).await,
-        GroupCommand::Show(args) => show(args).await,
+        GroupCommand::Create(args) => create(args),
+        GroupCommand::Delete(args) => delete(args),
+        GroupCommand::Add(args) => set_members(args, true),
+        GroupCommand::Remove(args) => set_members(args, false),
+        GroupCommand::List(args) => list(args),
+        GroupCommand::Show(args) => show(args),
     }
 }
 
-async fn ask(node: &mut AdminClient, action: GroupRequest) -> anyhow::Result<GroupAnswer> {
-    match node.ask(&Request::Group { action }).await? {
-        Answer::Group { result } => Ok(result),
-        _ => bail!(OTHER_ANSWER),
-    }
+fn ask(node: &mut Connection, action: GroupRequest) -> anyhow::Result<GroupAnswer> {
+    expect_answer!(Answer::Group { result } = node.ask(Request::Group { action })?);
+    Ok(result)
 }
 
-async fn members(node: &mut AdminClient, group: GroupName<'_>) -> anyhow::Result<Vec<ListedMember>> {
-    match ask(node, GroupRequest::Show { group: group.key() }).await? {
-        GroupAnswer::Members { members } => Ok(members),
-        _ => bail!(OTHER_ANSWER),
-    }
+fn members(node: &mut Connection, group: GroupName<'_>) -> anyhow::Result<Vec<ListedMember>> {
+    expect_answer!(GroupAnswer::Members { members } = ask(node, GroupRequest::Show { group: group.key() })?);
+    Ok(members)
 }
 
-async fn create(args: GroupArgs) -> anyhow::Result<()> {
+fn create(args: GroupArgs) -> anyhow::Result<()> {
     let (group, node_options) = (args.name(), &args.node_options);
-    let answer = ask(&mut node_options.connect().await?, GroupRequest::Create { group: group.key() }).await?;
-    let GroupAnswer::Done { changed } = answer else { bail!(OTHER_ANSWER) };
+    let answer = ask(&mut node_options.open()?, GroupRequest::Create { group: group.key() })?;
+    expect_answer!(GroupAnswer::Done { changed } = answer);
     Ok(print_line(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
 }
 
-async fn delete(args: GroupArgs) -> anyhow::Result<()> {
+fn delete(args: GroupArgs) -> anyhow::Result<()> {
     let (group, node_options) = (args.name(), &args.node_options);
-    let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
-    let mut left = members(&mut node, group).await?.len();
+    let (mut node, mut progress) = (node_options.open()?, Progress::default());
+    let mut left = members(&mut node, group)?.len();
     // Each request removes members for some seconds.
-    while ask(&mut node, GroupRequest::Delete { group: group.key() }).await?
+    while ask(&mut node, GroupRequest::Delete { group: group.key() })?
         != (GroupAnswer::Done { changed: true })
     {
-        let before = std::mem::replace(&mut left, members(&mut node, group).await?.len());
+        let before = std::mem::replace(&mut left, members(&mut node, group)?.len());
         ensure!(left < before, "the group was not deleted, because it still has members; rerun the command");
         progress.report(|| format!("{left} members are left"));
     }
@@ -132,21 +126,21 @@ async fn delete(args: GroupArgs) -> anyhow::Result<()> {
 }
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.
-async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
+fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
     let (group, node_options, users) = (args.of.name(), &args.of.node_options, &args.users);
-    let (mut node, mut failed) = (node_options.connect().await?, 0);
+    let (mut node, mut failed) = (node_options.open()?, 0);
     // Reports a missing group once.
-    members(&mut node, group).await?;
+    members(&mut node, group)?;
     for jid in users {
         let request = GroupRequest::SetMember { group: group.key(), jid: jid.clone(), is_member };
-        let (changed, skipped) = match ask(&mut node, request).await {
+        let (changed, skipped) = match ask(&mut node, request) {
             Ok(GroupAnswer::Member { changed, skipped }) => (changed, skipped),
             Ok(_) => bail!(OTHER_ANSWER),
             Err(error) => {
                 note(format_args!("{jid}: {error:#}"));
                 failed += 1;
                 // After a timeout, the answer could still arrive on the old connection.
-                node = node_options.connect().await?;
+                node = node_options.open()?;
                 continue;
             }
         };
@@ -169,7 +163,7 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn list(ListArgs { domain, node_options, format }: ListArgs) -> anyhow::Result<()> {
+fn list(ListArgs { domain, common }: ListArgs) -> anyhow::Result<()> {
     let only = match domain {
         Some(text) => match DomainPart::new(&text) {
             Ok(domain) => Some(domain.as_str().to_owned()),
@@ -177,17 +171,13 @@ async fn list(ListArgs { domain, node_options, format }: ListArgs) -> anyhow::Re
         },
         None => None,
     };
-    let (mut node, mut table, mut after) =
-        (node_options.connect().await?, Table::new(&["GROUP", "MEMBERS"]), None);
+    let (mut node, mut table, mut after) = (common.open()?, Table::new(&["GROUP", "MEMBERS"]), None);
     loop {
-        let GroupAnswer::Groups { mut groups, more } = ask(&mut node, GroupRequest::List { after }).await?
-        else {
-            bail!(OTHER_ANSWER);
-        };
+        expect_answer!(GroupAnswer::Groups { mut groups, more } = ask(&mut node, GroupRequest::List { after })?);
         after =
             groups.last().map(|last| GroupName { domain: last.domain.as_deref(), name: &last.name }.key());
         groups.retain(|group| only.is_none() || group.domain == only);
-        if format.json {
+        if common.format.json {
             print_json_lines(&groups)?;
         } else {
             let rows = groups.into_iter().map(|group| {
@@ -202,8 +192,8 @@ async fn list(ListArgs { domain, node_options, format }: ListArgs) -> anyhow::Re
     }
 }
 
-async fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
-    let members = members(&mut of.node_options.connect().await?, of.name()).await?;
+fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
+    let members = members(&mut of.node_options.open()?, of.name())?;
     format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })

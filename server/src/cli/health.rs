@@ -5,16 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
-use althing_admin::control::AdminClient;
 use althing_admin::health::{HealthReport, HealthStatus, HealthTestResult};
 use althing_admin::operations::server::{GetHealth, TestHealth};
 use althing_services::conditions::{Condition, Severity};
 
-use super::NodeOptions;
-use super::console::{Format, print_json_lines, print_next};
-use super::table::table;
+use super::connection::Connection;
+use super::{CommonOptions, exit_code};
 
 /// Arguments of `althing health`.
 #[derive(Debug, Args)]
@@ -23,44 +20,31 @@ pub(super) struct HealthArgs {
     #[command(subcommand)]
     command: Option<HealthCommand>,
     #[command(flatten)]
-    options: HealthOptions,
+    options: CommonOptions,
 }
 
 #[derive(Debug, Subcommand)]
 enum HealthCommand {
     /// Send a test notification to the administrators and the configured URLs, and show each response. Exits with 1 if one fails
-    Test(HealthOptions),
+    Test(CommonOptions),
 }
 
-#[derive(Debug, Args)]
-struct HealthOptions {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-pub(super) async fn health(args: &HealthArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn health(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     match &args.command {
-        Some(HealthCommand::Test(options)) => send_test(options).await,
-        None => list(&args.options).await,
+        Some(HealthCommand::Test(options)) => send_test(options),
+        None => list(&args.options),
     }
 }
 
-async fn send_test(args: &HealthOptions) -> anyhow::Result<ExitCode> {
-    let results = args.node_options.connect().await?.run::<TestHealth>(json!({})).await?.results;
+fn send_test(args: &CommonOptions) -> anyhow::Result<ExitCode> {
+    let results = args.node_options.open()?.run(&TestHealth {})?.results;
     ensure!(
         !results.is_empty(),
         "nobody is notified: set xmpp.admins or health.notify_url, and run `althing reload`"
     );
     let is_accepted = results.iter().all(|result| result.accepted);
-    if args.format.json {
-        print_json_lines(&results)?;
-    } else {
-        let head = ["DESTINATION", "FORMAT", "RESULT", "RESPONSE"];
-        print_next(table(&head, results.into_iter().map(result_row)).trim_end())?;
-    }
-    Ok(if is_accepted { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    args.format.list(&["DESTINATION", "FORMAT", "RESULT", "RESPONSE"], results, result_row)?;
+    Ok(exit_code(is_accepted))
 }
 
 fn result_row(HealthTestResult { destination, format, accepted, response }: HealthTestResult) -> Vec<String> {
@@ -68,16 +52,16 @@ fn result_row(HealthTestResult { destination, format, accepted, response }: Heal
     vec![destination, format.unwrap_or_else(|| "-".to_owned()), result.to_owned(), response]
 }
 
-async fn list(args: &HealthOptions) -> anyhow::Result<ExitCode> {
-    let report = args.node_options.connect().await?.run::<GetHealth>(json!({})).await?;
+fn list(args: &CommonOptions) -> anyhow::Result<ExitCode> {
+    let report = args.node_options.open()?.run(&GetHealth {})?;
     args.format.print(&report, || text(&report))?;
-    Ok(if report.status == HealthStatus::Critical { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(exit_code(report.status != HealthStatus::Critical))
 }
 
 /// The warnings and critical conditions, as an addition to another command. That command must also work with an older node, which
 /// rejects the request.
-pub(super) async fn problems(node: &mut AdminClient) -> Vec<Condition> {
-    let Ok(report) = node.run::<GetHealth>(json!({})).await else { return Vec::new() };
+pub(super) fn problems(node: &mut Connection) -> Vec<Condition> {
+    let Ok(report) = node.run(&GetHealth {}) else { return Vec::new() };
     report.conditions.into_iter().filter(|found| found.severity > Severity::Notice).collect()
 }
 

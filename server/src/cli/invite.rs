@@ -2,21 +2,21 @@
 
 use std::io::IsTerminal;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 
-use althing_admin::control::AdminClient;
 use althing_admin::control::invitations::{
     InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
 };
 use althing_admin::control::protocol::{Answer, Request};
 use althing_modules::invitations::{Token, id_of};
 
-use super::console::{Format, print_json_lines, print_line};
+use super::CommonOptions;
+use super::connection::Connection;
+use super::console::{print_json_lines, print_line};
 use super::table::table;
-use super::{NodeOptions, OTHER_ANSWER};
 
 /// Sets black on white, with colors that the theme of a terminal does not change.
 const BLACK_ON_WHITE: &str = "\x1b[38;5;16;48;5;231m";
@@ -44,9 +44,7 @@ pub(super) struct InviteArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     valid_for: Option<u64>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -57,54 +55,35 @@ enum InviteCommand {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
+        common: CommonOptions,
     },
     /// Revoke an invitation and release its reserved name
     Revoke {
         /// The invitation's ID, as listed, or its link
         invitation: String,
         #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
+        common: CommonOptions,
     },
 }
 
-pub(super) async fn invite(args: InviteArgs) -> anyhow::Result<()> {
-    let InviteArgs { command, user, contact, groups, domain, valid_for, node_options, format } = args;
+pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
+    let InviteArgs { command, user, contact, groups, domain, valid_for, common } = args;
     match command {
-        None => {
-            create(
-                &node_options,
-                format,
-                InvitationOptions { user, domain, contact, groups, valid_s: valid_for },
-            )
-            .await
-        }
-        Some(InviteCommand::List { all, node_options, format }) => list(&node_options, format, all).await,
-        Some(InviteCommand::Revoke { invitation, node_options, format }) => {
-            revoke(&node_options, format, invitation).await
-        }
+        None => create(&common, InvitationOptions { user, domain, contact, groups, valid_s: valid_for }),
+        Some(InviteCommand::List { all, common }) => list(&common, all),
+        Some(InviteCommand::Revoke { invitation, common }) => revoke(&common, invitation),
     }
 }
 
-async fn ask(node: &mut AdminClient, invitations: InvitationRequest) -> anyhow::Result<InvitationAnswer> {
-    match node.ask(&Request::Invitations { invitations }).await? {
-        Answer::Invitations { invitations } => Ok(*invitations),
-        _ => bail!(OTHER_ANSWER),
-    }
+fn ask(node: &mut Connection, invitations: InvitationRequest) -> anyhow::Result<InvitationAnswer> {
+    expect_answer!(Answer::Invitations { invitations } = node.ask(Request::Invitations { invitations })?);
+    Ok(*invitations)
 }
 
-async fn create(
-    node_options: &NodeOptions,
-    format: Format,
-    options: InvitationOptions,
-) -> anyhow::Result<()> {
-    let answer = ask(&mut node_options.connect().await?, InvitationRequest::Create(options)).await?;
-    let InvitationAnswer::Created(new) = answer else { bail!(OTHER_ANSWER) };
-    format.print(&new, || describe(&new))
+fn create(common: &CommonOptions, invitation: InvitationOptions) -> anyhow::Result<()> {
+    let answer = ask(&mut common.open()?, InvitationRequest::Create(invitation))?;
+    expect_answer!(InvitationAnswer::Created(new) = answer);
+    common.format.print(&new, || describe(&new))
 }
 
 fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
@@ -142,11 +121,11 @@ pub(super) fn qr_code(text: &str) -> Option<String> {
     Some(image.dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build() + "\n")
 }
 
-async fn list(node_options: &NodeOptions, format: Format, all: bool) -> anyhow::Result<()> {
-    let (mut node, mut found, mut after) = (node_options.connect().await?, Vec::new(), None);
+fn list(common: &CommonOptions, all: bool) -> anyhow::Result<()> {
+    let (mut node, mut found, mut after) = (common.open()?, Vec::new(), None);
     loop {
-        let answer = ask(&mut node, InvitationRequest::List { after }).await?;
-        let InvitationAnswer::Page { invitations, next } = answer else { bail!(OTHER_ANSWER) };
+        let answer = ask(&mut node, InvitationRequest::List { after })?;
+        expect_answer!(InvitationAnswer::Page { invitations, next } = answer);
         found.extend(invitations.into_iter().filter(|invitation| all || invitation.state == "open"));
         after = next;
         if after.is_none() {
@@ -154,7 +133,7 @@ async fn list(node_options: &NodeOptions, format: Format, all: bool) -> anyhow::
         }
     }
     found.sort_by(|one, other| one.created.cmp(&other.created));
-    if format.json {
+    if common.format.json {
         return print_json_lines(&found);
     }
     if found.is_empty() {
@@ -165,24 +144,12 @@ async fn list(node_options: &NodeOptions, format: Format, all: bool) -> anyhow::
 }
 
 fn row(invitation: ListedInvitation) -> Vec<String> {
-    let ListedInvitation {
-        id,
-        state,
-        creates_account,
-        domain,
-        user,
-        creator,
-        contact,
-        groups,
-        expires,
-        used_by,
-        ..
-    } = invitation;
-    let anybody = if creates_account { format!("*@{domain}") } else { "a contact".to_owned() };
+    let ListedInvitation { domain, user, creator, contact, groups, used_by, .. } = invitation;
+    let anybody = if invitation.creates_account { format!("*@{domain}") } else { "a contact".to_owned() };
     vec![
-        id,
-        state,
-        minute(&expires),
+        invitation.id,
+        invitation.state,
+        minute(&invitation.expires),
         creator.unwrap_or_else(|| "operator".to_owned()),
         used_by.or(user).unwrap_or(anybody),
         contact.unwrap_or_else(|| "-".to_owned()),
@@ -190,12 +157,12 @@ fn row(invitation: ListedInvitation) -> Vec<String> {
     ]
 }
 
-async fn revoke(node_options: &NodeOptions, format: Format, invitation: String) -> anyhow::Result<()> {
+fn revoke(common: &CommonOptions, invitation: String) -> anyhow::Result<()> {
     let id = Token::in_link(&invitation).map_or(invitation, |token| id_of(&token.hash()));
-    let answer = ask(&mut node_options.connect().await?, InvitationRequest::Revoke { id }).await?;
-    let InvitationAnswer::Revoked(revoked) = answer else { bail!(OTHER_ANSWER) };
+    let answer = ask(&mut common.open()?, InvitationRequest::Revoke { id })?;
+    expect_answer!(InvitationAnswer::Revoked(revoked) = answer);
     let revoked = ListedInvitation { state: "revoked".to_owned(), ..revoked };
-    format.print(&revoked, || format!("revoked {}", revoked.id))
+    common.format.print(&revoked, || format!("revoked {}", revoked.id))
 }
 
 /// The date, hour and minute of a time in the form of XEP-0082.

@@ -1,13 +1,11 @@
 //! `althing log-level`: shows or changes what a running node logs.
 
-use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
 
-use super::console::Format;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::CommonOptions;
 
 /// Arguments of `althing log-level`.
 #[derive(Debug, Args)]
@@ -16,9 +14,7 @@ pub(super) struct LogLevelArgs {
     /// info,althing_engine::session=debug; omit it to show the current filter
     filter: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 /// The output with `--json`.
@@ -27,12 +23,10 @@ struct Shown<'a> {
     filter: &'a str,
 }
 
-pub(super) async fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
+pub(super) fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
     let request = Request::LogFilter { filter: args.filter.clone() };
-    let Answer::LogFilter { filter } = args.node_options.connect_to_one().await?.ask(&request).await? else {
-        bail!(OTHER_ANSWER);
-    };
-    args.format.print(&Shown { filter: &filter }, || match &args.filter {
+    expect_answer!(Answer::LogFilter { filter } = args.common.node_options.open_one()?.ask(request)?);
+    args.common.format.print(&Shown { filter: &filter }, || match &args.filter {
         None => filter.clone(),
         Some(_) => format!("{filter}: until the node restarts or reloads its configuration"),
     })

@@ -1,5 +1,12 @@
 //! The command line.
 
+/// `let PATTERN = ANSWER`, or an error if the node's answer belongs to another request.
+macro_rules! expect_answer {
+    ($pattern:pat = $answer:expr) => {
+        let $pattern = $answer else { anyhow::bail!($crate::cli::OTHER_ANSWER) };
+    };
+}
+
 mod account_access;
 mod accounts;
 mod announce;
@@ -13,6 +20,7 @@ mod check;
 mod check_config;
 mod clock;
 mod cluster;
+mod connection;
 mod console;
 mod database;
 mod delete_user;
@@ -69,7 +77,7 @@ use althing_admin::control::remote::RemoteServer;
 use althing_base::config::Config;
 use althing_engine::core::module::Module;
 
-use console::{OutputClosed, print_line};
+use console::{Format, OutputClosed, print_line};
 
 /// The path of the configuration, unless an option or the environment contains another one.
 const DEFAULT_CONFIG: &str = "/etc/althing/althing.toml";
@@ -172,7 +180,7 @@ enum Command {
     /// Show a running node's log level, or change it until the node restarts or reloads its configuration
     LogLevel(log_level::LogLevelArgs),
     /// Reload a running node's configuration and certificates, like SIGHUP; exit code 1 if they are rejected
-    Reload(reload::ReloadArgs),
+    Reload(CommonOptions),
     /// Back up all server data through a running node, without blocking clients
     Backup(backup::BackupArgs),
     /// Restore a backup atomically into a new, unused server, or one user or room into a running one
@@ -275,6 +283,15 @@ impl NodeOptions {
     }
 }
 
+/// The options of a command that asks a node and prints the result.
+#[derive(Debug, Args)]
+struct CommonOptions {
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
 impl Cli {
     /// Executes the command.
     ///
@@ -304,36 +321,36 @@ impl Cli {
             Command::Dev(args) => return dev::dev(&args),
             Command::Check(args) => check::check(&args)?,
             Command::CheckConfig(args) => return check_config::check_config(&args),
-            Command::Health(args) => return block_on(health::health(&args)),
-            Command::User(command) => block_on(user::user(&command))?,
-            Command::Invite(args) => block_on(invite::invite(args))?,
-            Command::Domain(command) => block_on(domain::domain(command))?,
-            Command::Group(command) => block_on(group::group(command))?,
-            Command::Ban(command) => block_on(ban::ban(command))?,
+            Command::Health(args) => return health::health(&args),
+            Command::User(command) => user::user(command)?,
+            Command::Invite(args) => invite::invite(args)?,
+            Command::Domain(command) => domain::domain(command)?,
+            Command::Group(command) => group::group(command)?,
+            Command::Ban(command) => ban::ban(command)?,
             Command::Filter(command) => filter::filter(&command)?,
-            Command::Console(args) => block_on(web_console::console(&args))?,
-            Command::Clock(command) => block_on(clock::clock(command))?,
-            Command::ApiKey(command) => block_on(api_key::api_key(command))?,
-            Command::Directory(command) => block_on(directory::directory(command))?,
-            Command::Events(args) => block_on(events::events(args))?,
-            Command::Webhook(command) => block_on(webhook::webhook(command))?,
+            Command::Console(args) => web_console::console(&args)?,
+            Command::Clock(command) => clock::clock(command)?,
+            Command::ApiKey(command) => api_key::api_key(command)?,
+            Command::Directory(command) => directory::directory(command)?,
+            Command::Events(args) => events::events(args)?,
+            Command::Webhook(command) => webhook::webhook(command)?,
             Command::Plugin(command) => return plugin::plugin(command),
             Command::Calls(command) => calls::calls(&command)?,
-            Command::Push(command) => return block_on(push::push(&command)),
-            Command::Cluster(command) => return block_on(cluster::cluster(&command)),
-            Command::Database(command) => block_on(database::database(&command))?,
-            Command::Drain(args) => block_on(cluster::drain(&args))?,
-            Command::Route(args) => block_on(route::route(&args))?,
-            Command::Session(command) => return block_on(session::session(command)),
-            Command::Room(command) => block_on(room::room(command))?,
-            Command::Report(command) => block_on(report::report(command))?,
-            Command::Spam(command) => block_on(spam::spam(command))?,
-            Command::File(command) => block_on(file::file(command))?,
-            Command::Announce(args) => block_on(announce::announce(args))?,
-            Command::Stats(args) => block_on(stats::stats(&args))?,
-            Command::Servers(args) => block_on(servers::servers(&args))?,
-            Command::LogLevel(args) => block_on(log_level::log_level(&args))?,
-            Command::Reload(args) => block_on(reload::reload(&args))?,
+            Command::Push(command) => return push::push(command),
+            Command::Cluster(command) => return cluster::cluster(&command),
+            Command::Database(command) => database::database(&command)?,
+            Command::Drain(args) => cluster::drain(&args)?,
+            Command::Route(args) => route::route(&args)?,
+            Command::Session(command) => session::session(command)?,
+            Command::Room(command) => room::room(command)?,
+            Command::Report(command) => report::report(command)?,
+            Command::Spam(command) => spam::spam(command)?,
+            Command::File(command) => file::file(command)?,
+            Command::Announce(args) => announce::announce(args)?,
+            Command::Stats(args) => stats::stats(&args)?,
+            Command::Servers(args) => servers::servers(&args)?,
+            Command::LogLevel(args) => log_level::log_level(&args)?,
+            Command::Reload(args) => reload::reload(&args)?,
             Command::Backup(args) => backup::backup(&args)?,
             Command::Restore(args) if args.user.is_some() || args.room.is_some() => {
                 return moving::restore_one(&args);
@@ -353,6 +370,10 @@ impl Cli {
 /// Runs an asynchronous command.
 fn block_on<T>(command: impl Future<Output = T>) -> T {
     actix_rt::System::new().block_on(Box::pin(command))
+}
+
+fn exit_code(is_success: bool) -> ExitCode {
+    if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The completion script for `shell`.

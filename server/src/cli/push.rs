@@ -4,39 +4,26 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::users::{
     GetDelivery, PushRegistration, PushTestOutcome, PushTestResult, RemovePush, TestPush,
 };
 
-use super::account_access::{AccountAccess, AccountOptions};
-use super::console::{Format, print_json_lines, print_next};
-use super::table::table;
+use super::account_access::AccountQuery;
+use super::exit_code;
 
 /// Subcommands of `althing push`.
 #[derive(Debug, Subcommand)]
 pub(super) enum PushCommand {
     /// Send a test notification to each device of a user, and show each service's response. Exits with 1 if one is not delivered
-    Test(PushArgs),
-}
-
-/// Arguments of `user push` and `push test`.
-#[derive(Debug, Args)]
-pub(super) struct PushArgs {
-    #[command(flatten)]
-    config: AccountOptions,
-    /// Address of the account: user@domain
-    jid: String,
-    #[command(flatten)]
-    format: Format,
+    Test(AccountQuery),
 }
 
 /// Arguments of `user remove-push`.
 #[derive(Debug, Args)]
 pub(super) struct RemoveArgs {
     #[command(flatten)]
-    account: PushArgs,
+    account: AccountQuery,
     /// Registration ID, from `althing user push`
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     id: Option<String>,
@@ -45,26 +32,20 @@ pub(super) struct RemoveArgs {
     all: bool,
 }
 
-pub(super) async fn push(
-    PushCommand::Test(PushArgs { config, jid, format }): &PushCommand,
+pub(super) fn push(
+    PushCommand::Test(AccountQuery { config, jid, format }): PushCommand,
 ) -> anyhow::Result<ExitCode> {
-    let mut access = AccountAccess::open_node(config).await?;
-    let test = access.run::<TestPush>(json!({ "user": jid })).await;
-    access.close().await?;
-    let results = test?.results;
+    let results = config.with(|node| {
+        ensure!(node.access.is_running(), "the server is not running: start it first");
+        Ok(node.run(&TestPush { user: jid.clone() })?.results)
+    })?;
     ensure!(
         !results.is_empty(),
         "{jid} has no push registrations: turn on notifications in the app or the web chat first"
     );
     let is_delivered = results.iter().all(|result| result.outcome == PushTestOutcome::Delivered);
-    if format.json {
-        print_json_lines(&results)?;
-    } else {
-        print_next(
-            table(&["ID", "SERVICE", "RESULT", "RESPONSE"], results.into_iter().map(result_row)).trim_end(),
-        )?;
-    }
-    Ok(if is_delivered { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    format.list(&["ID", "SERVICE", "RESULT", "RESPONSE"], results, result_row)?;
+    Ok(exit_code(is_delivered))
 }
 
 fn result_row(PushTestResult { id, service, outcome, response }: PushTestResult) -> Vec<String> {
@@ -76,16 +57,10 @@ fn result_row(PushTestResult { id, service, outcome, response }: PushTestResult)
     vec![id, service, outcome.to_owned(), response]
 }
 
-pub(super) async fn list(PushArgs { config, jid, format }: &PushArgs) -> anyhow::Result<()> {
-    let mut access = AccountAccess::open(config).await?;
-    let delivery = access.run::<GetDelivery>(json!({ "user": jid })).await;
-    access.close().await?;
-    let registrations = delivery?.push;
-    if format.json {
-        return print_json_lines(&registrations);
-    }
+pub(super) fn list(AccountQuery { config, jid, format }: AccountQuery) -> anyhow::Result<()> {
+    let registrations = config.with(|node| node.run(&GetDelivery { user: jid }))?.push;
     let head = ["ID", "SERVICE", "RESOURCE", "DEVICE", "API KEY", "FAILING SINCE"];
-    print_next(table(&head, registrations.into_iter().map(row)).trim_end())
+    format.list(&head, registrations, row)
 }
 
 fn row(push: PushRegistration) -> Vec<String> {
@@ -94,13 +69,10 @@ fn row(push: PushRegistration) -> Vec<String> {
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into()
 }
 
-pub(super) async fn remove(RemoveArgs { account, id, all }: &RemoveArgs) -> anyhow::Result<()> {
-    let PushArgs { config, jid, format } = account;
-    let mut access = AccountAccess::open(config).await?;
-    let result = access.run::<RemovePush>(json!({ "user": jid, "id": id })).await;
-    access.close().await?;
-    let result = result?;
-    ensure!(*all || result.removed > 0, "{jid}: no such push registration; see `althing user push {jid}`");
+pub(super) fn remove(RemoveArgs { account, id, all }: RemoveArgs) -> anyhow::Result<()> {
+    let AccountQuery { config, jid, format } = account;
+    let result = config.with(|node| node.run(&RemovePush { user: jid.clone(), id }))?;
+    ensure!(all || result.removed > 0, "{jid}: no such push registration; see `althing user push {jid}`");
     let noun = if result.removed == 1 { "registration" } else { "registrations" };
     format.print(&result, || format!("{jid}: {} push {noun} removed", result.removed))
 }

@@ -1,34 +1,15 @@
 //! `althing reload`: tells a running node to read its configuration again.
 
-use anyhow::bail;
-use clap::Args;
-
-use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, ReloadReport, Request};
 use althing_check::uncovered_text;
 
-use super::console::Format;
-use super::{NodeOptions, OTHER_ANSWER};
-
-/// Arguments of `althing reload`.
-#[derive(Debug, Args)]
-pub(super) struct ReloadArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
+use super::CommonOptions;
 
 /// If the node refuses the configuration, this returns an error, and the exit code is 1.
-pub(super) async fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
-    let report = reload_node(&mut args.node_options.connect_to_one().await?).await?;
+pub(super) fn reload(args: &CommonOptions) -> anyhow::Result<()> {
+    let answer = args.node_options.open_one()?.ask(Request::Reload)?;
+    expect_answer!(Answer::Reloaded(report) = answer);
     args.format.print(&report, || text(&report))
-}
-
-/// Returns an error if the node refuses the configuration.
-pub(super) async fn reload_node(node: &mut AdminClient) -> anyhow::Result<ReloadReport> {
-    let Answer::Reloaded(report) = node.ask(&Request::Reload).await? else { bail!(OTHER_ANSWER) };
-    Ok(report)
 }
 
 /// What has changed, and what needs attention.

@@ -1,14 +1,14 @@
 //! `althing report`: the open reports of abuse.
 
 use clap::Subcommand;
-use serde_json::json;
 
 use althing_admin::operations::reports::{CloseReport, ListReports, Report};
+use althing_admin::operations::values::Limit;
 
-use super::NodeOptions;
-use super::console::{Format, print_line, print_next};
+use super::console::{print_line, print_next};
 use super::room::print_json;
 use super::table::table;
+use super::{CommonOptions, NodeOptions};
 
 /// Maximum number of characters of a user's text in the table.
 const SHOWN_CHARACTERS: usize = 80;
@@ -21,9 +21,7 @@ pub(super) enum ReportCommand {
         #[arg(long)]
         domain: Option<String>,
         #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
+        common: CommonOptions,
     },
     /// Close reports, which deletes them
     Close {
@@ -35,13 +33,13 @@ pub(super) enum ReportCommand {
     },
 }
 
-pub(super) async fn report(command: ReportCommand) -> anyhow::Result<()> {
+pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
     match command {
-        ReportCommand::List { domain, node_options, format } => list(domain, &node_options, format).await,
+        ReportCommand::List { domain, common } => list(domain, &common),
         ReportCommand::Close { ids, node_options } => {
-            let mut node = node_options.connect().await?;
+            let mut node = node_options.open()?;
             for id in ids {
-                node.run::<CloseReport>(json!({ "id": id })).await?;
+                node.run(&CloseReport { id: id.clone(), domain: None })?;
                 print_line(format_args!("{id}: closed"))?;
             }
             Ok(())
@@ -49,13 +47,9 @@ pub(super) async fn report(command: ReportCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn list(domain: Option<String>, node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {
-    let reports = node_options
-        .connect()
-        .await?
-        .list::<ListReports, _>(json!({ "domain": domain, "limit": 25 }))
-        .await?;
-    if format.json {
+fn list(domain: Option<String>, common: &CommonOptions) -> anyhow::Result<()> {
+    let reports = common.open()?.list(&ListReports { domain, after: None, limit: Limit(25) })?;
+    if common.format.json {
         return reports.iter().try_for_each(print_json);
     }
     let short = |text: String| text.chars().take(SHOWN_CHARACTERS).collect::<String>();

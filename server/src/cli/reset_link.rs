@@ -1,12 +1,10 @@
 //! `althing user reset-link`: creates a link with which a user sets a new password, through a running node.
 
 use clap::Args;
-use serde_json::json;
 
 use althing_admin::operations::users::{CreateResetLink, ResetLink};
 
-use super::NodeOptions;
-use super::console::Format;
+use super::CommonOptions;
 use super::invite::{minute, parse_seconds, qr_code};
 
 /// Arguments of `user reset-link`.
@@ -18,15 +16,13 @@ pub(super) struct ResetLinkArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     valid_for: Option<u64>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn create(args: &ResetLinkArgs) -> anyhow::Result<()> {
-    let input = json!({ "user": args.jid, "valid_s": args.valid_for });
-    let link = args.node_options.connect().await?.run::<CreateResetLink>(input).await?;
-    args.format.print(&link, || describe(&link))
+pub(super) fn create(args: ResetLinkArgs) -> anyhow::Result<()> {
+    let input = CreateResetLink { user: args.jid, valid_s: args.valid_for };
+    let link = args.common.open()?.run(&input)?;
+    args.common.format.print(&link, || describe(&link))
 }
 
 fn describe(ResetLink { user, url, uri, expires }: &ResetLink) -> String {

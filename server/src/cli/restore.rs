@@ -6,13 +6,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::AdminClient;
-use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::protocol::Request;
 use althing_admin::operations::keys::ListKeys;
+use althing_admin::operations::values::Limit;
 use althing_base::config::{Config, read_text};
 use althing_proto::jid::BareJid;
 use althing_services::backup::destination::{Input, newest_backup, open_backup};
@@ -21,9 +22,10 @@ use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
 
 use super::account_access::AccountAccess;
 use super::backup::{Progress, counted, note, number, share};
+use super::connection::Connection;
 use super::console::Format;
 use super::node_user::as_node_user;
-use super::{NodeOptions, OTHER_ANSWER, block_on};
+use super::{NodeOptions, block_on};
 
 /// Arguments of `althing restore`.
 #[derive(Debug, Args)]
@@ -77,15 +79,11 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
             .print(&Checked { head: &backup.head, totals: backup.totals, api_keys: None }, || text);
     }
     note(text);
-    let is_local = options.socket.is_none() && options.server.name().is_none();
-    let is_stopped =
-        is_local && block_on(AdminClient::connect(&Config::data_dir(&options.config.path)?))?.is_none();
+    let is_stopped = options.is_local()
+        && block_on(AdminClient::connect(&Config::data_dir(&options.config.path)?))?.is_none();
     let api_keys = match is_stopped {
         true => backup.restore_locally(&Config::load(&options.config.path)?, args.no_files)?,
-        false => block_on(async {
-            let mut node = AccountAccess::of_node(options.connect().await?);
-            backup.load(&mut node, args.no_files).await
-        })?,
+        false => backup.load(&mut options.open()?, args.no_files)?,
     };
     note(if is_stopped { "restored: start the server" } else { "restored: the server is ready" });
     if args.format.json {
@@ -168,25 +166,17 @@ impl Verified {
         no_files: bool,
     ) -> anyhow::Result<Option<Vec<String>>> {
         as_node_user(&config.node.data_dir, || {
-            block_on(async {
-                let mut node = AccountAccess::by(config).await?;
-                let restored = self.load(&mut node, no_files).await;
-                node.close().await?;
-                restored
-            })
+            Connection::with(Box::pin(AccountAccess::by(config)), |node| self.load(node, no_files))
         })
     }
 
     /// Restores the backup, and names its API keys. Returns them, unless the node cannot list them.
-    async fn load(
-        &mut self,
-        node: &mut AccountAccess,
-        no_files: bool,
-    ) -> anyhow::Result<Option<Vec<String>>> {
+    fn load(&mut self, node: &mut Connection, no_files: bool) -> anyhow::Result<Option<Vec<String>>> {
         self.input.rewind()?;
         let file = encryption::plaintext(&mut self.input, &self.keys)?;
-        take_in(node, file, self.totals, no_files).await.context("the backup was not restored")?;
-        let names = api_key_names(node).await;
+        take_in(node, file, self.totals, no_files).context("the backup was not restored")?;
+        let keys = node.list(&ListKeys { after: None, limit: Limit::default() });
+        let names = keys.map(|keys| Vec::from_iter(keys.into_iter().map(|key| key.name)));
         match &names {
             Ok(names) if names.is_empty() => {}
             Ok(names) => note(format_args!(
@@ -196,16 +186,6 @@ impl Verified {
             Err(error) => note(format_args!("the restored API keys cannot be listed: {error:#}")),
         }
         Ok(names.ok())
-    }
-}
-
-async fn api_key_names(node: &mut AccountAccess) -> anyhow::Result<Vec<String>> {
-    let (mut names, mut input) = (Vec::new(), serde_json::json!({}));
-    loop {
-        let page = node.run::<ListKeys>(input.clone()).await?;
-        names.extend(page.items.into_iter().map(|key| key.name));
-        let Some(next) = page.next else { return Ok(names) };
-        input["after"] = next.into();
     }
 }
 
@@ -262,50 +242,38 @@ fn spool(
     }
 }
 
-async fn take_in(
-    node: &mut AccountAccess,
-    file: impl Read,
-    all: Totals,
-    no_files: bool,
-) -> anyhow::Result<()> {
+fn take_in(node: &mut Connection, file: impl Read, all: Totals, no_files: bool) -> anyhow::Result<()> {
     let id = number()?;
     let (mut file, mut progress) = (Reader::open(file)?, Progress::default());
-    while !done(node, Request::RestoreBegin { id, head: file.head().clone() }).await? {}
+    while !node.change(Request::RestoreBegin { id, head: file.head().clone() })? {}
     // The checksum is verified again, because the file may have changed.
     while let Some(parts) = file.next_rows()? {
         for rows in parts {
-            done(node, Request::RestoreRows { id, rows }).await?;
+            node.change(Request::RestoreRows { id, rows })?;
         }
         let read = file.totals();
         progress.report(|| format!("{} of {} rows: {}", read.rows, all.rows, share(read.bytes, all.bytes)));
     }
     while let Some(piece) = file.next_piece()? {
         if !no_files {
-            restore_piece(node, piece).await?;
+            restore_piece(node, piece)?;
         }
         let read = file.totals();
         progress.report(|| {
             format!("{} of {} uploaded files: {}", read.files, all.files, share(read.bytes, all.bytes))
         });
     }
-    done(node, Request::RestoreFinish { id }).await?;
+    node.change(Request::RestoreFinish { id })?;
     Ok(())
 }
 
 /// After the last piece of a file, returns when a majority of the replicas has it.
-async fn restore_piece(node: &mut AccountAccess, piece: FilePiece) -> anyhow::Result<()> {
+fn restore_piece(node: &mut Connection, piece: FilePiece) -> anyhow::Result<()> {
     let is_last = piece.is_last();
     let FilePiece { file, from, bytes } = piece;
-    done(node, Request::RestoreFile { file, from, bytes }).await?;
-    while is_last && !done(node, Request::RestoreCopies { file }).await? {}
+    node.change(Request::RestoreFile { file, from, bytes })?;
+    while is_last && !node.change(Request::RestoreCopies { file })? {}
     Ok(())
-}
-
-async fn done(node: &mut AccountAccess, request: Request) -> anyhow::Result<bool> {
-    match node.ask(request).await? {
-        Answer::Done { changed } => Ok(changed),
-        _ => bail!(OTHER_ANSWER),
-    }
 }
 
 #[cfg(test)]

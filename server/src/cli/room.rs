@@ -3,7 +3,6 @@
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::json;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
@@ -11,20 +10,15 @@ use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 
-use super::console::{Format, print_next};
+use super::CommonOptions;
+use super::console::print_next;
 use super::table::{Table, table};
 use super::user::read_password;
-use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {
     /// List all rooms, including hidden ones
-    List {
-        #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
-    },
+    List(CommonOptions),
     /// Show the options, affiliations and occupants of a room
     Show(Target),
     /// Create a persistent room
@@ -115,9 +109,7 @@ pub(super) struct Target {
     #[arg(value_parser = parse_address)]
     room: BareJid,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -171,12 +163,12 @@ fn parse_hat(text: &str) -> anyhow::Result<Hat> {
     Ok(Hat { uri: uri.to_owned(), title: title.to_owned() })
 }
 
-pub(super) async fn room(command: RoomCommand) -> anyhow::Result<()> {
+pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
     let (target, change) = match command {
-        RoomCommand::List { node_options, format } => return list(&node_options, format).await,
-        RoomCommand::Show(target) => return show(target).await,
-        RoomCommand::Purge { target, user, reason } => return purge(target, user, reason).await,
-        RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(&args).await,
+        RoomCommand::List(common) => return list(&common),
+        RoomCommand::Show(target) => return show(target),
+        RoomCommand::Purge { target, user, reason } => return purge(target, user, reason),
+        RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(args),
         RoomCommand::Create { target, owner, options } => {
             (target, Change::Create { owner, options: options.read()? })
         }
@@ -194,35 +186,33 @@ pub(super) async fn room(command: RoomCommand) -> anyhow::Result<()> {
             (target, Change::Destroy { alternative, reason })
         }
     };
-    apply(target, change).await
+    apply(target, change)
 }
 
-async fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {
-    let (mut node, mut removed, mut after) = (target.node_options.connect().await?, 0, None);
+fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {
+    let (mut node, mut removed) = (target.common.open()?, 0);
+    let mut input =
+        PurgeRoomMessages { room: target.room.to_string(), user: user.to_string(), reason, after: None };
     loop {
-        let input =
-            json!({ "room": target.room.as_str(), "user": user.as_str(), "reason": reason, "after": after });
-        let step = node.run::<PurgeRoomMessages>(input).await?;
+        let step = node.run(&input)?;
         removed += step.removed;
-        after = step.next;
-        if after.is_none() {
-            break;
-        }
+        let Some(next) = step.next else { break };
+        input.after = Some(next);
     }
-    match target.format.json {
+    match target.common.format.json {
         true => print_json(&PurgedRoomMessages { removed, next: None }),
         false => print_next(format!("{}: {removed} messages of {user} removed", target.room)),
     }
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
-async fn list(node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {
-    let mut node = node_options.connect().await?;
+fn list(common: &CommonOptions) -> anyhow::Result<()> {
+    let mut node = common.open()?;
     let mut table = Table::new(SUMMARY_COLUMNS);
     let mut after = None;
     loop {
-        let Answer::Rooms(page) = node.ask(&Request::RoomList { after }).await? else { bail!(OTHER_ANSWER) };
-        if format.json {
+        expect_answer!(Answer::Rooms(page) = node.ask(Request::RoomList { after })?);
+        if common.format.json {
             page.rooms.iter().try_for_each(print_json)?;
         } else {
             table.part(page.rooms.iter().map(summary_row)).lines().try_for_each(print_next)?;
@@ -234,11 +224,9 @@ async fn list(node_options: &NodeOptions, format: Format) -> anyhow::Result<()> 
     }
 }
 
-async fn show(Target { room, node_options, format }: Target) -> anyhow::Result<()> {
-    let Answer::Room(details) = node_options.connect().await?.ask(&Request::RoomShow { room }).await? else {
-        bail!(OTHER_ANSWER)
-    };
-    if format.json { print_json(&details) } else { print_next(describe(&details).trim_end()) }
+fn show(Target { room, common }: Target) -> anyhow::Result<()> {
+    expect_answer!(Answer::Room(details) = common.open()?.ask(Request::RoomShow { room })?);
+    if common.format.json { print_json(&details) } else { print_next(describe(&details).trim_end()) }
 }
 
 /// The output with `--json` for a change.
@@ -248,11 +236,11 @@ struct Changed<'a> {
     result: &'a str,
 }
 
-async fn apply(Target { room, node_options, format }: Target, change: Change) -> anyhow::Result<()> {
+fn apply(Target { room, common }: Target, change: Change) -> anyhow::Result<()> {
     let result = change.result();
     let request = Request::RoomChange { room: room.clone(), change };
-    let Answer::Done { .. } = node_options.connect().await?.ask(&request).await? else { bail!(OTHER_ANSWER) };
-    format.print(&Changed { room: room.as_str(), result }, || format!("{room}: {result}"))
+    common.open()?.change(request)?;
+    common.format.print(&Changed { room: room.as_str(), result }, || format!("{room}: {result}"))
 }
 
 const SUMMARY_COLUMNS: &[&str] = &["ROOM", "NODE", "OCCUPANTS", "MESSAGES", "PUBLIC", "PERSISTENT", "NAME"];

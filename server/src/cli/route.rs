@@ -2,14 +2,12 @@
 
 use std::fmt::Write as _;
 
-use anyhow::bail;
 use clap::Args;
 
 use althing_admin::control::protocol::{Answer, Request, RouteReport, SessionReport};
 use althing_proto::time::Timestamp;
 
-use super::console::Format;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::CommonOptions;
 
 /// Arguments of `althing route`.
 #[derive(Debug, Args)]
@@ -18,17 +16,13 @@ pub(super) struct RouteArgs {
     /// its connections
     jid: String,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn route(args: &RouteArgs) -> anyhow::Result<()> {
+pub(super) fn route(args: &RouteArgs) -> anyhow::Result<()> {
     let request = Request::Route { jid: args.jid.clone() };
-    let Answer::Route(report) = args.node_options.connect().await?.ask(&request).await? else {
-        bail!(OTHER_ANSWER);
-    };
-    args.format.print(&report, || text(&report))
+    expect_answer!(Answer::Route(report) = args.common.open()?.ask(request)?);
+    args.common.format.print(&report, || text(&report))
 }
 
 /// The report as text.

@@ -1,14 +1,12 @@
 //! `althing servers`: shows the streams to and from other servers, and what waits for them.
 
-use anyhow::bail;
 use clap::Args;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::servers::{Link, ServersReport};
 
-use super::console::Format;
+use super::CommonOptions;
 use super::table::table;
-use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing servers`.
 #[derive(Debug, Args)]
@@ -16,17 +14,13 @@ pub(super) struct ServersArgs {
     /// Show only this remote domain and its subdomains
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn servers(args: &ServersArgs) -> anyhow::Result<()> {
+pub(super) fn servers(args: &ServersArgs) -> anyhow::Result<()> {
     let request = Request::Servers { domain: args.domain.clone() };
-    let Answer::Servers(report) = args.node_options.connect().await?.ask(&request).await? else {
-        bail!(OTHER_ANSWER);
-    };
-    args.format.print(&report, || text(&report))
+    expect_answer!(Answer::Servers(report) = args.common.open()?.ask(request)?);
+    args.common.format.print(&report, || text(&report))
 }
 
 fn row(link: &Link) -> Vec<String> {
@@ -53,14 +47,13 @@ fn text(report: &ServersReport) -> String {
         true => "No streams are open, and nothing is queued.".to_owned(),
         false => table(&head, report.links.iter().map(row)),
     };
-    match report.silent_nodes.is_empty() {
-        true => links,
-        false => {
-            format!(
-                "{}\nThese nodes are not responding: {}",
-                links.trim_end(),
-                report.silent_nodes.join(", ")
-            )
-        }
+    with_silent_nodes(&links, &report.silent_nodes)
+}
+
+/// Adds a line about the nodes whose data is missing from `text`.
+pub(super) fn with_silent_nodes(text: &str, nodes: &[String]) -> String {
+    match nodes {
+        [] => text.to_owned(),
+        _ => format!("{}\nThese nodes are not responding: {}", text.trim_end(), nodes.join(", ")),
     }
 }

@@ -1,17 +1,15 @@
 //! `althing session`: lists and ends the sessions of all nodes.
 
-use std::process::ExitCode;
-
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, ListedSession, Request};
 
+use super::CommonOptions;
 use super::backup::note;
-use super::console::{Format, print_json_lines, print_next};
+use super::console::{print_json_lines, print_next};
 use super::table::Table;
-use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
@@ -29,9 +27,7 @@ pub(super) struct ListArgs {
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 #[derive(Debug, Args)]
@@ -42,22 +38,19 @@ pub(super) struct KickArgs {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn session(command: SessionCommand) -> anyhow::Result<ExitCode> {
+pub(super) fn session(command: SessionCommand) -> anyhow::Result<()> {
     match command {
-        SessionCommand::List(args) => list(args).await?,
-        SessionCommand::Kick(args) => kick(args).await?,
+        SessionCommand::List(args) => list(args),
+        SessionCommand::Kick(args) => kick(args),
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
-async fn list(args: ListArgs) -> anyhow::Result<()> {
-    let mut node = args.node_options.connect().await?;
+fn list(args: ListArgs) -> anyhow::Result<()> {
+    let mut node = args.common.open()?;
     let mut table = Table::new(&["SESSION", "NODE", "SINCE", "ADDRESS", "CONNECTION", "PRIORITY"]);
     let (mut after, mut all_silent) = (None, Vec::new());
     loop {
@@ -66,10 +59,8 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
             domain: args.domain.clone(),
             after: after.take(),
         };
-        let Answer::Sessions { sessions, more, silent } = node.ask(&request).await? else {
-            bail!(OTHER_ANSWER);
-        };
-        if args.format.json {
+        expect_answer!(Answer::Sessions { sessions, more, silent } = node.ask(request)?);
+        if args.common.format.json {
             print_json_lines(&sessions)?;
         } else {
             print_next(table.part(sessions.iter().map(row)).trim_end())?;
@@ -119,12 +110,8 @@ struct Kicked<'a> {
     sessions: u64,
 }
 
-async fn kick(args: KickArgs) -> anyhow::Result<()> {
-    let KickArgs { jid, reason, node_options, format } = args;
-    let request = Request::SessionKick { jid: jid.clone(), reason };
-    let Answer::Reached(ended) = node_options.connect().await?.ask(&request).await? else {
-        bail!(OTHER_ANSWER)
-    };
+fn kick(KickArgs { jid, reason, common }: KickArgs) -> anyhow::Result<()> {
+    let ended = common.open()?.end_sessions(&jid, reason)?;
     if ended.unanswered > 0 {
         bail!(
             "{jid}: {} sessions ended, but the nodes of {} did not respond: these may have ended too",
@@ -133,7 +120,7 @@ async fn kick(args: KickArgs) -> anyhow::Result<()> {
         );
     }
     ensure!(ended.sessions > 0, "{jid}: no such session");
-    format.print(&Kicked { jid: &jid, sessions: ended.sessions }, || {
+    common.format.print(&Kicked { jid: &jid, sessions: ended.sessions }, || {
         format!("{jid}: {} ended", counted(ended.sessions))
     })
 }

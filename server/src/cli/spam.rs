@@ -2,44 +2,34 @@
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use althing_admin::operations::spam::{
     BlockServer, BlockedServer, ListBlockedServers, ListSpamSources, PurgeSpam, ServerBlockChange, SpamPurge,
     SpamSource, SpamSources, UnblockServer,
 };
+use althing_admin::operations::values::Limit;
 
-use super::NodeOptions;
+use super::CommonOptions;
 use super::backup::Progress;
-use super::console::{Format, print_json_lines, print_next};
 use super::table::table;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SpamCommand {
     /// List the remote domains that have sent the most in the last 24 hours
-    Sources(SpamOptions),
+    Sources(CommonOptions),
     /// Block a remote server and its subdomains on all nodes
     Block(RemoteDomainArgs),
     /// Unblock a remote server
     Unblock(RemoteDomainArgs),
     /// List the blocked servers
-    Blocked(SpamOptions),
+    Blocked(CommonOptions),
     /// Permanently remove a sender's pending and archived messages, room messages and subscription requests
     Purge {
         /// The sender: user@domain, or a domain for all its addresses
         sender: String,
         #[command(flatten)]
-        options: SpamOptions,
+        options: CommonOptions,
     },
-}
-
-/// The options of all commands.
-#[derive(Debug, Args)]
-pub(super) struct SpamOptions {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
 }
 
 /// Arguments that name a remote server.
@@ -48,41 +38,37 @@ pub(super) struct RemoteDomainArgs {
     /// The remote domain
     domain: String,
     #[command(flatten)]
-    options: SpamOptions,
+    options: CommonOptions,
 }
 
-pub(super) async fn spam(command: SpamCommand) -> anyhow::Result<()> {
+pub(super) fn spam(command: SpamCommand) -> anyhow::Result<()> {
     match command {
-        SpamCommand::Sources(SpamOptions { node_options, format }) => {
-            let sources = node_options.connect().await?.run::<ListSpamSources>(json!({})).await?;
+        SpamCommand::Sources(CommonOptions { node_options, format }) => {
+            let sources = node_options.open()?.run(&ListSpamSources { limit: Limit::default() })?;
             format.print(&sources, || describe_sources(&sources))
         }
         SpamCommand::Block(RemoteDomainArgs { domain, options }) => {
-            let mut node = options.node_options.connect().await?;
-            let change = node.run::<BlockServer>(json!({ "domain": domain })).await?;
+            let change = options.open()?.run(&BlockServer { domain })?;
             options.format.print(&change, || describe_change(&change, "blocked"))
         }
         SpamCommand::Unblock(RemoteDomainArgs { domain, options }) => {
-            let mut node = options.node_options.connect().await?;
-            let change = node.run::<UnblockServer>(json!({ "domain": domain })).await?;
+            let change = options.open()?.run(&UnblockServer { domain })?;
             let text = match change.blocked {
                 true => "block removed, but the configuration or the block of a parent domain still applies",
                 false => "unblocked",
             };
             options.format.print(&change, || describe_change(&change, text))
         }
-        SpamCommand::Blocked(SpamOptions { node_options, format }) => {
-            let servers = node_options.connect().await?.list::<ListBlockedServers, _>(json!({})).await?;
-            if format.json {
-                return print_json_lines(&servers);
-            }
+        SpamCommand::Blocked(CommonOptions { node_options, format }) => {
+            let servers =
+                node_options.open()?.list(&ListBlockedServers { after: None, limit: Limit::default() })?;
             let row = |server: BlockedServer| {
                 let source = if server.configured { "federation.block" } else { "operator" };
                 vec![server.domain, source.to_owned()]
             };
-            print_next(table(&["DOMAIN", "BLOCKED BY"], servers.into_iter().map(row)).trim_end())
+            format.list(&["DOMAIN", "BLOCKED BY"], servers, row)
         }
-        SpamCommand::Purge { sender, options } => purge(&sender, &options).await,
+        SpamCommand::Purge { sender, options } => purge(&sender, &options),
     }
 }
 
@@ -100,10 +86,7 @@ fn describe_sources(SpamSources { domains, silent_nodes }: &SpamSources) -> Stri
         true => "No messages or subscription requests from remote servers have been counted.\n".to_owned(),
         false => table(&["DOMAIN", "MESSAGES", "IN ROOMS", "REQUESTS", "BLOCKED"], domains.iter().map(row)),
     };
-    match silent_nodes.is_empty() {
-        true => text,
-        false => format!("{text}These nodes are not responding: {}", silent_nodes.join(", ")),
-    }
+    super::servers::with_silent_nodes(&text, silent_nodes)
 }
 
 fn describe_change(ServerBlockChange { domain, unanswered, .. }: &ServerBlockChange, text: &str) -> String {
@@ -113,11 +96,11 @@ fn describe_change(ServerBlockChange { domain, unanswered, .. }: &ServerBlockCha
     }
 }
 
-async fn purge(sender: &str, SpamOptions { node_options, format }: &SpamOptions) -> anyhow::Result<()> {
-    let mut node = node_options.connect().await?;
+fn purge(sender: &str, CommonOptions { node_options, format }: &CommonOptions) -> anyhow::Result<()> {
+    let mut node = node_options.open()?;
     let (mut all, mut progress) = (SpamPurge::default(), Progress::default());
     loop {
-        let step = node.run::<PurgeSpam>(json!({ "sender": sender, "after": all.next })).await;
+        let step = node.run(&PurgeSpam { sender: sender.to_owned(), after: all.next });
         let step = step.with_context(|| format!("the purge of {sender} is not complete"))?;
         all = SpamPurge {
             messages: all.messages + step.messages,

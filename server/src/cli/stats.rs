@@ -10,9 +10,8 @@ use althing_admin::control::protocol::{
 };
 use althing_modules::FIGURES_NOT_ADDED;
 
-use super::console::Format;
 use super::table::table;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::{CommonOptions, OTHER_ANSWER};
 
 /// Arguments of `althing stats`.
 #[derive(Debug, Args)]
@@ -24,16 +23,14 @@ pub(super) struct StatsArgs {
     #[arg(long, conflicts_with = "all")]
     top: bool,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
-pub(super) async fn stats(args: &StatsArgs) -> anyhow::Result<()> {
+pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
     let request = if args.top { Request::TopAccounts } else { Request::Statistics };
-    match args.node_options.connect().await?.ask(&request).await? {
-        Answer::Statistics(report) => args.format.print(&report, || text(&report, args.all)),
-        Answer::TopAccounts(report) => args.format.print(&report, || top_text(&report)),
+    match args.common.open()?.ask(request)? {
+        Answer::Statistics(report) => args.common.format.print(&report, || text(&report, args.all)),
+        Answer::TopAccounts(report) => args.common.format.print(&report, || top_text(&report)),
         _ => bail!(OTHER_ANSWER),
     }
 }

@@ -22,10 +22,13 @@ impl Table {
 
     /// Formats the next rows. The first part also contains the header.
     pub(super) fn part(&mut self, rows: impl IntoIterator<Item = Vec<String>>) -> String {
+        self.format(&mut rows.into_iter())
+    }
+
+    fn format(&mut self, rows: &mut dyn Iterator<Item = Vec<String>>) -> String {
         // Cells can have texts of users, such as the name of a room.
         let escape = |row: Vec<String>| row.iter().map(|cell| Printable(cell).to_string()).collect();
-        let lines: Vec<Vec<String>> =
-            self.head.take().into_iter().chain(rows.into_iter().map(escape)).collect();
+        let lines: Vec<Vec<String>> = self.head.take().into_iter().chain(rows.map(escape)).collect();
         for line in &lines {
             self.widths.resize(self.widths.len().max(line.len()), 0);
             for (width, cell) in self.widths.iter_mut().zip(line) {

@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -13,8 +13,9 @@ use althing_base::config::decode_text;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
 
-use super::account_access::{AccountAccess, AccountOptions};
+use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;
+use super::connection::Connection;
 use super::console::{Format, print_json_lines, print_line, print_next};
 use super::session::counted;
 use super::table::{Table, table};
@@ -36,13 +37,13 @@ pub(super) enum UserCommand {
     /// List all accounts: a table on a terminal, otherwise one address per line
     List(UserListArgs),
     /// Show an account's state and storage usage
-    Show(UserShowArgs),
+    Show(AccountQuery),
     /// List the devices of an account that have login tokens
-    Devices(super::devices::ListArgs),
+    Devices(AccountQuery),
     /// Revoke the login tokens of one or all devices, and end their sessions and push registrations
     Revoke(super::devices::RevokeArgs),
     /// List the push registrations of an account
-    Push(super::push::PushArgs),
+    Push(AccountQuery),
     /// Remove one or all push registrations of an account
     RemovePush(super::push::RemoveArgs),
     /// Delete an account with its data. The user's messages stay in rooms and with their recipients
@@ -98,15 +99,6 @@ pub(super) struct AccountArgs {
     jid: String,
 }
 
-/// Arguments that name an account, and the form of the answer.
-#[derive(Debug, Args)]
-pub(super) struct UserShowArgs {
-    #[command(flatten)]
-    account: AccountArgs,
-    #[command(flatten)]
-    format: Format,
-}
-
 /// The output of `user show --json`.
 #[derive(Serialize)]
 struct AccountUsage<'a> {
@@ -143,64 +135,41 @@ pub(super) struct Secret {
     password_stdin: bool,
 }
 
-pub(super) async fn user(command: &UserCommand) -> anyhow::Result<()> {
+pub(super) fn user(command: UserCommand) -> anyhow::Result<()> {
     match command {
-        UserCommand::Add(secret) => {
-            let jid = &secret.account.jid;
-            let mut access = AccountAccess::open(&secret.account.config).await?;
-            let outcome = match prepare(&access, secret) {
-                Ok(password) => access.add(jid, password).await,
-                Err(error) => Err(error),
-            };
-            access.close().await?;
-            if !outcome? {
-                bail!("{jid} already exists; `althing user passwd` sets its password");
-            }
-            print_line(format_args!("{jid}: made"))?;
-        }
-        UserCommand::Passwd(args) => {
-            let mut access = AccountAccess::open(&args.secret.account.config).await?;
-            let outcome = set_password(&mut access, args).await;
-            access.close().await?;
-            outcome?;
-        }
-        UserCommand::List(args) => {
-            let mut access = AccountAccess::open(&args.config).await?;
-            let outcome = list(&mut access, args).await;
-            access.close().await?;
-            outcome?;
-        }
-        UserCommand::Show(shown) => {
-            let mut access = AccountAccess::open(&shown.account.config).await?;
-            let outcome = show(&mut access, shown).await;
-            access.close().await?;
-            outcome?;
-        }
-        UserCommand::Delete(args) => super::delete_user::delete(args).await?,
-        UserCommand::Erase(args) => super::erase::erase(args).await?,
-        UserCommand::RemoveMessage(args) => super::erase::remove_user_message(args).await?,
-        UserCommand::ResetLink(args) => super::reset_link::create(args).await?,
-        UserCommand::Devices(args) => super::devices::list(args).await?,
-        UserCommand::Revoke(args) => super::devices::revoke(args).await?,
-        UserCommand::Push(args) => super::push::list(args).await?,
-        UserCommand::RemovePush(args) => super::push::remove(args).await?,
-        UserCommand::Disable(account) => set_disabled(account, true).await?,
-        UserCommand::Enable(account) => set_disabled(account, false).await?,
-        UserCommand::PurgeSent(sender) => purge_sent(sender).await?,
+        UserCommand::Add(secret) => add(&secret),
+        UserCommand::Passwd(args) => args.secret.account.config.with(|access| set_password(access, &args)),
+        UserCommand::List(args) => args.config.with(|access| list(access, &args)),
+        UserCommand::Show(args) => args.config.with(|access| show(access, &args)),
+        UserCommand::Delete(args) => super::delete_user::delete(&args),
+        UserCommand::Erase(args) => super::erase::erase(&args),
+        UserCommand::RemoveMessage(args) => super::erase::remove_user_message(args),
+        UserCommand::ResetLink(args) => super::reset_link::create(args),
+        UserCommand::Devices(args) => super::devices::list(&args),
+        UserCommand::Revoke(args) => super::devices::revoke(&args),
+        UserCommand::Push(args) => super::push::list(args),
+        UserCommand::RemovePush(args) => super::push::remove(args),
+        UserCommand::Disable(account) => set_disabled(&account, true),
+        UserCommand::Enable(account) => set_disabled(&account, false),
+        UserCommand::PurgeSent(sender) => purge_sent(&sender),
     }
-    Ok(())
 }
 
-async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow::Result<()> {
+fn add(secret: &Secret) -> anyhow::Result<()> {
+    let AccountArgs { config, jid } = &secret.account;
+    let is_new = config.with(|access| access.add(jid, prepare(access, secret)?))?;
+    ensure!(is_new, "{jid} already exists; `althing user passwd` sets its password");
+    Ok(print_line(format_args!("{jid}: made"))?)
+}
+
+fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<()> {
     let (jid, password) = (&args.secret.account.jid, prepare(access, &args.secret)?);
-    if !access.set_password(jid, password).await? {
-        bail!("{jid}: no such account");
-    }
+    ensure!(access.set_password(jid, password)?, "{jid}: no such account");
     print_line(format_args!("{jid}: password set"))?;
     if args.end_sessions {
-        let ended = access.end_sessions(jid, "the password was changed").await?;
+        let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
         // This removes all push registrations. It comes last, so that no session can register again.
-        access.ask(Request::RevokeDevices { jid: jid.clone(), device: None }).await?;
+        access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
         print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
         if ended.unanswered > 0 {
             bail!(
@@ -212,27 +181,26 @@ async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow:
     Ok(())
 }
 
-async fn list(access: &mut AccountAccess, args: &UserListArgs) -> anyhow::Result<()> {
+fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
     let is_json = args.format.json;
     // Without details while a node of an older release runs, unless they are requested.
-    let is_long =
-        args.long || !is_json && std::io::stdout().is_terminal() && access.details(&[]).await.is_ok();
+    let is_long = args.long || !is_json && std::io::stdout().is_terminal() && access.details(&[]).is_ok();
     if !is_long {
         let print = |jid: &str| match is_json {
             true => print_next(serde_json::to_string(&Account { jid })?),
             false => print_next(jid),
         };
-        return access.list(args.disabled, print).await;
+        return access.each_user(args.disabled, print);
     }
     let mut jids = Vec::new();
     let collect = |jid: &str| {
         jids.push(jid.to_owned());
         Ok(())
     };
-    access.list(args.disabled, collect).await?;
+    access.each_user(args.disabled, collect)?;
     let mut table = Table::new(&["USER", "STATE", "LAST LOGIN", "SESSIONS", "CONTACTS", "GROUPS"]);
     for some in jids.chunks(USERS) {
-        let users = access.details(some).await?;
+        let users = access.details(some)?;
         if is_json {
             print_json_lines(&users)?;
         } else if !users.is_empty() {
@@ -254,13 +222,13 @@ fn cells(user: &UserDetails) -> Vec<String> {
     ]
 }
 
-async fn show(access: &mut AccountAccess, shown: &UserShowArgs) -> anyhow::Result<()> {
-    let jid = &shown.account.jid;
-    let data = access.usage(jid).await?;
+fn show(access: &mut Connection, shown: &AccountQuery) -> anyhow::Result<()> {
+    let jid = &shown.jid;
+    let data = access.usage(jid)?;
     if data.is_empty() {
         bail!("{jid}: no such account");
     }
-    let details = match access.details(std::slice::from_ref(jid)).await {
+    let details = match access.details(std::slice::from_ref(jid)) {
         Ok(mut details) => details.pop(),
         Err(error) => {
             note(format_args!("the state of the account is not known: {error:#}"));
@@ -287,24 +255,18 @@ fn usage_table(data: &[DataUsage]) -> String {
     table(&["DATA", "ROWS", "BYTES"], rows.chain([row("total", total.0, total.1)]))
 }
 
-async fn set_disabled(account: &AccountArgs, disabled: bool) -> anyhow::Result<()> {
-    let mut access = AccountAccess::open(&account.config).await?;
-    let outcome = access.set_disabled(&account.jid, disabled).await;
-    access.close().await?;
-    if !outcome? {
-        bail!("{}: no such account", account.jid);
-    }
-    print_line(format_args!("{}: {}", account.jid, if disabled { "disabled" } else { "enabled" }))?;
-    Ok(())
+fn set_disabled(AccountArgs { config, jid }: &AccountArgs, disabled: bool) -> anyhow::Result<()> {
+    ensure!(config.with(|access| access.set_disabled(jid, disabled))?, "{jid}: no such account");
+    Ok(print_line(format_args!("{jid}: {}", if disabled { "disabled" } else { "enabled" }))?)
 }
 
-async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
+fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
     let address =
         althing_proto::jid::parse(sender).with_context(|| format!("\"{sender}\" is not an address"))?;
     if address.resource().is_some() {
         bail!("\"{sender}\" has a resource; a sender is user@domain, or a domain");
     }
-    let (mut access, mut shown) = (AccountAccess::open(config).await?, Instant::now());
+    let mut shown = Instant::now();
     let show_progress = |all: &PurgedSender| {
         if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
             shown = Instant::now();
@@ -312,8 +274,7 @@ async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
             let _shown = print_line(format_args!("at {at}: {} messages removed so far", all.messages));
         }
     };
-    let outcome = access.purge_sender(&address.into_bare(), show_progress).await;
-    access.close().await?;
+    let outcome = config.with(|access| access.purge_sender(&address.into_bare(), show_progress));
     let PurgedSender { messages, accounts, .. } = outcome?;
     print_line(format_args!(
         "{sender}: {messages} pending messages removed from {accounts} accounts, and any subscription requests"
@@ -322,8 +283,8 @@ async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
 }
 
 /// Checks the address before it asks for the password.
-fn prepare(access: &AccountAccess, secret: &Secret) -> anyhow::Result<Password> {
-    access.check(&secret.account.jid)?;
+fn prepare(connection: &Connection, secret: &Secret) -> anyhow::Result<Password> {
+    connection.access.check(&secret.account.jid)?;
     read_password(secret.password_stdin).map(Password::new)
 }
 
@@ -332,9 +293,7 @@ pub(super) fn read_password(from_stdin: bool) -> anyhow::Result<String> {
     if from_stdin {
         return first_line(std::io::stdin().lock());
     }
-    if !std::io::stdin().is_terminal() {
-        bail!("no terminal for the password prompt; use --password-stdin");
-    }
+    ensure!(std::io::stdin().is_terminal(), "no terminal for the password prompt; use --password-stdin");
     let ask = |prompt: &str| rpassword::prompt_password(prompt).context("the password cannot be read");
     let password = ask("Password: ")?;
     if password != ask("Once more: ")? {

@@ -1,7 +1,6 @@
 //! `althing console`: a link into the web console.
 
 use clap::Args;
-use serde_json::json;
 
 use althing_admin::operations::console::{CreateConsoleLink, EndConsoleSessions};
 
@@ -21,11 +20,11 @@ pub(super) struct ConsoleArgs {
     node_options: NodeOptions,
 }
 
-pub(super) async fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
-    let mut node = args.node_options.connect().await?;
+pub(super) fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
+    let mut node = args.node_options.open()?;
     if args.end_sessions {
-        node.run::<EndConsoleSessions>(json!({})).await?;
+        node.run(&EndConsoleSessions {})?;
         return Ok(print_line("all console sessions have ended")?);
     }
-    Ok(print_line(node.run::<CreateConsoleLink>(json!({ "read_only": args.read_only })).await?.url)?)
+    Ok(print_line(node.run(&CreateConsoleLink { read_only: args.read_only })?.url)?)
 }

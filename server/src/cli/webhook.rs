@@ -2,9 +2,8 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
-use althing_admin::operations::values::Time;
+use althing_admin::operations::values::{Limit, Time};
 use althing_admin::operations::webhooks::{
     AddWebhook, ListWebhooks, RemoveWebhook, ReplayWebhook, RotateWebhookSecret, SkipWebhookEvents,
     TestWebhook, WebhookPosition, WebhookStatus,
@@ -12,9 +11,8 @@ use althing_admin::operations::webhooks::{
 use althing_base::runtime::clock;
 use althing_storage::EventKind;
 
-use super::NodeOptions;
-use super::console::{Format, print_json_lines, print_line, print_next};
-use super::table::table;
+use super::console::{Format, print_line};
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WebhookCommand {
@@ -32,12 +30,7 @@ pub(super) enum WebhookCommand {
         node_options: NodeOptions,
     },
     /// List the webhooks, with their lag and their last error
-    List {
-        #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
-    },
+    List(CommonOptions),
     /// Post a webhook.test event; exit code 1 unless the endpoint accepts it
     Test(NameArgs),
     /// Skip pending events
@@ -70,36 +63,35 @@ pub(super) struct NameArgs {
     node_options: NodeOptions,
 }
 
-pub(super) async fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
+pub(super) fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
     let line = match command {
         WebhookCommand::Add { url, events, name, node_options } => {
-            let input = json!({ "url": url, "events": events, "name": name });
-            node_options.connect().await?.run::<AddWebhook>(input).await?.secret
+            let input = AddWebhook { url, events, name };
+            node_options.open()?.run(&input)?.secret
         }
-        WebhookCommand::List { node_options, format } => {
-            // One page has all of them.
-            let page = node_options.connect().await?.run::<ListWebhooks>(json!({})).await?;
-            return print_list(page.items, format);
+        WebhookCommand::List(CommonOptions { node_options, format }) => {
+            let input = ListWebhooks { after: None, limit: Limit::default() };
+            return print_list(node_options.open()?.list(&input)?, format);
         }
         WebhookCommand::Test(NameArgs { name, node_options }) => {
-            match node_options.connect().await?.run::<TestWebhook>(json!({ "name": name })).await?.error {
+            match node_options.open()?.run(&TestWebhook { name: name.clone() })?.error {
                 Some(error) => bail!("{name}: {error}"),
                 None => format!("{name}: the endpoint has accepted the event"),
             }
         }
         WebhookCommand::Skip { webhook: NameArgs { name, node_options }, count } => {
-            let input = json!({ "name": name, "count": count });
-            moved(&name, &node_options.connect().await?.run::<SkipWebhookEvents>(input).await?)
+            let input = SkipWebhookEvents { name: name.clone(), count };
+            moved(&name, &node_options.open()?.run(&input)?)
         }
         WebhookCommand::Replay { webhook: NameArgs { name, node_options }, after } => {
-            let input = json!({ "name": name, "after": after });
-            moved(&name, &node_options.connect().await?.run::<ReplayWebhook>(input).await?)
+            let input = ReplayWebhook { name: name.clone(), after };
+            moved(&name, &node_options.open()?.run(&input)?)
         }
         WebhookCommand::Rotate(NameArgs { name, node_options }) => {
-            node_options.connect().await?.run::<RotateWebhookSecret>(json!({ "name": name })).await?.secret
+            node_options.open()?.run(&RotateWebhookSecret { name })?.secret
         }
         WebhookCommand::Remove(NameArgs { name, node_options }) => {
-            node_options.connect().await?.run::<RemoveWebhook>(json!({ "name": name })).await?;
+            node_options.open()?.run(&RemoveWebhook { name: name.clone() })?;
             format!("{name}: removed")
         }
     };
@@ -111,9 +103,6 @@ fn moved(name: &str, WebhookPosition { cursor, previous }: &WebhookPosition) -> 
 }
 
 fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()> {
-    if format.json {
-        return print_json_lines(&webhooks);
-    }
     let row = |webhook: WebhookStatus| {
         let is_all = webhook
             .events
@@ -135,7 +124,7 @@ fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()
         ]
     };
     let head = ["NAME", "URL", "EVENTS", "NODE", "LAG", "STATE", "LAST ERROR"];
-    print_next(table(&head, webhooks.into_iter().map(row)).trim_end())
+    format.list(&head, webhooks, row)
 }
 
 fn state_of(webhook: &WebhookStatus) -> String {

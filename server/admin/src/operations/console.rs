@@ -53,7 +53,7 @@ fn origin(config: &Config) -> Option<String> {
 ///
 /// The link works once and is valid for 15 minutes. The audit log shows the session's changes under the caller's name. The
 /// session ends with the key.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateConsoleLink {
     /// Whether the session is read-only.
@@ -107,7 +107,7 @@ impl Operation for CreateConsoleLink {
 /// End all console sessions
 ///
 /// Unused login links are revoked too.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndConsoleSessions {}
 

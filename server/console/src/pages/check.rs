@@ -69,7 +69,7 @@ fn row(finding: &CheckFinding) -> Markup {
         _ => Tone::Warning,
     };
     html! {
-        td { (ui::badge(tone, &word(&finding.verdict))) } td { (word(&finding.part)) } td { (finding.step) }
+        td { (ui::badge(tone, word(&finding.verdict))) } td { (word(&finding.part)) } td { (finding.step) }
         td { (finding.text) @if let Some(fix) = &finding.fix { pre { (fix) } } }
     }
 }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use actix_rt::{System, SystemRunner};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
@@ -19,7 +18,6 @@ use ring::rand::{SecureRandom, SystemRandom};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_base::config::{AgeRecipients, Config, bucket_address};
 use althing_base::runtime::clock;
@@ -29,7 +27,8 @@ use althing_services::backup::file::{Head, Totals, Trigger};
 use althing_services::backup::writing::{Options, Source, Stage, Written, conclude, uploaded_files};
 use althing_storage::{BackupRun, DiskFile};
 
-use super::{NodeOptions, OTHER_ANSWER, block_on};
+use super::connection::Connection;
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// How often the progress is shown on a terminal, where one line is overwritten.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,7 +60,7 @@ pub(super) struct BackupArgs {
 
 /// Writes its messages to standard error, because the backup may go to standard output.
 pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
-    let Some(path) = &args.file else { return block_on(scheduled::run_now(&args.node_options)) };
+    let Some(path) = &args.file else { return scheduled::run_now(&args.node_options) };
     ensure!(
         path.as_os_str() != "-" || (!args.replace && args.keep.is_none()),
         "--replace and --keep need a path, not \"-\""
@@ -73,7 +72,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     // The keys are not quoted, because one may be a private key.
     let recipients = AgeRecipients::parse(&args.recipient)
         .with_context(|| format!("--recipient takes {}", AgeRecipients::ALLOWED))?;
-    let (is_encrypted, system, id) = (!recipients.keys.is_empty(), System::new(), number()?);
+    let (is_encrypted, id) = (!recipients.keys.is_empty(), number()?);
     // With --socket, there may be no configuration.
     let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
     if !is_encrypted && !config.backup.recipients.is_empty() {
@@ -82,17 +81,14 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         );
     }
     let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), is_encrypted);
-    let client = system.block_on(args.node_options.connect())?;
-    let mut node = Connection {
-        system: &system,
-        client,
-        id,
-        progress: Progress::default(),
-        is_cancelled: Arc::default(),
-    };
+    let client = args.node_options.open()?;
+    let mut node = NodeSource { client, id, progress: Progress::default(), is_cancelled: Arc::default() };
     // An earlier release rejects this request. After any other failure, the next request fails too.
-    let data_disk =
-        if let Ok(Answer::BackupDisk(disk)) = node.ask(&Request::BackupDisk) { Some(disk) } else { None };
+    let data_disk = if let Ok(Answer::BackupDisk(disk)) = node.client.ask(Request::BackupDisk) {
+        Some(disk)
+    } else {
+        None
+    };
     let options = Options { has_files: !args.no_files, recipients, data_disk };
     let result = write(node, path, &options, args);
     conclude(&mut run, &result, clock::now());
@@ -103,19 +99,14 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     if result.is_ok() || args.keep.is_some() {
         let is_complete = result.as_ref().is_ok_and(Written::is_complete);
         let run = options.data_disk.is_some().then_some(run);
-        if let Err(error) = system.block_on(record(&args.node_options, run, is_complete)) {
+        if let Err(error) = record(&args.node_options, run, is_complete) {
             note(format_args!("the server has not recorded the result: {error:#}"));
         }
     }
     result?.failure().map_or(Ok(()), |failure| Err(anyhow!(failure)))
 }
 
-fn write(
-    mut node: Connection<'_>,
-    path: &Path,
-    options: &Options,
-    args: &BackupArgs,
-) -> anyhow::Result<Written> {
+fn write(mut node: NodeSource, path: &Path, options: &Options, args: &BackupArgs) -> anyhow::Result<Written> {
     if path.as_os_str() == "-" {
         return options.write_stream(&mut node, &File::from(io::stdout().as_fd().try_clone_to_owned()?));
     }
@@ -133,13 +124,13 @@ fn write(
 
 /// Uses a new connection, because verification can outlast the idle timeout of the first. `run` is `None` for a node of
 /// an earlier release, which keeps no history.
-async fn record(options: &NodeOptions, run: Option<BackupRun>, is_complete: bool) -> anyhow::Result<()> {
-    let mut node = options.connect().await?;
+fn record(options: &NodeOptions, run: Option<BackupRun>, is_complete: bool) -> anyhow::Result<()> {
+    let mut node = options.open()?;
     if is_complete {
-        node.ask(&Request::BackupFinish).await?;
+        node.ask(Request::BackupFinish)?;
     }
     let Some(run) = run else { return Ok(()) };
-    node.ask(&Request::BackupReport { run: Box::new(run) }).await.map(drop)
+    node.ask(Request::BackupReport { run: Box::new(run) }).map(drop)
 }
 
 /// Says what the backup has and what it does not.
@@ -170,37 +161,26 @@ fn report(written: &Written, path: &Path, args: &BackupArgs) {
 }
 
 /// Reads the backup from a node's admin socket or port.
-struct Connection<'a> {
-    system: &'a SystemRunner,
-    client: AdminClient,
+struct NodeSource {
+    client: Connection,
     id: u64,
     progress: Progress,
     is_cancelled: Arc<AtomicBool>,
 }
 
-impl Connection<'_> {
-    fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
-        self.system.block_on(self.client.ask(request))
-    }
-}
-
-impl Source for Connection<'_> {
+impl Source for NodeSource {
     fn begin(&mut self) -> anyhow::Result<Head> {
-        let Answer::BackupBegun { head } = self.ask(&Request::BackupBegin { id: self.id })? else {
-            bail!(OTHER_ANSWER)
-        };
+        expect_answer!(Answer::BackupBegun { head } = self.client.ask(Request::BackupBegin { id: self.id })?);
         Ok(Head { trigger: Some(Trigger::Command), ..head })
     }
 
     fn rows(&mut self) -> anyhow::Result<Option<Bytes>> {
-        let Answer::BackupRows { rows } = self.ask(&Request::BackupRows { id: self.id })? else {
-            bail!(OTHER_ANSWER)
-        };
+        expect_answer!(Answer::BackupRows { rows } = self.client.ask(Request::BackupRows { id: self.id })?);
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
     }
 
     fn piece(&mut self, file: DiskFile, from: u64) -> anyhow::Result<Result<Bytes, Absence>> {
-        let answer = self.ask(&Request::BackupFile { file, from });
+        let answer = self.client.ask(Request::BackupFile { file, from });
         match answer.context("an uploaded file cannot be read (--no-files leaves them out)")? {
             Answer::BackupFile { bytes } => Ok(Ok(bytes)),
             Answer::BackupFileAbsent { absence } => Ok(Err(absence)),

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use serde_json::json;
 
 use althing_admin::operations::server::{
     BackupStatus, GetBackups, ListDeletedBackups, ListedBackup, StartBackup,
@@ -16,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command waits while no backup is running.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
-    let run = request(options).await?;
+pub(super) fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
+    let run = request(options)?;
     if run.status != BackupStatus::Failed {
         note(format_args!(
             "written to {} by {}: {} MiB, verified",
@@ -26,7 +25,7 @@ pub(super) async fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
             run.bytes.div_ceil(1 << 20)
         ));
     }
-    match deleted_by(options, &run).await {
+    match deleted_by(options, &run) {
         Ok(locations) => locations.iter().for_each(|location| note(format_args!("deleted {location}"))),
         Err(error) => {
             note(format_args!("only the server's log names the backups that were deleted: {error:#}"))
@@ -39,18 +38,18 @@ pub(super) async fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
 }
 
 /// The locations of the backups that `run` has replaced.
-async fn deleted_by(options: &NodeOptions, run: &ListedBackup) -> anyhow::Result<Vec<String>> {
-    let backups = options.connect().await?.run::<ListDeletedBackups>(json!({})).await?.backups;
+fn deleted_by(options: &NodeOptions, run: &ListedBackup) -> anyhow::Result<Vec<String>> {
+    let backups = options.open()?.run(&ListDeletedBackups::default())?.backups;
     Ok(backups.into_iter().filter(|old| Some(old.deleted) == run.ended).map(|old| old.location).collect())
 }
 
-async fn request(options: &NodeOptions) -> anyhow::Result<ListedBackup> {
-    let mut node = options.connect().await?;
-    let request = node.run::<StartBackup>(json!({})).await?.request;
+fn request(options: &NodeOptions) -> anyhow::Result<ListedBackup> {
+    let mut node = options.open()?;
+    let request = node.run(&StartBackup {})?.request;
     let (mut progress, mut idle_since) = (Progress::default(), Instant::now());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        for run in node.run::<GetBackups>(json!({})).await?.runs {
+        std::thread::sleep(POLL_INTERVAL);
+        for run in node.run(&GetBackups {})?.runs {
             if run.status == BackupStatus::Running {
                 idle_since = Instant::now();
                 progress.report(|| format!("{} is writing to {}", run.node, run.location));

@@ -15,7 +15,7 @@ use idna::AsciiDenyList;
 use tempfile::NamedTempFile;
 
 use althing_admin::control::AdminClient;
-use althing_admin::control::protocol::SOCKET;
+use althing_admin::control::protocol::{Answer, Request, SOCKET};
 use althing_base::config::{Config, ExternalService, Hidden, read_text};
 
 use super::backup::number;
@@ -73,7 +73,8 @@ pub(super) fn calls(CallsCommand::Setup { options, config }: &CallsCommand) -> a
             return Ok(print_line("Althing is not running; it will offer calls when it starts")?);
         };
         let context = "Althing has not loaded the settings; correct this, and run `althing reload`";
-        let report = reload::reload_node(&mut node).await.context(context)?;
+        let answer = node.ask(&Request::Reload).await.context(context)?;
+        expect_answer!(Answer::Reloaded(report) = answer);
         anyhow::Ok(print_line(format_args!("Althing: reloaded; {}", reload::text(&report).trim_end()))?)
     })?;
     if config.cluster.enabled && setup.addition.is_some() {

@@ -14,7 +14,7 @@ pub(super) enum CertCommand {
     /// Show the client-facing certificates, their renewal times and any order errors
     ///
     /// The exit code is 1 if a name has no valid certificate.
-    Status(status::StatusArgs),
+    Status(super::CommonOptions),
     /// Retry failed ACME orders now and wait for the result
     ///
     /// The exit code is 1 if an order fails again.
@@ -34,8 +34,8 @@ pub(super) enum CertCommand {
 
 pub(super) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
     match command {
-        CertCommand::Status(args) => super::block_on(status::status(args)),
-        CertCommand::Renew(args) => super::block_on(status::renew(args)),
+        CertCommand::Status(args) => status::status(args),
+        CertCommand::Renew(args) => status::renew(args),
         CertCommand::Dev(args) => dev::run(args).map(|()| ExitCode::SUCCESS),
         CertCommand::Cluster(args) => cluster::run(args).map(|()| ExitCode::SUCCESS),
     }

@@ -1,32 +1,21 @@
 //! `althing cert status` and `althing cert renew`: the certificates for clients of a running node.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use clap::Args;
-use tokio::time::{Instant, sleep};
 
-use althing_admin::control::AdminClient;
 use althing_admin::control::certificates::{CertificatesReport, NameReport};
 use althing_admin::control::protocol::{Answer, Request};
 use althing_base::tls::sni::Source;
 
 use crate::cli::backup::note;
-use crate::cli::console::Format;
+use crate::cli::connection::Connection;
 use crate::cli::table::table;
-use crate::cli::{NodeOptions, OTHER_ANSWER};
+use crate::cli::{CommonOptions, exit_code};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-
-/// Arguments of `althing cert status`.
-#[derive(Debug, Args)]
-pub(in crate::cli) struct StatusArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
 
 /// Arguments of `althing cert renew`.
 #[derive(Debug, Args)]
@@ -37,22 +26,20 @@ pub(in crate::cli) struct RenewArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 180)]
     timeout: u64,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 /// The exit code is 1 if a name has no valid certificate.
-pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let report = ask(&mut args.node_options.connect().await?, &Request::Certificates).await?;
+pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
+    let report = ask(&mut args.node_options.open()?, Request::Certificates)?;
     args.format.print(&report, || text(&report))?;
     Ok(exit_code(report.names.iter().all(|name| name.valid)))
 }
 
 /// The exit code is 1 if an order has failed or is not complete.
-pub(super) async fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
-    let (mut node, began) = (args.node_options.connect().await?, Instant::now());
-    let mut report = ask(&mut node, &Request::RenewCertificates { name: args.name.clone() }).await?;
+pub(super) fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
+    let (mut node, began) = (args.common.open()?, Instant::now());
+    let mut report = ask(&mut node, Request::RenewCertificates { name: args.name.clone() })?;
     let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
     let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);
     let mut shown = String::new();
@@ -62,20 +49,16 @@ pub(super) async fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
             shown.clone_from(&open.name);
             note(format_args!("ordering a certificate for {shown}"));
         }
-        sleep(POLL_INTERVAL).await;
-        report = ask(&mut node, &Request::Certificates).await?;
+        sleep(POLL_INTERVAL);
+        report = ask(&mut node, Request::Certificates)?;
     }
-    args.format.print(&report, || text(&report))?;
+    args.common.format.print(&report, || text(&report))?;
     let is_done = report.names.iter().filter(is_chosen).all(|name| !name.ordering && name.error.is_none());
     Ok(exit_code(is_done && report.problem.is_none()))
 }
 
-fn exit_code(is_success: bool) -> ExitCode {
-    if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-async fn ask(node: &mut AdminClient, request: &Request) -> anyhow::Result<CertificatesReport> {
-    let Answer::Certificates(report) = node.ask(request).await? else { bail!(OTHER_ANSWER) };
+fn ask(node: &mut Connection, request: Request) -> anyhow::Result<CertificatesReport> {
+    expect_answer!(Answer::Certificates(report) = node.ask(request)?);
     Ok(report)
 }
 

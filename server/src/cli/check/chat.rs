@@ -14,7 +14,7 @@ use althing_check::{Chat, Finding};
 use crate::cli::backup::note;
 use crate::cli::console::print_line;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
-use crate::cli::{NodeOptions, OTHER_ANSWER, host_and_port};
+use crate::cli::{NodeOptions, host_and_port};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the deletion of the account is tried. Kubernetes kills a pod 30 s after SIGTERM.
@@ -101,16 +101,12 @@ impl Check<'_> {
     /// Creates the account unless an earlier attempt has. Returns the address of the node, unless it is local.
     async fn create_account(&mut self) -> anyhow::Result<Option<IpAddr>> {
         let (mut node, host) = self.args.node_options.locate().await?;
-        let Answer::ClusterStatus(status) = node.ask(&Request::ClusterStatus).await? else {
-            bail!(OTHER_ANSWER)
-        };
+        expect_answer!(Answer::ClusterStatus(status) = node.ask(&Request::ClusterStatus).await?);
         let reason = status.waiting_for.as_deref().unwrap_or("a leader");
         ensure!(status.settled(), "{} is not serving clients: it is waiting for {reason}", status.node.name);
         self.lines.show("node", &format!("{} serves", status.node.name))?;
         if self.config.acme.enabled {
-            let Answer::Certificates(report) = node.ask(&Request::Certificates).await? else {
-                bail!(OTHER_ANSWER)
-            };
+            expect_answer!(Answer::Certificates(report) = node.ask(&Request::Certificates).await?);
             self.chat.trust(report)?;
         }
         self.may_have_account = true;

@@ -19,11 +19,11 @@ use althing_services::database::report::{DatabaseReport, Ownership};
 use althing_storage::postgres::PostgresOptions;
 
 use super::Options;
-use crate::cli::OTHER_ANSWER;
 use crate::cli::backup::note;
 use crate::cli::console::{Format, print_line};
 use crate::cli::node_user::NodeUser;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
+use crate::cli::{CommonOptions, OTHER_ANSWER};
 
 /// The output with `--json`, one line for each domain.
 #[derive(Serialize)]
@@ -44,7 +44,7 @@ struct Line {
 
 /// Runs all parts, or only one. Returns an error if a step has failed.
 pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result<()> {
-    let Options { ca, node_options, format } = options;
+    let Options { ca, common: CommonOptions { node_options, format } } = options;
     let (mut node, host) = match node_options.locate().await {
         Err(error) if only == Some(Part::Database) && node_options.is_local() => {
             let config = Config::load(&node_options.config.path)?;
@@ -155,12 +155,12 @@ async fn database_alone(options: &PostgresOptions, data_dir: &Path, format: Form
 
 /// Tests a node that does not know the other parts.
 async fn upload_alone(options: &Options, http: &HttpClient) -> anyhow::Result<()> {
-    let answer = options.node_options.connect().await?.ask(&Request::UploadCheck).await?;
-    let Answer::UploadChecks { domains } = answer else { bail!(OTHER_ANSWER) };
+    let answer = options.common.node_options.connect().await?.ask(&Request::UploadCheck).await?;
+    expect_answer!(Answer::UploadChecks { domains } = answer);
     let mut works = true;
     for domain in domains {
         let report = test_upload(http, domain).await;
-        options.format.print(&report, || report.text())?;
+        options.common.format.print(&report, || report.text())?;
         works &= report.works();
     }
     ensure!(works, "file upload or download is not working correctly");

@@ -1,14 +1,14 @@
 //! `althing check domain`: has a running node test the way to another server and back.
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::domain_check::{Part, Step, Verdict};
 use althing_admin::control::protocol::{Answer, Request};
 
-use crate::cli::console::{Format, print_line};
-use crate::cli::{NodeOptions, OTHER_ANSWER};
+use crate::cli::CommonOptions;
+use crate::cli::console::print_line;
 
 /// Arguments of `althing check domain`.
 #[derive(Debug, Args)]
@@ -20,9 +20,7 @@ pub(super) struct DomainArgs {
     #[arg(long, value_name = "DOMAIN")]
     from: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 /// The output with `--json`.
@@ -34,8 +32,8 @@ struct Report<'a> {
 }
 
 /// Returns an error if a step has failed.
-pub(super) async fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
-    let mut client = args.node_options.connect().await?;
+pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
+    let mut client = args.common.open()?;
     let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
     for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
         // The own records and certificates may explain a failure.
@@ -43,17 +41,19 @@ pub(super) async fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
             continue;
         }
         let request = Request::DomainCheck { domain: args.domain.clone(), from: args.from.clone(), part };
-        let Answer::DomainCheck { steps } = client.ask(&request).await? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::DomainCheck { steps } = client.ask(request)?);
         for step in steps {
-            if !args.format.json {
+            if !args.common.format.json {
                 print_line(line(&step))?;
             }
             report.works &= step.verdict != Verdict::Failed;
             report.steps.push(step);
         }
     }
-    if report.works || args.format.json {
-        args.format.print(&report, || format!("federation with {} works in both directions", args.domain))?;
+    if report.works || args.common.format.json {
+        args.common
+            .format
+            .print(&report, || format!("federation with {} works in both directions", args.domain))?;
     }
     ensure!(report.works, "federation with {} does not work in both directions", args.domain);
     Ok(())

@@ -11,8 +11,7 @@ use clap::{Args, Subcommand};
 
 use althing_check::Part;
 
-use super::NodeOptions;
-use super::console::Format;
+use super::CommonOptions;
 
 /// Arguments of `althing check`.
 #[derive(Debug, Args)]
@@ -31,9 +30,7 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
+    common: CommonOptions,
 }
 
 /// Arguments of `althing check login`.
@@ -90,7 +87,7 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
         Some(CheckCommand::Calls(options)) => (options, Some(Part::Calls)),
         Some(CheckCommand::Servers(options)) => (options, Some(Part::Servers)),
         Some(CheckCommand::Chat(args)) => return super::block_on(chat::check_chat(args)),
-        Some(CheckCommand::Domain(args)) => return super::block_on(domain::check_domain(args)),
+        Some(CheckCommand::Domain(args)) => return domain::check_domain(args),
     };
     super::block_on(checklist::run(options, only))
 }

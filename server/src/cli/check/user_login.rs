@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
@@ -11,7 +11,6 @@ use althing_engine::auth::sources::{Step, StepResult};
 use althing_proto::sasl::Secret;
 
 use super::Options;
-use crate::cli::OTHER_ANSWER;
 use crate::cli::user::read_password;
 
 /// The output with `--json`.
@@ -30,10 +29,9 @@ pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> a
         false => read_password(is_from_stdin)?,
     });
     let request = Request::CheckLogin { jid: jid.to_owned(), password };
-    let asked = Box::pin(async { options.node_options.connect().await?.ask(&request).await });
-    let Answer::LoginCheck { steps } = actix_rt::System::new().block_on(asked)? else { bail!(OTHER_ANSWER) };
+    expect_answer!(Answer::LoginCheck { steps } = options.common.node_options.open()?.ask(request)?);
     let works = steps.last().is_some_and(|step| step.result == StepResult::Passed);
-    options.format.print(&Report { jid, works, steps: &steps }, || {
+    options.common.format.print(&Report { jid, works, steps: &steps }, || {
         let mut text = format!("login of {jid}");
         for step in &steps {
             let verdict = match step.result {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::{ClusterStatus, MemberStatus, Role};
 use althing_cluster::members::seats::REPLICAS;
 
 use super::status::{read, summary};
+use crate::cli::connection::Connection;
 use crate::cli::console::print_line;
-use crate::cli::{NodeOptions, OTHER_ANSWER};
+use crate::cli::{NodeOptions, block_on};
 
 /// Interval between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,11 +68,11 @@ fn replica_count(text: &str) -> anyhow::Result<u8> {
 
 impl Waiting {
     /// Repeats `request` until it is done, and prints what it waits for.
-    async fn until_done(&self, node: &mut AdminClient, request: &Request) -> anyhow::Result<()> {
+    fn until_done(&self, node: &mut Connection, request: &dyn Fn() -> Request) -> anyhow::Result<()> {
         let began = Instant::now();
         let (mut shown, mut shown_at) = (String::new(), began);
         loop {
-            let Answer::Progress { waiting_for } = node.ask(request).await? else { bail!(OTHER_ANSWER) };
+            expect_answer!(Answer::Progress { waiting_for } = node.ask(request())?);
             let Some(what) = waiting_for else { return Ok(()) };
             if let Some(seconds) = self.timeout {
                 ensure!(
@@ -84,17 +84,17 @@ impl Waiting {
                 print_line(format_args!("waiting for {what}"))?;
                 (shown, shown_at) = (what, Instant::now());
             }
-            sleep(POLL_INTERVAL).await;
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
-    let mut node = args.waiting.node_options.connect().await?;
+pub(super) fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
+    let mut node = args.waiting.node_options.open()?;
     if let Some(replicas) = args.number {
-        args.waiting.until_done(&mut node, &Request::SetReplicas { replicas }).await?;
+        args.waiting.until_done(&mut node, &|| Request::SetReplicas { replicas })?;
     }
-    let status = read(&mut node).await?;
+    let status = read(&mut node)?;
     ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
     let replicas = status.replicas.context(
         "the replica count is not set yet: this node has not found its cluster, or some members run an older release",
@@ -116,15 +116,15 @@ pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
-    let mut node = args.waiting.node_options.connect().await?;
-    let before = read(&mut node).await?;
+pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
+    let mut node = args.waiting.node_options.open()?;
+    let before = read(&mut node)?;
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
-    args.waiting.until_done(&mut node, &Request::RemoveMember { id: id.clone() }).await?;
+    args.waiting.until_done(&mut node, &|| Request::RemoveMember { id: id.clone() })?;
     print_line(format_args!("{} was removed; if it is started again, it joins as a new member", args.name))?;
     if id != before.node.id {
-        print_line(summary(&read(&mut node).await?))?;
+        print_line(summary(&read(&mut node)?))?;
     }
     Ok(())
 }
@@ -143,9 +143,9 @@ async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Re
     let mut node = options.connect_to_one().await?;
     let (mut last_count, mut changed_at) = (None, Instant::now());
     while changed_at.elapsed() < period {
-        let Answer::AcceptedConnections { count } = node.ask(&Request::AcceptedConnections).await? else {
-            bail!(OTHER_ANSWER)
-        };
+        expect_answer!(
+            Answer::AcceptedConnections { count } = node.ask(&Request::AcceptedConnections).await?
+        );
         if last_count.replace(count) != Some(count) {
             changed_at = Instant::now();
         }
@@ -172,11 +172,11 @@ async fn wait_for_load_balancer(args: &DrainArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(in crate::cli) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
+pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     if args.delay > 0 {
-        wait_for_load_balancer(args).await?;
+        block_on(wait_for_load_balancer(args))?;
     }
-    let mut node = args.waiting.node_options.connect_to_one().await?;
-    args.waiting.until_done(&mut node, &Request::Drain).await?;
+    let mut node = args.waiting.node_options.open_one()?;
+    args.waiting.until_done(&mut node, &|| Request::Drain)?;
     Ok(print_line("the node is drained and can be stopped; restart it to return it to service")?)
 }

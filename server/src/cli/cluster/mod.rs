@@ -14,12 +14,12 @@ pub(super) use members::{DrainArgs, drain};
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
     /// Show members, leaders and failure tolerance; exit code 1 unless the node is serving and knows a leader
-    Status(status::StatusArgs),
+    Status(super::CommonOptions),
     /// Bootstrap a cluster from a single server's data
     ///
     /// Restart the server with cluster.enabled = true, start the other nodes of cluster.initial with empty data
     /// directories, and run this on the former single server. It cannot be a single server again afterwards.
-    Init(init::InitArgs),
+    Init(super::NodeOptions),
     /// Show or change the number of replicas: voting nodes with a copy of the store
     Replicas(members::ReplicasArgs),
     /// Permanently remove a member; if it is running, it first hands over its replica and sessions
@@ -31,13 +31,13 @@ pub(super) enum ClusterCommand {
     Recover(recover::RecoverArgs),
 }
 
-pub(super) async fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
+pub(super) fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     match command {
-        ClusterCommand::Status(args) => return status::status(args).await,
-        ClusterCommand::Init(args) => init::init(args).await?,
-        ClusterCommand::Replicas(args) => members::replicas(args).await?,
-        ClusterCommand::Remove(args) => members::remove(args).await?,
-        ClusterCommand::Recover(args) => recover::recover(args).await?,
+        ClusterCommand::Status(args) => return status::status(args),
+        ClusterCommand::Init(args) => init::init(args)?,
+        ClusterCommand::Replicas(args) => members::replicas(args)?,
+        ClusterCommand::Remove(args) => members::remove(args)?,
+        ClusterCommand::Recover(args) => recover::recover(args)?,
     }
     Ok(ExitCode::SUCCESS)
 }

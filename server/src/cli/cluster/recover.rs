@@ -1,18 +1,18 @@
 //! `althing cluster recover`: continues a cluster from its last replica, after the others are lost for good.
 
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
-use tokio::time::{sleep, timeout};
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::ClusterStatus;
 use althing_cluster::cluster::{RecoverySurvey, Remains};
 
 use super::status::read;
+use crate::cli::NodeOptions;
 use crate::cli::console::print_line;
-use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 /// Interval between two requests to the node that starts again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,41 +29,40 @@ pub(in crate::cli) struct RecoverArgs {
     yes: bool,
 }
 
-pub(super) async fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
-    let mut node = args.node_options.connect_to_one().await?;
-    let before = read(&mut node).await?;
-    let Answer::Recovery(survey) = node.ask(&Request::ClusterRecover { confirmed: args.yes }).await? else {
-        bail!(OTHER_ANSWER);
-    };
+pub(super) fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
+    let mut node = args.node_options.open_one()?;
+    let before = read(&mut node)?;
+    expect_answer!(Answer::Recovery(survey) = node.ask(Request::ClusterRecover { confirmed: args.yes })?);
     print_line(describe(&before, &survey))?;
     ensure!(
         args.yes,
         "nothing was changed. If the other replicas are permanently lost, rerun the command with --yes"
     );
     print_line("waiting for the node to restart")?;
-    timeout(START_TIMEOUT, wait_until_serving(&args.node_options, &before.node.id)).await.context(
-        "the node is not serving clients yet: see `althing cluster status` and its log. The recovery \
-         continues",
-    )?;
+    wait_until_serving(&args.node_options, &before.node.id)?;
     Ok(print_line(
         "the cluster is recovered; it depends on this node until `althing cluster status` says that a replica may fail",
     )?)
 }
 
 /// Returns when the node serves under another ID than `old_id`.
-async fn wait_until_serving(options: &NodeOptions, old_id: &str) {
-    loop {
+fn wait_until_serving(options: &NodeOptions, old_id: &str) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < START_TIMEOUT {
         // The node does not answer while it starts.
-        if let Ok(mut node) = options.connect_to_one().await
-            && let Ok(status) = read(&mut node).await
+        if let Ok(mut node) = options.open_one()
+            && let Ok(status) = read(&mut node)
             && status.node.id != old_id
             && status.settled()
             && status.waiting_for.is_none()
         {
-            return;
+            return Ok(());
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL);
     }
+    bail!(
+        "the node is not serving clients yet: see `althing cluster status` and its log. The recovery continues"
+    )
 }
 
 /// PURE: what the recovery does with each member, and what may be lost.

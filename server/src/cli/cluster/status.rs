@@ -3,36 +3,23 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use anyhow::bail;
-use clap::Args;
-
-use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::{ClusterStatus, GroupStatus, MemberState, MemberStatus, Role, Standing};
 use althing_services::conditions::{Condition, Topic};
 
-use crate::cli::console::Format;
+use crate::cli::connection::Connection;
 use crate::cli::table::table;
-use crate::cli::{NodeOptions, OTHER_ANSWER, health};
+use crate::cli::{CommonOptions, exit_code, health};
 
-/// Arguments of `althing cluster status`.
-#[derive(Debug, Args)]
-pub(in crate::cli) struct StatusArgs {
-    #[command(flatten)]
-    node_options: NodeOptions,
-    #[command(flatten)]
-    format: Format,
-}
-
-pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let mut node = args.node_options.connect().await?;
-    let status = read(&mut node).await?;
+pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
+    let mut node = args.node_options.open()?;
+    let status = read(&mut node)?;
     let mut out = text(&status);
     // The health list waits for all nodes, so JSON output reads it only if the exit code may depend on it. A node without a replica
     // does not know of a restore.
     let is_in_doubt = status.waiting_for.is_some() || status.groups.iter().any(GroupStatus::is_foreign);
     let needs_health = !args.format.json || (status.settled() && is_in_doubt);
-    let problems = if needs_health { health::problems(&mut node).await } else { Vec::new() };
+    let problems = if needs_health { health::problems(&mut node) } else { Vec::new() };
     for problem in &problems {
         let _ = write!(out, "\n{:10}{}", problem.severity.name(), problem.summary);
     }
@@ -41,15 +28,11 @@ pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         problem.is(Topic::Restore)
             || (problem.is(Topic::Store) && problem.node.as_ref() == Some(&status.node.name))
     };
-    Ok(if status.settled() && !problems.iter().any(refuses_logins) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(exit_code(status.settled() && !problems.iter().any(refuses_logins)))
 }
 
-pub(super) async fn read(node: &mut AdminClient) -> anyhow::Result<ClusterStatus> {
-    let Answer::ClusterStatus(status) = node.ask(&Request::ClusterStatus).await? else { bail!(OTHER_ANSWER) };
+pub(super) fn read(node: &mut Connection) -> anyhow::Result<ClusterStatus> {
+    expect_answer!(Answer::ClusterStatus(status) = node.ask(Request::ClusterStatus)?);
     Ok(*status)
 }
 

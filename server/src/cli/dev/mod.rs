@@ -257,7 +257,8 @@ async fn init_cluster(nodes: &[NodeFiles]) -> Infallible {
 async fn console_link(nodes: &[NodeFiles]) -> Option<String> {
     let first = nodes.first().filter(|first| !first.config.listen.api.is_empty())?;
     let mut client = AdminClient::connect(&first.config.node.data_dir).await.ok()??;
-    client.run::<CreateConsoleLink>(serde_json::json!({})).await.ok().map(|link| link.url)
+    let input = serde_json::to_value(CreateConsoleLink { read_only: false }).ok()?;
+    client.run::<CreateConsoleLink>(input).await.ok().map(|link| link.url)
 }
 
 /// A link to the web chat, or to the page that shows both demo accounts. `None` if an overlay has turned it off.
@@ -276,9 +277,7 @@ async fn leaders(nodes: &[NodeFiles]) -> anyhow::Result<String> {
     let Some(first) = nodes.first() else { return Ok(String::new()) };
     let client = AdminClient::connect(&first.config.node.data_dir).await?;
     let mut client = client.with_context(|| format!("{} has no admin socket", first.name))?;
-    let Answer::ClusterStatus(status) = client.ask(&Request::ClusterStatus).await? else {
-        bail!("{} sent an unexpected response", first.name);
-    };
+    expect_answer!(Answer::ClusterStatus(status) = client.ask(&Request::ClusterStatus).await?);
     let leaders = status
         .groups
         .iter()
@@ -305,7 +304,8 @@ async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Resu
     let mut access = AccountAccess::by(&first.config).await?;
     let made = async {
         for user in DEMO_USERS {
-            access.add(&format!("{user}@{}", args.domain), Secret::new(DEMO_PASSWORD)).await?;
+            let jid = format!("{user}@{}", args.domain);
+            access.ask(Request::UserAdd { jid, password: Secret::new(DEMO_PASSWORD) }).await?;
         }
         Ok(())
     }

@@ -1,17 +1,17 @@
 //! `althing dev --plugin`: installs plug-ins, and reinstalls them when their files change.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use serde_json::to_value;
 
 use althing_admin::control::AdminClient;
 use althing_admin::operations::plugins::PutPlugin;
 use althing_base::config::Hidden;
 
 use super::layout::NodeFiles;
+use crate::cli::connection::input;
 use crate::cli::console::print_line;
 use crate::cli::plugin::{Origin, parse_pairs, summarize};
 
@@ -23,9 +23,9 @@ pub(super) struct Plugins(Vec<Watched>);
 
 struct Watched {
     origin: Origin,
-    settings: Value,
+    settings: PutPlugin,
     /// The last input that was tried, or why its file could not be read.
-    seen: Option<Result<Value, String>>,
+    seen: Option<Result<PutPlugin, String>>,
 }
 
 impl Plugins {
@@ -44,11 +44,8 @@ impl Plugins {
                 .map(|(key, value)| (key.as_str(), value));
             let own =
                 settings.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix.as_str())?, value)));
-            Watched {
-                origin,
-                settings: json!({ "settings": BTreeMap::from_iter(shared.chain(own)) }),
-                seen: None,
-            }
+            let all = shared.chain(own).map(|(key, value)| (key.to_owned(), Some(value.clone())));
+            Watched { origin, settings: input!(PutPlugin { settings: all.collect() }), seen: None }
         };
         Ok(Plugins(origins.into_iter().map(watch).collect()))
     }
@@ -85,13 +82,13 @@ impl Plugins {
 }
 
 /// Installs through the first node that runs. Returns the summary, and whether the plug-in is enabled.
-async fn put(nodes: &[NodeFiles], input: Value) -> anyhow::Result<(String, bool)> {
+async fn put(nodes: &[NodeFiles], input: PutPlugin) -> anyhow::Result<(String, bool)> {
     let mut client = None;
     for node in nodes {
         if client.is_none() {
             client = AdminClient::connect(&node.config.node.data_dir).await?;
         }
     }
-    let status = client.context("no node has an admin socket")?.run::<PutPlugin>(input).await?;
+    let status = client.context("no node has an admin socket")?.run::<PutPlugin>(to_value(input)?).await?;
     Ok((summarize(&status)?, status.enabled))
 }

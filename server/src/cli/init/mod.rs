@@ -16,6 +16,7 @@ use althing_base::config::Config;
 use althing_proto::sasl::Secret;
 
 use super::account_access::AccountAccess;
+use super::connection::Connection;
 use super::console::print_line;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::restore::Verified;
@@ -238,19 +239,13 @@ fn ask_for_terms(directory: &str) -> anyhow::Result<()> {
 
 /// Returns `false` if the account exists. It is not changed then, and no password is asked for.
 fn add_administrator(config: &Config, admin: &str, from_stdin: bool) -> anyhow::Result<bool> {
-    actix_rt::System::new().block_on(async {
-        let mut accounts = AccountAccess::by(config).await?;
-        let outcome = async {
-            if !accounts.usage(admin).await?.is_empty() {
-                return Ok(false);
-            }
-            if !from_stdin && io::stdin().is_terminal() {
-                writeln!(io::stderr(), "Choose a password for the administrator, {admin}.")?;
-            }
-            accounts.add(admin, Secret::new(read_password(from_stdin)?)).await
-        };
-        let outcome = outcome.await;
-        accounts.close().await?;
-        outcome
+    Connection::with(Box::pin(AccountAccess::by(config)), |accounts| {
+        if !accounts.usage(admin)?.is_empty() {
+            return Ok(false);
+        }
+        if !from_stdin && io::stdin().is_terminal() {
+            writeln!(io::stderr(), "Choose a password for the administrator, {admin}.")?;
+        }
+        accounts.add(admin, Secret::new(read_password(from_stdin)?))
     })
 }

@@ -10,10 +10,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use althing_admin::control::AdminClient;
-use althing_admin::operations::Operation;
 use althing_admin::operations::plugins::{
     DisablePlugin, EnablePlugin, GetPluginLog, GetPluginSource, ListPlugins, PluginLogLine, PluginNode,
     PluginStatus, PutPlugin, RemovePlugin, RollBackPlugin, SkipPluginEvents,
@@ -21,9 +19,9 @@ use althing_admin::operations::plugins::{
 use althing_base::config::{Hidden, read_text};
 use althing_plugins::bundled;
 
+use super::connection::input;
 use super::console::{Format, print_json_lines, print_line, print_next};
-use super::table::table;
-use super::{NodeOptions, block_on};
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PluginCommand {
@@ -72,9 +70,7 @@ pub(super) enum ManageCommand {
         #[arg(long)]
         bundled: bool,
         #[command(flatten)]
-        node_options: NodeOptions,
-        #[command(flatten)]
-        format: Format,
+        common: CommonOptions,
     },
     /// Print the source of an installed plug-in
     Source(NameArgs),
@@ -111,14 +107,11 @@ pub(super) struct NameArgs {
     node_options: NodeOptions,
 }
 
-impl NameArgs {
-    async fn run<O>(&self, mut input: Value) -> anyhow::Result<O::Output>
-    where
-        O: Operation<Output: serde::de::DeserializeOwned>,
-    {
-        input["name"] = json!(self.name);
-        self.node_options.connect().await?.run::<O>(input).await
-    }
+/// Performs an operation on the plug-in that [`NameArgs`] name.
+macro_rules! run {
+    ($plugin:ident, $type:ident $(, $field:ident)*) => {
+        $plugin.node_options.open()?.run(&input!($type { name: $plugin.name.clone() $(, $field: $field)* }))
+    };
 }
 
 /// The options that give settings a value.
@@ -137,7 +130,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// The fields `settings` and `secrets` of [`PutPlugin`].
-    fn input(&self) -> anyhow::Result<Value> {
+    fn input(&self) -> anyhow::Result<PutPlugin> {
         let mut secrets = parse_pairs("--secret", &self.secret)?;
         for (key, file) in parse_pairs("--secret-file", &self.secret_file)? {
             // The error omits the path, which may be the secret itself by mistake.
@@ -145,7 +138,8 @@ impl Settings {
                 .with_context(|| format!("--secret-file: the file for {key} cannot be read"))?;
             secrets.insert(key, text.trim_end_matches(['\r', '\n']).to_owned());
         }
-        Ok(json!({ "settings": parse_pairs("--set", &self.set)?, "secrets": secrets }))
+        let settings = parse_pairs("--set", &self.set)?.into_iter().map(|(key, value)| (key, Some(value)));
+        Ok(input!(PutPlugin { settings: settings.collect(), secrets: secrets }))
     }
 }
 
@@ -169,18 +163,16 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    fn input(&self) -> anyhow::Result<Value> {
+    fn input(&self) -> anyhow::Result<PutPlugin> {
         let mut input = self.settings.input()?;
         for key in &self.unset {
             ensure!(!key.contains('='), "--unset: expected KEY, without a value");
-            let is_set = input["settings"][key].is_string() || input["secrets"][key].is_string();
+            let is_set = matches!(input.settings.get(key), Some(Some(_))) || input.secrets.contains_key(key);
             ensure!(!is_set, "the setting {key} is both set and unset");
-            input["settings"][key] = Value::Null;
+            input.settings.insert(key.clone(), None);
         }
-        input["reset_settings"] = self.reset_settings.into();
-        if self.all_domains || !self.domains.is_empty() {
-            input["domains"] = json!(self.domains);
-        }
+        input.reset_settings = self.reset_settings;
+        input.domains = (self.all_domains || !self.domains.is_empty()).then(|| self.domains.clone());
         Ok(input)
     }
 }
@@ -211,11 +203,11 @@ impl Origin {
     }
 
     /// Adds the name and the current source to an input of [`PutPlugin`].
-    pub(super) fn complete(&self, mut input: Value) -> anyhow::Result<Value> {
-        input["name"] = json!(self.name);
+    pub(super) fn complete(&self, mut input: PutPlugin) -> anyhow::Result<PutPlugin> {
+        input.name.clone_from(&self.name);
         match &self.file {
-            Some(file) => input["source"] = read_source(file)?.into(),
-            None => input["bundled"] = json!(self.name),
+            Some(file) => input.source = Some(read_source(file)?),
+            None => input.bundled = Some(self.name.clone()),
         }
         Ok(input)
     }
@@ -227,46 +219,46 @@ fn read_source(file: &Path) -> anyhow::Result<String> {
 
 pub(super) fn plugin(command: PluginCommand) -> anyhow::Result<ExitCode> {
     match command {
-        PluginCommand::Manage(command) => block_on(manage(command))?,
+        PluginCommand::Manage(command) => manage(command)?,
         PluginCommand::New { name } => create_files(&name)?,
         PluginCommand::Test { file, settings } => return test::run(&Origin::parse(&file), &settings),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn manage(command: ManageCommand) -> anyhow::Result<()> {
+fn manage(command: ManageCommand) -> anyhow::Result<()> {
     let line = match command {
         ManageCommand::Add { origin, name, changes, node_options } => {
             let mut input = Origin::parse(&origin).complete(changes.input()?)?;
-            if let Some(name) = name {
-                input["name"] = name.into();
-            }
-            summarize(&node_options.connect().await?.run::<PutPlugin>(input).await?)?
+            input.name = name.unwrap_or(input.name);
+            summarize(&node_options.open()?.run(&input)?)?
         }
         ManageCommand::Set { plugin, changes } => {
-            summarize(&plugin.run::<PutPlugin>(changes.input()?).await?)?
+            let mut input = changes.input()?;
+            input.name = plugin.name;
+            summarize(&plugin.node_options.open()?.run(&input)?)?
         }
-        ManageCommand::List { bundled: true, format, .. } => {
+        ManageCommand::List { bundled: true, common: CommonOptions { format, .. } } => {
             let line =
                 |name: &str| if format.json { json!({ "name": name }).to_string() } else { name.to_owned() };
             Vec::from_iter(bundled::ALL.iter().map(|(name, _)| line(name))).join("\n")
         }
-        ManageCommand::List { node_options, format, .. } => {
-            return print_list(node_options.connect().await?, format).await;
+        ManageCommand::List { common, .. } => {
+            return print_list(&common);
         }
         ManageCommand::Source(plugin) => {
-            let source = plugin.run::<GetPluginSource>(json!({})).await?.source;
+            let source = run!(plugin, GetPluginSource)?.source;
             source.strip_suffix('\n').unwrap_or(&source).to_owned()
         }
-        ManageCommand::Disable(plugin) => summarize(&plugin.run::<DisablePlugin>(json!({})).await?)?,
-        ManageCommand::Enable(plugin) => summarize(&plugin.run::<EnablePlugin>(json!({})).await?)?,
-        ManageCommand::Rollback(plugin) => summarize(&plugin.run::<RollBackPlugin>(json!({})).await?)?,
+        ManageCommand::Disable(plugin) => summarize(&run!(plugin, DisablePlugin)?)?,
+        ManageCommand::Enable(plugin) => summarize(&run!(plugin, EnablePlugin)?)?,
+        ManageCommand::Rollback(plugin) => summarize(&run!(plugin, RollBackPlugin)?)?,
         ManageCommand::Remove(plugin) => {
-            plugin.run::<RemovePlugin>(json!({})).await?;
+            run!(plugin, RemovePlugin)?;
             format!("{}: removed", plugin.name)
         }
         ManageCommand::Logs { plugin, format } => {
-            let log = plugin.run::<GetPluginLog>(json!({})).await?;
+            let log = run!(plugin, GetPluginLog)?;
             match format.json {
                 true => print_json_lines(&log.lines)?,
                 false => log.lines.iter().try_for_each(|line| print_next(log_line(line)))?,
@@ -278,13 +270,11 @@ async fn manage(command: ManageCommand) -> anyhow::Result<()> {
             );
             return Ok(());
         }
-        ManageCommand::Skip { plugin, all } => {
-            match plugin.run::<SkipPluginEvents>(json!({ "all": all })).await?.first {
-                _ if all => format!("{}: skipped all pending events", plugin.name),
-                Some(event) => format!("{}: skipped the event {event}", plugin.name),
-                None => format!("{}: no event is pending", plugin.name),
-            }
-        }
+        ManageCommand::Skip { plugin, all } => match run!(plugin, SkipPluginEvents, all)?.first {
+            _ if all => format!("{}: skipped all pending events", plugin.name),
+            Some(event) => format!("{}: skipped the event {event}", plugin.name),
+            None => format!("{}: no event is pending", plugin.name),
+        },
     };
     Ok(print_line(line)?)
 }
@@ -324,11 +314,8 @@ pub(super) fn summarize(status: &PluginStatus) -> anyhow::Result<String> {
     })
 }
 
-async fn print_list(mut client: AdminClient, format: Format) -> anyhow::Result<()> {
-    let plugins = client.list::<ListPlugins, PluginStatus>(json!({})).await?;
-    if format.json {
-        return print_json_lines(&plugins);
-    }
+fn print_list(common: &CommonOptions) -> anyhow::Result<()> {
+    let plugins = common.open()?.list(&ListPlugins::default())?;
     let row = |plugin: PluginStatus| {
         let mut state = Vec::from_iter((!plugin.enabled).then(|| "disabled".to_owned()));
         state.extend(plugin.nodes.iter().filter_map(problem_of));
@@ -349,7 +336,7 @@ async fn print_list(mut client: AdminClient, format: Format) -> anyhow::Result<(
         ]
     };
     let head = ["NAME", "VERSION", "DOMAINS", "CALLS", "FAILURES", "LAG", "HANDLERS", "STATE"];
-    print_next(table(&head, plugins.into_iter().map(row)).trim_end())
+    common.format.list(&head, plugins, row)
 }
 
 /// `althing plugin new`.

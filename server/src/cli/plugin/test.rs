@@ -35,7 +35,7 @@ pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCo
 
     let mut failed = 0;
     for (index, test) in suite.names().iter().enumerate() {
-        let server = system.block_on(Box::pin(TestServer::start(name, input.clone())))?;
+        let server = system.block_on(Box::pin(TestServer::start(name, &input)))?;
         current.replace(Some(server));
         let result = suite.run(index);
         let server = current.take().context("the server has vanished")?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Value, json, to_value};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -25,7 +25,7 @@ use althing_proto::xml::reader::XmlEvent;
 use althing_proto::xml::writer;
 
 use super::{log_line, summarize};
-use crate::cli::OTHER_ANSWER;
+use crate::cli::connection::input;
 use crate::cli::console::print_line;
 
 const DOMAIN: &str = "localhost";
@@ -58,8 +58,9 @@ pub(super) struct TestServer {
 }
 
 impl TestServer {
-    /// Starts the node, and installs the plug-in with this input of [`PutPlugin`].
-    pub(super) async fn start(plugin: &str, input: Value) -> anyhow::Result<Self> {
+    /// Starts the node, and installs the plug-in.
+    pub(super) async fn start(plugin: &str, input: &PutPlugin) -> anyhow::Result<Self> {
+        let input = to_value(input)?;
         let directory = tempfile::tempdir().context("a temporary directory cannot be created")?;
         let [c2s, web, http] = free_addresses().context("no port on loopback is free")?;
         let text = format!(
@@ -85,8 +86,9 @@ impl TestServer {
 
     /// Stops the node, deletes its data, and returns the log of the plug-in.
     pub(super) async fn stop(mut self) -> anyhow::Result<Vec<String>> {
+        let input = to_value(input!(GetPluginLog { name: self.plugin.clone() }))?;
         // A test may have removed the plug-in.
-        let log = self.admin().await?.run::<GetPluginLog>(json!({ "name": self.plugin })).await;
+        let log = self.admin().await?.run::<GetPluginLog>(input).await;
         self.clients.clear();
         Box::pin(self.node.stop("the test has ended")).await?;
         Ok(log.iter().flat_map(|log| &log.lines).map(log_line).collect())
@@ -173,9 +175,7 @@ impl TestServer {
             bail!(unknown("API operation", method, methods.iter().map(String::as_str)));
         };
         let request = Request::Operation { name: entry.spec.name.to_owned(), input: OperationInput(input) };
-        let Answer::Operation { output } = self.admin().await?.ask(&request).await? else {
-            bail!(OTHER_ANSWER)
-        };
+        expect_answer!(Answer::Operation { output } = self.admin().await?.ask(&request).await?);
         Ok(output)
     }
 }

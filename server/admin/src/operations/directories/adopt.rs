@@ -1,7 +1,7 @@
 //! Gives an account to the entry that has its name now.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_engine::auth::life_cycle;
 use althing_engine::auth::sources::{StepResult, source_of};
@@ -15,7 +15,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 ///
 /// A new entry that reuses a name cannot log in, because it may belong to another person. This request gives it the account and all
 /// its data. To give it an empty account, delete the user instead.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AdoptAccount {
     /// The address: `name@domain`.

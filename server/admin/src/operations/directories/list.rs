@@ -10,7 +10,7 @@ use crate::operations::values::Time;
 use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// List synchronized directories
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDirectories {}
 

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 ///
 /// The round begins within seconds, or after the one that is in progress. It has ended when `last_round.request` in the list of
 /// directories has reached the number in the response.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SyncDirectory {
     /// The domain.

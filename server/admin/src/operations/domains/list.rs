@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Domain, Known};
 use crate::operations::values::{Limit, Page};
@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the domains
 ///
 /// Returns configured domains, added domains, and removed domains whose data is kept, sorted by name.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDomains {
     /// The value of `next` in the previous page.

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_ad
 ///
 /// All nodes serve it without a restart, and order its certificates if ACME is on. Omitted fields keep their values. A removed
 /// domain is served again, with its data and settings. Domains in the configuration file must be changed in that file.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutDomain {
     /// Its name.
@@ -39,7 +39,7 @@ pub struct PutDomain {
 }
 
 /// Restricts a request to creating or to changing a domain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DomainAction {
     /// Adds a domain.

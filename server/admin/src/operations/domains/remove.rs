@@ -24,7 +24,7 @@ const CONCURRENT_REVOCATIONS: usize = 128;
 ///
 /// Its sessions end on all nodes. A domain that has accounts, rooms, pubsub nodes, keys, open invitations, groups or abuse reports
 /// is removed only with `keep_data` or `purge`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveDomain {
     /// Its name.
@@ -34,7 +34,8 @@ pub struct RemoveDomain {
     #[serde(default)]
     pub keep_data: bool,
     /// Whether to delete its data permanently. Repeat the request until `waiting_for` is absent.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")] // Older nodes reject the field.
+    #[schemars(!skip_serializing_if)]
     pub purge: bool,
 }
 

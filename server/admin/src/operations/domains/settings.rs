@@ -17,7 +17,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Get the settings of a domain
 ///
 /// Returns each setting in which a domain can differ from the rest of the server, with the value that applies.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetDomainSettings {
     /// A configured or added domain.

@@ -50,7 +50,7 @@ pub(crate) fn is_too_new(call: &Call<'_>, kinds: EventKinds) -> bool {
 /// List event types
 ///
 /// All types are disabled by default.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListEventKinds {}
 
@@ -68,7 +68,7 @@ impl Operation for ListEventKinds {
 ///
 /// Takes effect on all nodes by the time of the response. Each list accepts type names, prefixes such as `room`, or
 /// `all`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchEventKinds {
     /// The types to enable.

@@ -18,7 +18,7 @@ const MAX_WAIT_S: u64 = 25;
 ///
 /// Events are returned in log order, which is the same on all nodes. A key gets the events of its domains. Message bodies need
 /// the scope `messages:read`, and the audit log needs `server:read`. The status 410 means that events after the cursor are lost.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListEvents {
     /// The `next` of the previous response, the `cursor` of an event, or `now`. The default is the oldest event.

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_ad
 /// List uploaded files
 ///
 /// The files are sorted by id. Their URLs give access to their contents.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListFiles {
     /// Only the files of this user, or of the component with this domain.
@@ -96,7 +96,7 @@ impl Operation for ListFiles {
 /// Delete a file by its URL
 ///
 /// The file is deleted from all nodes or from the bucket, whoever owns it. The result describes the deleted file.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TakeDownFile {
     /// The URL or the id of the file.

@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Create a key
 ///
 /// The secret is returned only in this response.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.

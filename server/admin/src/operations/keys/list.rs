@@ -1,7 +1,7 @@
 //! Lists the keys.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_plugins::api::KEY_PREFIX;
 use althing_storage::ListApiKeys;
@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the keys
 ///
 /// Results are sorted by name. Expired keys stay until they are revoked.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListKeys {
     /// The value of `next` in the previous page.

@@ -1,7 +1,7 @@
 //! Revokes a key.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
@@ -15,14 +15,15 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 ///
 /// Once this call returns, no node accepts new requests with the key. Its login tokens and password reset links become invalid,
 /// and the sessions of its tokens end.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeKey {
     /// The name of the key.
     pub name: String,
     /// Whether the sessions of its login tokens continue, for a routine rotation. The key then stays in the list as expired, and
     /// revoking it again without this option ends them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")] // Older nodes reject the field.
+    #[schemars(!skip_serializing_if)]
     pub keep_sessions: bool,
 }
 

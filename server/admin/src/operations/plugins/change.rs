@@ -1,7 +1,7 @@
 //! Disables, enables, rolls back and removes a plug-in.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_engine::auth::key_sessions;
 use althing_plugins::reload_everywhere;
@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Disable a plug-in
 ///
 /// Its handlers stop on all nodes, and the login tokens that it has issued are revoked. Its settings and stored values stay.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct DisablePlugin {
@@ -42,7 +42,7 @@ impl Operation for DisablePlugin {
 /// Enable a plug-in
 ///
 /// It also handles the events that occurred while it was disabled. A plug-in that is already enabled is restarted.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct EnablePlugin {
@@ -80,7 +80,7 @@ fn check_secrets(head: &PluginHead, content: &Content) -> Result<(), Error> {
 /// Roll a plug-in back
 ///
 /// Restores the previous version, with its settings and domains. A second rollback undoes the first. Stored values stay as they are.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RollBackPlugin {
@@ -119,7 +119,7 @@ impl Operation for RollBackPlugin {
 /// Remove a plug-in
 ///
 /// Its settings are deleted immediately, and its stored values within minutes. Its event types stay enabled.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RemovePlugin {

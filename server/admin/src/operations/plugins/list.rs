@@ -16,7 +16,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the plug-ins
 ///
 /// Results are sorted by name, which is also the order of their hooks.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ListPlugins {
@@ -160,7 +160,7 @@ fn node_state(head: &PluginHead, node: &str, reports: &Result<Vec<NodeReport>, S
 }
 
 /// Get the source of a plug-in
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct GetPluginSource {

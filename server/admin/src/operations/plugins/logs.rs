@@ -15,7 +15,7 @@ const MAX_LINES: usize = 200;
 ///
 /// Returns its last 200 lines of `console` output and failures from all live nodes, oldest first. Nodes keep them in memory; their
 /// own logs have the same lines.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct GetPluginLog {

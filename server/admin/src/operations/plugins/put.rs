@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_cluster::feature::Feature;
 use althing_plugins::api::unknown;
@@ -19,7 +19,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Returns when all live nodes run it. A plug-in with a mistake is refused, and its old version keeps running. An update keeps
 /// whatever the request omits, and a request that changes nothing adds no version. The plug-in's event types are enabled
 /// automatically.
-#[derive(Default, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PutPlugin {

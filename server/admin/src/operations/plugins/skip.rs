@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Skip a plug-in's pending events
 ///
 /// Skips the oldest pending event, which is the one that a failing handler keeps retrying.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SkipPluginEvents {

@@ -1,7 +1,7 @@
 //! Closes a report.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_storage::RemoveReport;
 
@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Close an abuse report
 ///
 /// The report is deleted. Nothing happens to the reported address, and the reporter is not told.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CloseReport {
     /// The id of the report.

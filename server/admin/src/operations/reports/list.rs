@@ -15,7 +15,7 @@ const MAX_STORE_PAGES: usize = 10;
 /// List open abuse reports
 ///
 /// Users file them when they block somebody, and filter rules when they match a message. The oldest comes first.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListReports {
     /// Only the reports of this domain.

@@ -15,7 +15,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Each message becomes a tombstone in the archive, and the room asks the clients to remove it (XEP-0425). The newest come
 /// first. Each call runs for a few seconds: repeat it with `after` until `next` is null. Ban the user first to prevent
 /// further posts.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeRoomMessages {
     /// The address of the room, such as `team@conference.example.org`.

@@ -1,7 +1,7 @@
 //! Removes a message from the archive of a room.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_modules::rooms::operator::{self, Change};
 use althing_proto::stanza_id::StanzaId;
@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 ///
 /// A tombstone takes its place in the archive, and the room asks the clients to remove it (XEP-0425). A correction counts as
 /// a separate message.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRoomMessage {
     /// The address of the room.

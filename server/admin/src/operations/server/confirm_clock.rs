@@ -18,7 +18,7 @@ const MAX_DISTANCE_FROM_NOON: Duration = Duration::from_secs(26 * 3_600);
 ///
 /// Declares the system clock of the responding node correct, after a jump or long downtime. Data that has expired by this clock is
 /// then deleted, and future times in archives and the event log are lowered.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmClock {
     /// Today's date as `YYYY-MM-DD`, in any time zone. The request fails if the clock shows another day.

@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Get the backup schedule and history
 ///
 /// The history has the last 30 attempts. It includes backups that have been deleted since.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetBackups {}
 

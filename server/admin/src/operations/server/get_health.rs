@@ -1,7 +1,7 @@
 //! Lists the health conditions.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::health::{self, HealthReport};
 use crate::operations::{Call, Error, Operation, Scope, Spec};
@@ -9,7 +9,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Get the server's health
 ///
 /// Lists the problems of all nodes, each with its fix. The HTTP status is 200 even if some are critical.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetHealth {}
 

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the backups that the server has deleted
 ///
 /// The list has the last 30 that were rotated out of `backup.destination`. Deletions by `althing backup --keep` are not included.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ListDeletedBackups {}

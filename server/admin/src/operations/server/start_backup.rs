@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// The backup goes to `backup.destination` and replaces no scheduled one: manual backups count towards `backup.keep` separately. It
 /// begins within seconds, or after the one that is in progress. In the history, its `request` is at least the number in the
 /// response.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartBackup {}
 

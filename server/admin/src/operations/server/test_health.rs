@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 ///
 /// This node notifies the administrators and `health.notify_url`, and sends one heartbeat. Nothing is retried, and no condition
 /// changes. A URL has 10 s to respond.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[doc(hidden)]
 pub struct TestHealth {}

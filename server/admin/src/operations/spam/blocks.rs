@@ -17,7 +17,7 @@ const MAX_BLOCKS: usize = 1_000;
 ///
 /// This has the effect of an entry in `federation.block` on all nodes: it includes subdomains and existing contacts, applies in
 /// both directions, and closes incoming streams.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BlockServer {
     /// The remote domain.
@@ -27,7 +27,7 @@ pub struct BlockServer {
 /// Unblock a remote server
 ///
 /// This removes the block of exactly this domain. It cannot remove an entry of `federation.block`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UnblockServer {
     /// The remote domain.
@@ -48,7 +48,7 @@ pub struct ServerBlockChange {
 /// List blocked servers
 ///
 /// The list includes the entries of `federation.block`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBlockedServers {
     /// The value of `next` in the previous page.

@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// This removes its pending and archived messages, its messages in rooms, and its subscription requests, across all local domains.
 /// It cannot be undone. Block or disable the sender first. Each call runs for a few seconds: repeat it with `after` until `next`
 /// is null. After an error, retry the last call or start over.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeSpam {
     /// The sender, of any server: `name@domain`, or a domain for all its addresses. Subdomains are not included.

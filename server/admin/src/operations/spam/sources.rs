@@ -18,7 +18,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// List the remote domains that send the most
 ///
 /// The counts cover the last 24 hours, and include stanzas that were then rejected. A node loses its counts when it restarts.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListSpamSources {
     /// The maximum number of domains.

@@ -25,7 +25,7 @@ const MAX_VALID_S: u64 = 7 * DEFAULT_VALID_S;
 /// The single-use link sets a new password, which invalidates the user's tokens and ends all sessions. Until then, the old
 /// password works. The link is returned only in this response. A newer link, another password change or revoking the API key
 /// invalidates it.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateResetLink {
     /// The address: `name@domain`.

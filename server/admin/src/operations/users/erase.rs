@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// This deletes the user, and removes what the user has written in rooms, in the archives of other users, in pubsub nodes and
 /// in reports, across all domains. It cannot be undone. It also works for a user who is already deleted. Each call runs for a
 /// few seconds: repeat it with `after` until `next` is null. After an error, retry the last call or start over.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EraseUser {
     /// The address: `name@domain`.

@@ -15,7 +15,7 @@ const MAX_MESSAGES: u32 = 100;
 /// Get a user's pending messages and push status
 ///
 /// Message bodies are not included. A message is pending until a client acknowledges it or it expires.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetDelivery {
     /// The address: `name@domain`.

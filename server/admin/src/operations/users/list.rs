@@ -14,7 +14,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the users
 ///
 /// Results are grouped by domain and sorted by name.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {
     /// Only the users of this domain.

@@ -15,7 +15,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 ///
 /// Returns the persistent rooms and the nodes of pubsub services that have no other owner. Check it before deleting the user. A key
 /// restricted to some domains gets only their rooms and nodes.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetOwnership {
     /// The address: `name@domain`.
@@ -26,7 +26,7 @@ pub struct GetOwnership {
 ///
 /// The successor becomes the owner of everything that `get_ownership` lists, and the user becomes a member. The key also needs the
 /// scope `users:write`. After an error, retry the request to transfer the rest.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferOwnership {
     /// The address: `name@domain`.

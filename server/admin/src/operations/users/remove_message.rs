@@ -1,7 +1,7 @@
 //! Removes a message from the archive of a user.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_base::rules::removed_messages::tombstone;
 use althing_proto::jid::Jid;
@@ -16,7 +16,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// A tombstone takes its place, and the message is no longer delivered if it is still pending. If the other party is a user of
 /// this server, this also applies to that user's copy, so the key needs both domains. Clients are not notified and keep their
 /// copies. A correction counts as a separate message.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveUserMessage {
     /// The address of the user, who has sent or received the message.

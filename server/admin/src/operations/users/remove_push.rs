@@ -10,7 +10,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Remove one or all of a user's push registrations
 ///
 /// `get_delivery` lists them. An app that can still log in can register again.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemovePush {
     /// The address: `name@domain`.

@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Send a test notification to each of a user's devices
 ///
 /// Connected devices get it too. It is not retried, and its result changes no registration. A service has 25 s to respond.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[doc(hidden)]
 pub struct TestPush {

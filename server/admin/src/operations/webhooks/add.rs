@@ -2,7 +2,7 @@
 
 use hyper::Uri;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_services::events;
 use althing_services::webhooks::reload_everywhere;
@@ -19,7 +19,7 @@ const MAX_URL_BYTES: usize = 2_000;
 ///
 /// The webhook receives new events from all domains, including message bodies. Its event types are enabled automatically.
 /// The secret is returned only in this response.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddWebhook {
     /// The endpoint: an `https` or `http` URL without credentials.

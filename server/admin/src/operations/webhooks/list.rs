@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// List the webhooks
 ///
 /// Results are sorted by name and include each webhook's lag and last error.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListWebhooks {
     /// The value of `next` in the previous page.

@@ -1,7 +1,7 @@
 //! Removes a webhook.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_services::webhooks::reload_everywhere;
 
@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Remove a webhook
 ///
 /// Its event types stay enabled. A request that is in flight may still arrive.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveWebhook {
     /// The name of the webhook.

@@ -1,7 +1,7 @@
 //! Sends events to a webhook again.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_services::events::ReadError;
 use althing_storage::{EventCursor, GetEventLog, WebhookChange};
@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 /// Replay events to a webhook
 ///
 /// Events keep their original ids. A replay never skips a pending event.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplayWebhook {
     /// The name of the webhook.

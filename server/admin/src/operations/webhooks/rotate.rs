@@ -1,7 +1,7 @@
 //! Gives a webhook a new secret.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_storage::{WebhookChange, WebhookSecret};
 
@@ -11,7 +11,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Rotate a webhook's secret
 ///
 /// For 24 hours, requests have a second signature with the previous secret. The new secret is returned only in this response.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateWebhookSecret {
     /// The name of the webhook.

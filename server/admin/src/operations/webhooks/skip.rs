@@ -1,7 +1,7 @@
 //! Skips events that wait for a webhook.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use althing_services::events;
 use althing_storage::WebhookChange;
@@ -13,7 +13,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Skip a webhook's pending events
 ///
 /// The endpoint is not notified. To send them later, replay from the previous cursor.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SkipWebhookEvents {
     /// The name of the webhook.

@@ -12,7 +12,7 @@ use crate::operations::{Call, Error, Operation, Scope, Spec};
 /// Test a webhook
 ///
 /// The responding node posts one `webhook.test` event, without retries, and waits up to 15 s for the endpoint.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestWebhook {
     /// The name of the webhook.

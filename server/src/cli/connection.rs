@@ -1,0 +1,129 @@
+//! Blocking requests to a node. Commands that use them are plain functions, which are much cheaper to compile than futures.
+
+use actix_rt::{System, SystemRunner};
+use anyhow::Context;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, to_value};
+
+use althing_admin::control::check::Asking;
+use althing_admin::control::protocol::{Answer, OperationInput, Request};
+use althing_admin::operations::Operation;
+use althing_admin::operations::values::Page;
+
+use super::account_access::{AccountAccess, AccountOptions};
+use super::{CommonOptions, NodeOptions};
+
+/// A struct literal for a `#[non_exhaustive]` input. Omitted fields have their defaults.
+macro_rules! input {
+    ($type:ident { $($field:ident: $value:expr),+ }) => {{
+        let mut input = $type::default();
+        $(input.$field = $value;)+
+        input
+    }};
+}
+pub(super) use input;
+
+/// An operation that the command line can send.
+pub(super) trait Input: Operation<Output: DeserializeOwned> + Serialize {}
+
+impl<O: Operation<Output: DeserializeOwned> + Serialize> Input for O {}
+
+/// A connection to a running node, or the store of a stopped one. It must not be used inside a future.
+pub(super) struct Connection {
+    pub(super) access: AccountAccess,
+    runner: SystemRunner,
+}
+
+impl Connection {
+    fn open(opening: Asking<'_, AccountAccess>) -> anyhow::Result<Self> {
+        let runner = System::new();
+        Ok(Connection { access: runner.block_on(opening)?, runner })
+    }
+
+    /// Opens a connection for `work`. A store is closed afterwards, even if the work fails.
+    pub(super) fn with<T>(
+        opening: Asking<'_, AccountAccess>,
+        work: impl FnOnce(&mut Self) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut connection = Self::open(opening)?;
+        let outcome = work(&mut connection);
+        connection.runner.block_on(connection.access.close())?;
+        outcome
+    }
+
+    /// Sends a request of the admin socket.
+    pub(super) fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
+        self.runner.block_on(Box::pin(self.access.ask(request)))
+    }
+
+    /// Requests a change. Returns whether anything has changed.
+    pub(super) fn change(&mut self, request: Request) -> anyhow::Result<bool> {
+        expect_answer!(Answer::Done { changed } = self.ask(request)?);
+        Ok(changed)
+    }
+
+    /// Performs an operation.
+    pub(super) fn run<O: Input>(&mut self, input: &O) -> anyhow::Result<O::Output> {
+        decode(self.perform(O::SPEC.name, to_value(input)?)?)
+    }
+
+    /// Returns the items of all pages.
+    pub(super) fn list<O: Input<Output = Page<T>>, T: DeserializeOwned>(
+        &mut self,
+        input: &O,
+    ) -> anyhow::Result<Vec<T>> {
+        decode(self.all_pages(O::SPEC.name, to_value(input)?)?)
+    }
+
+    fn all_pages(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
+        let mut items = Vec::new();
+        loop {
+            let page: Page<Value> = decode(self.perform(name, input.clone())?)?;
+            items.extend(page.items);
+            let Some(next) = page.next else { return Ok(items.into()) };
+            input["after"] = next.into();
+        }
+    }
+
+    fn perform(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
+        // A node of an earlier release rejects fields that it does not know, even without a value.
+        if let Value::Object(fields) = &mut input {
+            fields.retain(|_, value| !value.is_null());
+        }
+        let request = Request::Operation { name: name.to_owned(), input: OperationInput(input) };
+        expect_answer!(Answer::Operation { output } = self.ask(request)?);
+        Ok(output)
+    }
+}
+
+fn decode<T: DeserializeOwned>(output: Value) -> anyhow::Result<T> {
+    serde_json::from_value(output).context("the node's response is from a different release")
+}
+
+impl NodeOptions {
+    pub(super) fn open(&self) -> anyhow::Result<Connection> {
+        Connection::open(Box::pin(async { self.connect().await.map(AccountAccess::of_node) }))
+    }
+
+    /// See [`connect_to_one`](Self::connect_to_one).
+    pub(super) fn open_one(&self) -> anyhow::Result<Connection> {
+        Connection::open(Box::pin(async { self.connect_to_one().await.map(AccountAccess::of_node) }))
+    }
+}
+
+impl CommonOptions {
+    pub(super) fn open(&self) -> anyhow::Result<Connection> {
+        self.node_options.open()
+    }
+}
+
+impl AccountOptions {
+    /// See [`Connection::with`].
+    pub(super) fn with<T>(
+        &self,
+        work: impl FnOnce(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        Connection::with(Box::pin(AccountAccess::open(self)), work)
+    }
+}

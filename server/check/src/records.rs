@@ -164,7 +164,7 @@ impl Search<'_> {
 
     /// The SRV records that lead to the node at `host`, each on a new line.
     fn service_records(&self, host: &str) -> String {
-        let listeners = self.protocol.listeners(&self.context.setup);
+        let listeners = self.protocol.listeners(&self.checklist.setup);
         let record = |bound: &[SocketAddr], is_direct_tls, priority: u16| {
             Some(format!(
                 "\n  {}. SRV {priority} 0 {} {host}.",
@@ -180,18 +180,18 @@ impl Search<'_> {
 
     /// Whether the node listens at the port of `record`, with its kind of TLS.
     fn listens_at(&self, record: &Service) -> bool {
-        let listeners = self.protocol.listeners(&self.context.setup);
+        let listeners = self.protocol.listeners(&self.checklist.setup);
         let bound = if record.is_direct_tls { &listeners.direct_tls } else { &listeners.plain };
         bound.iter().any(|address| address.port() == record.port)
     }
 
     fn off(&self) -> Option<Finding> {
-        let listeners = self.protocol.listeners(&self.context.setup);
+        let listeners = self.protocol.listeners(&self.checklist.setup);
         let text = if listeners.is_empty() {
             "[listen] has no port for clients".to_owned()
         } else if needs_no_record(self.name) {
             format!("{} needs no records", self.name)
-        } else if listeners.is_loopback() && self.context.setup.proxy_protocol.is_empty() {
+        } else if listeners.is_loopback() && self.checklist.setup.proxy_protocol.is_empty() {
             LOOPBACK_ONLY.to_owned()
         } else {
             return None;
@@ -200,7 +200,7 @@ impl Search<'_> {
     }
 
     async fn records(&self) -> Result<Vec<Service>, DnsError> {
-        let (dns, direct, starttls) = (&self.context.dns, self.owner(true), self.owner(false));
+        let (dns, direct, starttls) = (&self.checklist.dns, self.owner(true), self.owner(false));
         let (direct, starttls) =
             tokio::join!(dns.service_records(&direct, true), dns.service_records(&starttls, false));
         Ok([direct?, starttls?].concat())
@@ -245,7 +245,7 @@ impl Search<'_> {
             ]];
         }
         let (found, is_alias) =
-            tokio::join!(addresses(self.context, step, host), self.context.dns.is_alias(host));
+            tokio::join!(addresses(self.checklist, step, host), self.checklist.dns.is_alias(host));
         let found = match found {
             Ok(found) => found,
             Err(finding) => return vec![vec![self.with_better_cure(finding, record, is_srv)]],
@@ -284,7 +284,7 @@ impl Search<'_> {
                 finding.with_cure(format!("Remote users need it to reach this service. Add to DNS:{records}"))
             }
             (None, None) if !is_srv && !self.listens_at(record) => {
-                let records = address_records(&self.context.setup, host) + &self.service_records(host);
+                let records = address_records(&self.checklist.setup, host) + &self.service_records(host);
                 finding.with_cure(format!("Add to DNS:{records}"))
             }
             _ => finding,
@@ -293,7 +293,7 @@ impl Search<'_> {
 
     /// Connects to one address.
     async fn visit(&self, record: &Service, ip: IpAddr, is_srv: bool) -> Vec<Finding> {
-        let (setup, step, host) = (&self.context.setup, self.step(), record.host.as_str());
+        let (setup, step, host) = (&self.checklist.setup, self.step(), record.host.as_str());
         let address = SocketAddr::new(ip, record.port);
         let port = Port { address, protocol: self.protocol, is_direct_tls: record.is_direct_tls };
         let place = match is_srv {
@@ -334,7 +334,7 @@ impl Search<'_> {
 
     /// The cure if the port of `record` at `ip` does not serve the name.
     fn cure_for_port(&self, record: &Service, ip: IpAddr, verdict: Verdict) -> String {
-        let (setup, host, port) = (&self.context.setup, record.host.as_str(), record.port);
+        let (setup, host, port) = (&self.checklist.setup, record.host.as_str(), record.port);
         if !self.listens_at(record) {
             return format!(
                 "The node does not offer this on port {port}. Its records are:{}",

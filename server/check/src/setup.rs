@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
-use althing_engine::core::checklist::NodeContext;
+use althing_engine::core::context::NodeContext;
 use althing_net::servers::targets::is_public;
 use althing_net::web::host_meta::{bosh_url, websocket_url};
 

@@ -64,10 +64,8 @@ fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
 }
 
 fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::Result<()> {
-    expect_answer!(
-        BanAnswer::Removed { network, unanswered } =
-            ask(&node_options, BanRequest::Remove { network: address })?
-    );
+    let answer = ask(&node_options, BanRequest::Remove { network: address })?;
+    expect_answer!(BanAnswer::Removed { network, unanswered } = answer);
     print_line(format_args!("{network}: ban removed"))?;
     note_unanswered(unanswered);
     Ok(())

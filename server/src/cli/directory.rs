@@ -65,11 +65,10 @@ pub(super) fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
 }
 
 /// Prints the state of the directories. With `force`, each has a round first.
-fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
-    let mut node = args.common.open()?;
+fn status(StatusArgs { domain, common }: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
+    let mut node = common.open()?;
     let mut directories = node.run(&ListDirectories {})?.directories;
-    directories
-        .retain(|it| args.domain.as_ref().is_none_or(|domain| domain.eq_ignore_ascii_case(&it.domain)));
+    directories.retain(|it| domain.as_ref().is_none_or(|domain| domain.eq_ignore_ascii_case(&it.domain)));
     ensure!(!directories.is_empty(), NO_DIRECTORY);
     let mut has_failed = false;
     for mut directory in directories {
@@ -84,7 +83,7 @@ fn status(args: StatusArgs, force: Option<bool>) -> anyhow::Result<()> {
             }
         }
         has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
-        print_next(if args.common.format.json {
+        print_next(if common.format.json {
             serde_json::to_string(&directory)?
         } else {
             describe(&directory)

@@ -173,7 +173,8 @@ fn list(ListArgs { domain, common }: ListArgs) -> anyhow::Result<()> {
     };
     let (mut node, mut table, mut after) = (common.open()?, Table::new(&["GROUP", "MEMBERS"]), None);
     loop {
-        expect_answer!(GroupAnswer::Groups { mut groups, more } = ask(&mut node, GroupRequest::List { after })?);
+        let answer = ask(&mut node, GroupRequest::List { after })?;
+        expect_answer!(GroupAnswer::Groups { mut groups, more } = answer);
         after =
             groups.last().map(|last| GroupName { domain: last.domain.as_deref(), name: &last.name }.key());
         groups.retain(|group| only.is_none() || group.domain == only);

@@ -84,11 +84,8 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let client = args.node_options.open()?;
     let mut node = NodeSource { client, id, progress: Progress::default(), is_cancelled: Arc::default() };
     // An earlier release rejects this request. After any other failure, the next request fails too.
-    let data_disk = if let Ok(Answer::BackupDisk(disk)) = node.client.ask(Request::BackupDisk) {
-        Some(disk)
-    } else {
-        None
-    };
+    let answer = node.client.ask(Request::BackupDisk);
+    let data_disk = if let Ok(Answer::BackupDisk(disk)) = answer { Some(disk) } else { None };
     let options = Options { has_files: !args.no_files, recipients, data_disk };
     let result = write(node, path, &options, args);
     conclude(&mut run, &result, clock::now());

@@ -32,30 +32,28 @@ struct Report<'a> {
 }
 
 /// Returns an error if a step has failed.
-pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
-    let mut client = args.common.open()?;
-    let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
+pub(super) fn check_domain(DomainArgs { domain, from, common }: &DomainArgs) -> anyhow::Result<()> {
+    let mut client = common.open()?;
+    let mut report = Report { domain, works: true, steps: Vec::new() };
     for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
         // The own records and certificates may explain a failure.
         if !report.works && part != Part::Own {
             continue;
         }
-        let request = Request::DomainCheck { domain: args.domain.clone(), from: args.from.clone(), part };
+        let request = Request::DomainCheck { domain: domain.clone(), from: from.clone(), part };
         expect_answer!(Answer::DomainCheck { steps } = client.ask(request)?);
         for step in steps {
-            if !args.common.format.json {
+            if !common.format.json {
                 print_line(line(&step))?;
             }
             report.works &= step.verdict != Verdict::Failed;
             report.steps.push(step);
         }
     }
-    if report.works || args.common.format.json {
-        args.common
-            .format
-            .print(&report, || format!("federation with {} works in both directions", args.domain))?;
+    if report.works || common.format.json {
+        common.format.print(&report, || format!("federation with {domain} works in both directions"))?;
     }
-    ensure!(report.works, "federation with {} does not work in both directions", args.domain);
+    ensure!(report.works, "federation with {domain} does not work in both directions");
     Ok(())
 }
 

@@ -143,9 +143,8 @@ async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Re
     let mut node = options.connect_to_one().await?;
     let (mut last_count, mut changed_at) = (None, Instant::now());
     while changed_at.elapsed() < period {
-        expect_answer!(
-            Answer::AcceptedConnections { count } = node.ask(&Request::AcceptedConnections).await?
-        );
+        let answer = node.ask(&Request::AcceptedConnections).await?;
+        expect_answer!(Answer::AcceptedConnections { count } = answer);
         if last_count.replace(count) != Some(count) {
             changed_at = Instant::now();
         }

@@ -71,7 +71,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ),
     ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/modules/src/invitations/subscription.rs"),
     ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/modules/src/invitations/registration.rs"),
-    ("XEP-0227", "Portable Import/Export Format", "server/src/cli/moving"),
+    ("XEP-0227", "Portable Import/Export Format", "server/transfer"),
     ("RFC 8555", "ACME, with the HTTP-01 challenge", "server/services/src/acme"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/base/src/tls/mod.rs"),

@@ -19,6 +19,7 @@ use althing_proto::jid::BareJid;
 use althing_services::backup::destination::{Input, newest_backup, open_backup};
 use althing_services::backup::encryption::{self, Keys};
 use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
+use althing_transfer::Backup;
 
 use super::account_access::AccountAccess;
 use super::backup::{Progress, counted, note, number, share};
@@ -143,10 +144,9 @@ impl Verified {
         Ok(Verified { input, keys, head, totals })
     }
 
-    /// Reads the backup again from its start.
-    pub(super) fn reader(&mut self) -> anyhow::Result<Reader<Box<dyn Read + '_>>> {
-        self.input.rewind()?;
-        Ok(Reader::open(encryption::plaintext(&mut self.input, &self.keys)?)?)
+    /// The backup for the restore of one user or room.
+    pub(super) fn as_backup<'a>(&'a mut self, path: &'a Path) -> Backup<'a> {
+        Backup { path, input: &mut *self.input, keys: &self.keys, head: &self.head, rows: self.totals.rows }
     }
 
     pub(super) fn describe(&self, path: &Path) -> String {

@@ -10,6 +10,8 @@ mod output;
 mod profile;
 mod prosody;
 mod sql;
+#[cfg(test)]
+mod tests;
 mod tigase;
 mod xep0227;
 

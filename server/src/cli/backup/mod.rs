@@ -26,6 +26,7 @@ use althing_services::backup::destination::Destination;
 use althing_services::backup::file::{Head, Totals, Trigger};
 use althing_services::backup::writing::{Options, Source, Stage, Written, conclude, uploaded_files};
 use althing_storage::{BackupRun, DiskFile};
+pub(super) use althing_transfer::share;
 
 use super::connection::Connection;
 use super::{NodeOptions, OTHER_ANSWER};
@@ -209,12 +210,6 @@ pub(super) fn counted(totals: &Totals) -> String {
     let accounts = if totals.accounts == 1 { "account" } else { "accounts" };
     let files = if totals.files == 0 { String::new() } else { format!(", {}", uploaded_files(totals.files)) };
     format!("{} {accounts}, {} rows{files}, {mib} MiB", totals.accounts, totals.rows)
-}
-
-/// A part of some bytes as text.
-pub(super) fn share(done: u64, all: u64) -> String {
-    let percent = done.saturating_mul(100).checked_div(all).unwrap_or(100);
-    format!("{} of {} MiB ({percent} %)", done >> 20, all.div_ceil(1 << 20))
 }
 
 /// Writes a line to standard error. If this is closed, the backup or the restore continues anyway.

@@ -1,47 +1,30 @@
-//! `althing import` and `althing export`: moving users from and to another server. `docs/operators/moving.md` is their manual.
-//! The crate `althing-moving` reads the formats of other servers.
-//!
-//! | file | content |
-//! |---|---|
-//! | `loader.rs` | decides which accounts and rooms are imported, and sends their data in batches |
-//! | `loader/` | the same for domains, account identities, rooms, subscriptions, shared groups, uploaded files and backups |
-//! | `earlier.rs` | PURE: finds what the source has changed since an earlier import |
-//! | `account.rs` | PURE: checks the records of an account, and converts them for the store |
-//! | `room.rs` | PURE: the same for a room |
-//! | `messages.rs` | PURE: the same for messages |
-//! | `report.rs` | counts what was imported and skipped |
-//! | `store.rs` | access to the store, through the running node or directly |
-//! | `export.rs` | writes XEP-0227 |
-//! | `restore.rs` | restores one user or room, by an export from a backup and an import |
+//! `althing import`, `althing export`, and `althing restore` of one user or room. The crate `althing-transfer` does the work.
 
-mod account;
-mod earlier;
-mod export;
-mod loader;
-mod messages;
-mod report;
-mod restore;
-mod room;
-mod store;
+mod connection;
 
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 
-use althing_moving::model::Source;
-use althing_moving::readers::{self, Options};
+use althing_admin::control::account_address;
+use althing_base::config::Config;
+use althing_moving::readers::Options;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_transfer::{Destination, Finished, ImportOptions, RestoreOptions, Selection};
 
-use super::account_access::AccountOptions;
-use super::backup::{Progress, note, share};
+use super::account_access::{AccountAccess, AccountOptions};
+use super::backup::note;
+use super::block_on;
 use super::console::Format;
-pub(super) use export::{ExportArgs, export};
-use loader::{ImportOptions, Loader};
-use report::Report;
-pub(super) use restore::restore_one;
-use store::Store;
+use super::restore::{RestoreArgs, verify};
+use connection::{STANDARD_ERROR, open};
 
+/// The folder for the temporary store, unless `TMPDIR` names another. `/tmp` is often in memory.
+const TEMPORARY_FOLDER: &str = "/var/tmp";
 /// The exit code of an import that has read all it could, but found broken data.
 const EXIT_BROKEN: u8 = 3;
 /// The exit code of an import that leaves data behind which users may miss.
@@ -52,8 +35,21 @@ const EXIT_LEFT_BEHIND: u8 = 4;
 pub(super) struct ImportArgs {
     #[command(flatten)]
     options: AccountOptions,
-    #[command(flatten)]
-    import: ImportOptions,
+    /// Only report what would be imported, and what is skipped or corrupt
+    #[arg(long)]
+    dry_run: bool,
+    /// Merge data into existing accounts, which keep their passwords and current data
+    #[arg(long)]
+    merge: bool,
+    /// Only this account, room or domain, even if it was deleted after an earlier import; can be repeated
+    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
+    only: Vec<BareJid>,
+    /// Skip messages older than archive.retention_days, instead of stopping at the first one
+    #[arg(long)]
+    skip_expired: bool,
+    /// List every skipped item
+    #[arg(long)]
+    verbose: bool,
     /// The domain of the accounts, if the database does not name it and this server has several
     #[arg(long)]
     domain: Option<String>,
@@ -68,52 +64,115 @@ pub(super) struct ImportArgs {
     source: PathBuf,
 }
 
-/// Imports a source. What was imported before an error stays, and the report is printed in any case.
-pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let mut store = Store::open(&args.options)?;
-    let only_domain = store.settings.domains.first().filter(|_| store.settings.domains.len() == 1);
-    let options = Options {
-        domain: args.domain.as_ref().or(only_domain).map(|domain| domain.to_lowercase()),
-        uploads: args.uploads.clone(),
-    };
-    let mut source = match open_source(args, &options, &mut store) {
-        Ok(source) => source,
-        Err(error) => return store.close().and(Err(error)),
-    };
-    // A URL may have a password.
-    let name = if readers::is_url(&args.source) {
-        "PostgreSQL".to_owned()
-    } else {
-        args.source.display().to_string()
-    };
-    note(format!("reading {name}: {}", source.description()));
-    let mut loader = Loader::new(store, &args.import, source.coverage());
-    let is_complete = source.read(&mut loader).is_ok();
-    let (report, outcome) = loader.finish(is_complete);
-    args.format.print(&report, || report.text())?;
-    outcome.context("the import is not complete: run the same command again to resume it")?;
-    ensure!(report.has_owners(), "nothing in {name} can be imported into this server");
-    Ok(exit_code(&report))
+/// Arguments of `althing export`.
+#[derive(Debug, Args)]
+pub(super) struct ExportArgs {
+    #[command(flatten)]
+    options: AccountOptions,
+    /// Export one whole domain: settings, accounts, uploaded files, rooms, pubsub nodes and groups
+    #[arg(long, conflicts_with_all = ["user", "personal", "room", "rooms", "groups"], value_parser = BareJid::new)]
+    domain: Option<BareJid>,
+    /// Only this account
+    #[arg(long, value_name = "JID")]
+    user: Option<String>,
+    /// Personal data export: FILE is a new directory that also gets the user's room messages and files, but no password hashes
+    #[arg(long, requires = "user", conflicts_with_all = ["replace", "room", "rooms", "groups"])]
+    personal: bool,
+    /// This room, instead of all accounts; can be repeated
+    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
+    room: Vec<BareJid>,
+    /// All rooms, instead of all accounts
+    #[arg(long, conflicts_with = "room")]
+    rooms: bool,
+    /// All shared roster groups, instead of all accounts
+    #[arg(long)]
+    groups: bool,
+    /// Only archived messages since this day (UTC) or time: 2030-01-31, or 2030-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "00:00:00"))]
+    since: Option<Timestamp>,
+    /// Only archived messages up to and including this day (UTC) or time
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "23:59:59.999"))]
+    until: Option<Timestamp>,
+    /// Replace FILE if it exists
+    #[arg(long)]
+    replace: bool,
+    /// The file to write, which only its owner can read; "-": standard output
+    file: PathBuf,
 }
 
-fn exit_code(report: &Report) -> ExitCode {
-    match (report.is_broken(), report.leaves_data_behind()) {
-        (true, _) => ExitCode::from(EXIT_BROKEN),
-        (false, true) => ExitCode::from(EXIT_LEFT_BEHIND),
-        (false, false) => ExitCode::SUCCESS,
+/// Parses a time, or a day that then gets `time_of_day`.
+fn parse_time(text: &str, time_of_day: &str) -> anyhow::Result<Timestamp> {
+    let time =
+        Timestamp::from_xep0082(text).or_else(|| Timestamp::from_xep0082(&format!("{text}T{time_of_day}Z")));
+    time.context("use a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+}
+
+pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
+    let ImportArgs { dry_run, merge, skip_expired, verbose, .. } = *args;
+    let options = ImportOptions { dry_run, merge, only: args.only.clone(), skip_expired, verbose };
+    let reading = Options { domain: args.domain.clone(), uploads: args.uploads.clone() };
+    let store = open(AccountAccess::open(&args.options))?;
+    print_report(args.format, althing_transfer::import(store, &args.source, reading, &options)?)
+}
+
+pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
+    let ExportArgs { rooms, groups, since, until, replace, .. } = *args;
+    ensure!(until.is_none() || since <= until, "--since is later than --until");
+    let (store, mut stdout) = (open(AccountAccess::open(&args.options))?, io::stdout());
+    let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
+    let selection =
+        Selection { domain: args.domain.clone(), user, room: args.room.clone(), rooms, groups, since, until };
+    let destination = match (args.personal, args.file.as_os_str() == "-") {
+        (true, true) => bail!("--personal writes a folder: give its name in place of \"-\""),
+        (true, false) => Destination::PersonalFolder(&args.file),
+        (false, true) => Destination::Stream(&mut stdout),
+        (false, false) => Destination::File { path: &args.file, replace },
+    };
+    althing_transfer::export(store, &selection, destination)
+}
+
+/// Restores the user or the room that `args` name.
+pub(super) fn restore_one(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    // Fails before the backup is read. The node would close a connection that is idle for so long.
+    block_on(args.node_options.connect()).context("restoring one user or room needs a running server")?;
+    let mut file = verify(args)?;
+    note(file.describe(&args.file));
+    // With --socket, there may be no configuration.
+    let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
+    let options = RestoreOptions {
+        user: args.user.clone(),
+        room: args.room.clone(),
+        undo_erasure: args.undo_erasure,
+        no_files: args.no_files,
+        temporary_parent: temporary_parent(args),
+        reserve_bytes: config.storage.reserve_bytes(),
+    };
+    let connect = || {
+        let store = open(async { args.node_options.connect().await.map(AccountAccess::of_node) })?;
+        if let Some(user) = &args.user {
+            account_address(user.as_str(), &store.settings.domains).context("nothing was changed")?;
+        }
+        Ok(store)
+    };
+    let backup = &mut file.as_backup(&args.file);
+    print_report(args.format, althing_transfer::restore(backup, &options, &connect, STANDARD_ERROR)?)
+}
+
+/// The folder in which the backup is unpacked. The container image can write only to the data directory.
+fn temporary_parent(args: &RestoreArgs) -> PathBuf {
+    let usual = PathBuf::from(TEMPORARY_FOLDER);
+    match std::env::var_os("TMPDIR") {
+        Some(folder) => PathBuf::from(folder),
+        None if usual.is_dir() => usual,
+        None => Config::data_dir(&args.node_options.config.path).unwrap_or(usual),
     }
 }
 
-fn open_source(args: &ImportArgs, options: &Options, store: &mut Store) -> anyhow::Result<Box<dyn Source>> {
-    let mut progress: Progress = Progress::default();
-    let source = readers::open_with_progress(&args.source, options, &mut |done, total| {
-        progress.report(|| format!("checking the dump: {}", share(done, total)));
-        // If this fails, so does the next request, which reports it.
-        let _ = store.keep_alive();
-    })?;
-    ensure!(
-        args.uploads.is_none() || source.coverage().has_upload_folder,
-        "--uploads is only for ejabberd's dump or database. Prosody's files are found in its data directory"
-    );
-    Ok(source)
+fn print_report(format: Format, Finished { report, outcome }: Finished) -> anyhow::Result<ExitCode> {
+    format.print(&report, || report.text())?;
+    outcome.map(|()| match (report.is_broken(), report.leaves_data_behind()) {
+        (true, _) => ExitCode::from(EXIT_BROKEN),
+        (false, true) => ExitCode::from(EXIT_LEFT_BEHIND),
+        (false, false) => ExitCode::SUCCESS,
+    })
 }

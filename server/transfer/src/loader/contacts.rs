@@ -7,7 +7,8 @@ use althing_proto::roster::{RosterItem, Subscription};
 use althing_storage::{CheckPeer, GetAccount, LoadUngroupedRoster};
 
 use super::{Loader, digest_of};
-use crate::cli::moving::report::{Effect, Kind};
+use crate::report::{Effect, Kind};
+use crate::server::Action;
 
 impl Loader<'_> {
     /// Makes the rosters of the returning accounts agree with those of local contacts. This has to precede the groups, whose
@@ -21,7 +22,7 @@ impl Loader<'_> {
         for (user, origin) in &returning {
             let roster = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
             for item in roster.items.into_values() {
-                self.progress.report(|| format!("checking the subscriptions of {user}"));
+                (self.progress)(&|| format!("checking the subscriptions of {user}"));
                 if item.subscription != Subscription::None
                     && self.is_local(&item.jid)
                     && !returning.contains_key(&item.jid)
@@ -50,6 +51,7 @@ impl Loader<'_> {
         // A customer's file must not obtain the presence of users in other domains.
         let is_in_scope =
             is_restore || self.is_selected(contact) || (is_requested && contact.domain() == user.domain());
+        let set = |to, is_one_sided| Action::SetSubscription { user, contact, to, is_one_sided };
         let refusal = if self.namesakes.contains(&digest_of(contact)) {
             "this contact's account was deleted, or belongs to someone else now"
         } else if policy.denied.meets(Kinds::OTHER) {
@@ -59,16 +61,16 @@ impl Loader<'_> {
         } else if !is_in_scope {
             "--only excludes this contact's domain"
         } else {
-            match self.store.set_subscription(user, contact, item.subscription, false) {
-                Ok(()) => self.report.count(Kind::RepairedSubscriptions, Effect::New),
+            match self.store.server.perform(set(item.subscription, false)) {
+                Ok(_) => self.report.count(Kind::RepairedSubscriptions, Effect::New),
                 Err(error) => self.report_subscription(contact, origin, &error),
             }
             return Ok(());
         };
         // In a migration, the contact's own data may come with a later import.
         if is_restore || (is_requested && self.is_in_use(contact)?) {
-            match self.store.set_subscription(user, contact, Subscription::None, true) {
-                Ok(()) => self.report.warn_of(Some(contact), &format!("no subscription, because {refusal}")),
+            match self.store.server.perform(set(Subscription::None, true)) {
+                Ok(_) => self.report.warn_of(Some(contact), &format!("no subscription, because {refusal}")),
                 Err(error) => self.report_subscription(contact, origin, &error),
             }
         }

@@ -3,20 +3,19 @@
 //! One page of one account is in memory at a time. The same data always gives the same bytes.
 
 mod domain;
+pub(crate) mod pages;
 mod personal;
 mod rooms;
 
 use std::fmt;
 use std::io::{self, BufWriter, Write};
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clap::Args;
+use serde::{Deserialize, Serialize};
 
-use althing_admin::control::account_address;
-use althing_admin::control::protocol::Request;
 use althing_engine::routing::messages::inbox::with_id_and_delay;
 use althing_engine::session::state::roster_pushes::item_element;
 use althing_modules::{archived_id, write_archive_preferences, write_privacy_rule};
@@ -26,6 +25,7 @@ use althing_proto::ns;
 use althing_proto::pubsub::{MAX_ITEMS, NodeConfig};
 use althing_proto::roster::RosterItem;
 use althing_proto::sasl::{Credentials, Mechanism};
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
@@ -34,13 +34,13 @@ use althing_storage::{
     AccountStatus, ArchiveQuery, GetAccountIds, GetAccountStatus, GetArchivePreferences, GetEntryLink,
     GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes,
     ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE, NodeName,
-    PubsubItem, PubsubNode, ReadArchive, ReadItems, WhichList,
+    PubsubItem, PubsubNode, ReadArchive, ReadItems, UploadId, WhichList,
 };
 
-use super::messages::{is_id_by, remove_children};
-use super::store::Store;
-use crate::cli::account_access::AccountOptions;
-use crate::cli::backup::{Progress, note};
+use crate::messages::{is_id_by, remove_children};
+use crate::observer::Progress;
+use crate::server::Action;
+use crate::store::Store;
 use personal::UploadedFile;
 
 const PIE: &str = "urn:xmpp:pie:0";
@@ -51,48 +51,47 @@ const EXTENSION: &str = "urn:althing:export:0";
 
 /// Number of accounts that are listed at once.
 const ACCOUNTS_PER_PAGE: usize = 500;
+/// The size from which a page of the API is full.
+const PAGE_BYTES: usize = 1 << 20;
 
-/// Arguments of `althing export`.
-#[derive(Debug, Args)]
-pub(in crate::cli) struct ExportArgs {
-    #[command(flatten)]
-    options: AccountOptions,
-    /// Export one whole domain: settings, accounts, uploaded files, rooms, pubsub nodes and groups
-    #[arg(long, conflicts_with_all = ["user", "personal", "room", "rooms", "groups"], value_parser = BareJid::new)]
-    domain: Option<BareJid>,
-    /// Only this account
-    #[arg(long, value_name = "JID")]
-    user: Option<String>,
-    /// Personal data export: FILE is a new directory that also gets the user's room messages and files, but no password hashes
-    #[arg(long, requires = "user", conflicts_with_all = ["replace", "room", "rooms", "groups"])]
-    personal: bool,
-    /// This room, instead of all accounts; can be repeated
-    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
-    room: Vec<BareJid>,
-    /// All rooms, instead of all accounts
-    #[arg(long, conflicts_with = "room")]
-    rooms: bool,
-    /// All shared roster groups, instead of all accounts
-    #[arg(long)]
-    groups: bool,
-    /// Only archived messages since this day (UTC) or time: 2030-01-31, or 2030-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "00:00:00"))]
-    since: Option<Timestamp>,
-    /// Only archived messages up to and including this day (UTC) or time
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "23:59:59.999"))]
-    until: Option<Timestamp>,
-    /// Replace FILE if it exists
-    #[arg(long)]
-    replace: bool,
-    /// The file to write, which only its owner can read; "-": standard output
-    file: PathBuf,
+/// What is exported. The default is all accounts and groups; a domain, a user, rooms or groups replace it.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// One whole domain.
+    pub domain: Option<BareJid>,
+    /// One account.
+    pub user: Option<BareJid>,
+    /// These rooms.
+    pub room: Vec<BareJid>,
+    /// All rooms.
+    pub rooms: bool,
+    /// All shared roster groups.
+    pub groups: bool,
+    /// The time of the earliest archived message.
+    pub since: Option<Timestamp>,
+    /// The time of the latest archived message.
+    pub until: Option<Timestamp>,
 }
 
-/// Parses a time, or a day that then gets `time_of_day`.
-fn parse_time(text: &str, time_of_day: &str) -> anyhow::Result<Timestamp> {
-    let time =
-        Timestamp::from_xep0082(text).or_else(|| Timestamp::from_xep0082(&format!("{text}T{time_of_day}Z")));
-    time.context("use a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+/// Where an export is written.
+pub enum Destination<'a> {
+    /// A stream.
+    Stream(&'a mut dyn Write),
+    /// A file, which gets its name only when it is complete.
+    File { path: &'a Path, replace: bool },
+    /// A new folder for the selected user, with room messages and uploaded files, but without password hashes.
+    PersonalFolder(&'a Path),
+}
+
+/// The next part of an account after its profile. Pages of the API end between two stages, and their cursors contain one.
+#[derive(Serialize, Deserialize)]
+enum Stage {
+    Waiting { after: Option<u64> },
+    Archive { after: Option<StanzaId> },
+    NextRoom { after: Option<BareJid> },
+    Room { room: BareJid, after: Option<StanzaId> },
+    Files { after: Option<UploadId> },
+    Done,
 }
 
 /// The numbers of things that are written.
@@ -119,11 +118,8 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Writes the file. It gets its name only when it is complete.
-pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
-    ensure!(args.until.is_none() || args.since <= args.until, "--since is later than --until");
-    let mut store = Store::open(&args.options)?;
-    let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
+/// Writes an export, and closes the store. It also fails if the export was written, but lacks uploaded files.
+pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) -> anyhow::Result<()> {
     if let Some(domain) = &args.domain {
         store.require_extensions()?;
         ensure!(
@@ -131,26 +127,25 @@ pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
             "{domain} is not a domain of this server: `althing domain list` shows all"
         );
     }
-    if let Some(user) = user.as_ref().filter(|_| args.personal) {
-        return personal::export(args, store, user);
-    }
-    let (counts, _) = if args.file.as_os_str() == "-" {
-        write_all(&mut store, &mut io::stdout().lock(), args, user.as_ref())?
-    } else {
-        let mut partial = PartialFile::make(&args.file, args.replace)?;
-        let written = write_all(&mut store, &mut partial.file, args, user.as_ref())?;
-        partial.finish()?;
-        written
+    let (counts, _) = match destination {
+        Destination::PersonalFolder(folder) => return personal::export(store, args, folder),
+        Destination::Stream(out) => write_all(&mut store, out, args, false)?,
+        Destination::File { path, replace } => {
+            let mut partial = PartialFile::make(path, replace)?;
+            let written = write_all(&mut store, &mut partial.file, args, false)?;
+            partial.finish()?;
+            written
+        }
     };
-    note(format!("exported {counts}"));
+    store.note(format!("exported {counts}"));
     if !store.settings.has_extensions {
-        note(
+        store.note(
             "not exported: account ids, directory links, and which contacts come from groups; upgrade all nodes first",
         );
     } else if counts.group_contacts > 0 && counts.groups == 0 {
-        note("not exported: the shared roster groups that some contacts come from; --groups adds them");
+        store.note("not exported: the shared roster groups that some contacts come from; --groups adds them");
     }
-    store.close()?;
+    store.server.close()?;
     ensure!(
         counts.missing_files == 0,
         "the export was written, but lacks {} of the uploaded files",
@@ -163,9 +158,10 @@ pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
 fn write_all(
     store: &mut Store,
     out: &mut dyn Write,
-    args: &ExportArgs,
-    only: Option<&BareJid>,
+    args: &Selection,
+    is_personal: bool,
 ) -> anyhow::Result<(Counts, Vec<UploadedFile>)> {
+    let only = args.user.as_ref();
     let has_all_accounts =
         only.is_none() && args.domain.is_none() && args.room.is_empty() && !args.rooms && !args.groups;
     let kinds = [("accounts", has_all_accounts), ("rooms", args.rooms), ("groups", args.groups)];
@@ -173,9 +169,10 @@ fn write_all(
     let targets =
         kinds.chain(only.into_iter().chain(&args.room).chain(&args.domain).map(BareJid::to_string)).collect();
     // An older node does not know this request. After any other error, the first query fails too.
-    drop(store.send(Request::ExportBegin { targets }));
-    let mut export = Export::begin(store, out)?;
-    export.is_personal = args.personal;
+    drop(store.server.perform(Action::BeginExport { targets }));
+    let mut export = Export::new(store, out);
+    export.out.begin_document()?;
+    export.is_personal = is_personal;
     export.domain = args.domain.as_ref().map(BareJid::to_string);
     (export.period.start, export.period.end) = (args.since, args.until);
     if let Some(domain) = &args.domain
@@ -188,7 +185,7 @@ fn write_all(
     }
     export.named_rooms(&args.room)?;
     if args.rooms {
-        export.each_room(|export, room| export.room(room).map(drop))?;
+        export.all_rooms(None)?;
     }
     if args.groups || has_all_accounts && export.store.settings.has_extensions {
         export.groups()?;
@@ -205,7 +202,8 @@ pub(super) fn write_for_restore(
     user: Option<&BareJid>,
     rooms: &[BareJid],
 ) -> anyhow::Result<()> {
-    let mut export = Export::begin(store, out)?;
+    let mut export = Export::new(store, out);
+    export.out.begin_document()?;
     export.is_restore = true;
     if user.is_some() {
         export.accounts(user)?;
@@ -220,9 +218,16 @@ struct Output<'a> {
     file: BufWriter<&'a mut dyn Write>,
     /// The names and namespaces of the elements that are not closed yet.
     open: Vec<(&'static str, &'static str)>,
+    /// The size of the whole elements that are written.
+    bytes: usize,
 }
 
 impl Output<'_> {
+    fn begin_document(&mut self) -> io::Result<()> {
+        writeln!(self.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
+        self.start("server-data", PIE, &[])
+    }
+
     fn namespace(&self) -> &'static str {
         self.open.last().map_or("", |(_, namespace)| namespace)
     }
@@ -249,6 +254,7 @@ impl Output<'_> {
 
     fn element(&mut self, element: &Element) -> io::Result<()> {
         let line = writer::to_string(element, self.namespace());
+        self.bytes += line.len();
         writeln!(self.file, "{line}")
     }
 
@@ -292,6 +298,8 @@ struct Export<'a, 'o> {
     period: ArchiveQuery,
     counts: Counts,
     files: Vec<UploadedFile>,
+    /// The rest of a page of the room list, in reverse order.
+    listed_rooms: Vec<BareJid>,
     progress: Progress,
 }
 
@@ -303,22 +311,19 @@ fn result(id: &str, stamp: Timestamp, stanza: Element) -> Element {
 }
 
 impl<'a, 'o> Export<'a, 'o> {
-    /// Writes the start of the document.
-    fn begin(store: &'a mut Store, out: &'o mut dyn Write) -> io::Result<Self> {
-        let mut out = Output { file: BufWriter::new(out), open: Vec::new() };
-        writeln!(out.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
-        out.start("server-data", PIE, &[])?;
-        Ok(Export {
+    fn new(store: &'a mut Store, out: &'o mut dyn Write) -> Self {
+        Export {
+            progress: store.begin_step(),
             store,
-            out,
+            out: Output { file: BufWriter::new(out), open: Vec::new(), bytes: 0 },
             is_personal: false,
             is_restore: false,
             domain: None,
             period: ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() },
             counts: Counts::default(),
             files: Vec::new(),
-            progress: Progress::default(),
-        })
+            listed_rooms: Vec::new(),
+        }
     }
 
     fn includes(&self, domain: &str) -> bool {
@@ -352,7 +357,7 @@ impl<'a, 'o> Export<'a, 'o> {
                         None => continue,
                     }
                     self.counts.accounts += 1;
-                    self.progress.report(|| self.counts.to_string());
+                    (self.progress)(&|| self.counts.to_string());
                 }
                 users = match only {
                     Some(_) => Vec::new(),
@@ -365,6 +370,31 @@ impl<'a, 'o> Export<'a, 'o> {
     }
 
     fn user(&mut self, user: &BareJid, standing: &AccountStatus) -> anyhow::Result<()> {
+        let mut stage = self.begin_user(user, standing)?;
+        while !matches!(stage, Stage::Done) {
+            stage = self.continue_user(user, stage)?;
+        }
+        self.out.end()?;
+        if self.domain.is_some() {
+            self.embed_files(user)?;
+        }
+        Ok(())
+    }
+
+    /// Writes about one page of the store, and returns the next stage.
+    fn continue_user(&mut self, user: &BareJid, stage: Stage) -> anyhow::Result<Stage> {
+        match stage {
+            Stage::Waiting { after } => self.waiting_messages(user, after),
+            Stage::Archive { after } => self.archive(user, after),
+            Stage::NextRoom { after } => self.choose_room(user, after),
+            Stage::Room { room, after } => self.room_messages_of(user, room, after),
+            Stage::Files { after } => self.files_of(user, after),
+            Stage::Done => Ok(Stage::Done),
+        }
+    }
+
+    /// Writes the profile: the data that the account's quotas keep small.
+    fn begin_user(&mut self, user: &BareJid, standing: &AccountStatus) -> anyhow::Result<Stage> {
         self.out.start("user", PIE, &[("name", user.node().map_or("", |node| node.as_str()))])?;
         if !self.is_personal {
             credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
@@ -394,20 +424,7 @@ impl<'a, 'o> Export<'a, 'o> {
         self.privacy_lists(user)?;
         let nodes = self.store.list(ListPubsubNodes::of(user))?;
         self.nodes(user, &nodes)?;
-        self.waiting_messages(user)?;
-        if let Some(preferences) = self.store.ask(GetArchivePreferences { user: user.clone() })? {
-            self.out.element(&write_archive_preferences(&preferences))?;
-        }
-        self.archive(user)?;
-        if self.is_personal {
-            self.room_messages_of(user)?;
-            self.files_of(user)?;
-        }
-        self.out.end()?;
-        if self.domain.is_some() {
-            self.embed_files(user)?;
-        }
-        Ok(())
+        Ok(Stage::Waiting { after: None })
     }
 
     /// Adds the facts that tell the user from other holders of the name. Older releases ignore them inside `<account/>`.
@@ -436,7 +453,7 @@ impl<'a, 'o> Export<'a, 'o> {
         }
         let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
         for contact in ungrouped.unsubscribed.iter().filter(|it| self.includes(it.domain().as_str())) {
-            note(format_args!(
+            self.store.note(format_args!(
                 "not exported: {user} no longer shares presence with {contact}; their group restores it on import"
             ));
         }
@@ -578,48 +595,46 @@ impl<'a, 'o> Export<'a, 'o> {
     }
 
     /// §4.5.
-    fn waiting_messages(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let mut after = None;
-        loop {
-            let page = self.store.ask(ListInbox {
-                user: user.clone(),
-                device: None,
-                after,
-                limit: MAX_PAGE as u32,
-            })?;
-            for entry in &page {
-                let message = self.store.ask(GetInboxMessage { user: user.clone(), id: entry.id })?;
-                let Some(message) = message.filter(|message| !message.retracted) else { continue };
+    fn waiting_messages(&mut self, user: &BareJid, after: Option<u64>) -> anyhow::Result<Stage> {
+        let page =
+            self.store.ask(ListInbox { user: user.clone(), device: None, after, limit: MAX_PAGE as u32 })?;
+        let full = self.out.bytes + PAGE_BYTES;
+        for (index, entry) in page.iter().enumerate() {
+            let message = self.store.ask(GetInboxMessage { user: user.clone(), id: entry.id })?;
+            if let Some(message) = message.filter(|message| !message.retracted) {
                 let stanza = with_id_and_delay(&message, user).context("an offline message is damaged")?;
                 self.out.child_of("offline-messages", PIE, &stanza.to_element())?;
             }
-            after = page.last().map(|entry| entry.seq);
-            if page.len() < MAX_PAGE {
-                return Ok(self.out.end_if_open("offline-messages")?);
+            if index + 1 == MAX_PAGE || self.out.bytes >= full {
+                return Ok(Stage::Waiting { after: Some(entry.seq) });
             }
         }
+        self.out.end_if_open("offline-messages")?;
+        if let Some(preferences) = self.store.ask(GetArchivePreferences { user: user.clone() })? {
+            self.out.element(&write_archive_preferences(&preferences))?;
+        }
+        Ok(Stage::Archive { after: None })
     }
 
     /// §4.11.
-    fn archive(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let mut query = self.period.clone();
-        loop {
-            // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
-            let Ok(page) = self.store.ask(ReadArchive { user: user.clone(), query: query.clone() })? else {
-                query.after.clear();
-                continue;
-            };
-            for message in &page.messages {
-                let mut stanza = stored(&message.xml)?;
-                let id = archived_id(message.id, Some(&stanza));
-                remove_children(&mut stanza, |child| is_id_by(child, user));
-                self.out.child_of("archive", ARCHIVE, &result(&id, message.stamp, stanza))?;
-            }
-            match page.looked.or(page.messages.last().map(|message| message.id)) {
-                Some(last) if !page.complete => query.after = vec![last],
-                _ => return Ok(self.out.end_if_open("archive")?),
-            }
+    fn archive(&mut self, user: &BareJid, after: Option<StanzaId>) -> anyhow::Result<Stage> {
+        let query = ArchiveQuery { after: Vec::from_iter(after), ..self.period.clone() };
+        // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
+        let Ok(page) = self.store.ask(ReadArchive { user: user.clone(), query })? else {
+            return Ok(Stage::Archive { after: None });
+        };
+        for message in &page.messages {
+            let mut stanza = stored(&message.xml)?;
+            let id = archived_id(message.id, Some(&stanza));
+            remove_children(&mut stanza, |child| is_id_by(child, user));
+            self.out.child_of("archive", ARCHIVE, &result(&id, message.stamp, stanza))?;
         }
+        let after = page.looked.or(page.messages.last().map(|message| message.id));
+        if after.is_some() && !page.complete {
+            return Ok(Stage::Archive { after });
+        }
+        self.out.end_if_open("archive")?;
+        Ok(if self.is_personal { Stage::NextRoom { after: None } } else { Stage::Done })
     }
 }
 

@@ -1,20 +1,16 @@
 //! `althing export --domain`: one domain with its settings, accounts, uploaded files, rooms, pubsub nodes and groups.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use althing_admin::control::moving::HostSettings;
-use althing_admin::control::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{DiskFile, IN_BUCKET, ListPubsubNodes, Upload, UploadId};
+use althing_storage::{ListPubsubNodes, Upload, UploadId};
 
-use super::personal::{STAYS_IN_BUCKET, explain};
 use super::{EXTENSION, Export};
-use crate::cli::OTHER_ANSWER;
-use crate::cli::backup::note;
+use crate::settings::HostSettings;
 
 /// The data of a domain that no export has.
 const NEVER_EXPORTED: &str = "API keys, webhooks, events, abuse reports, invitations, reset links, console logins, device \
@@ -33,7 +29,7 @@ impl Export<'_, '_> {
             .attr(name!("isolated").to_owned(), host.is_isolated.then_some("true"))
             .append_all(host.admins.iter().map(admin));
         self.out.element(&settings.build())?;
-        let own = self.store.own_settings(domain)?;
+        let own = self.store.server.own_settings(domain)?;
         if !own.is_empty() {
             let values = own.iter().map(|(name, value)| {
                 Element::builder("setting", EXTENSION)
@@ -46,20 +42,17 @@ impl Export<'_, '_> {
         }
         self.accounts(None)?;
         match &host.rooms {
-            Some(service) => self.each_room(|export, room| match room.domain().as_str() == service {
-                true => export.room(room).map(drop),
-                false => Ok(()),
-            })?,
-            None => note("not exported: rooms, because their service is turned off"),
+            Some(service) => self.all_rooms(Some(service))?,
+            None => self.store.note("not exported: rooms, because their service is turned off"),
         }
         match &host.pubsub {
             Some(service) => self.service_nodes(&BareJid::new(service)?)?,
-            None => note("not exported: pubsub nodes, because their service is turned off"),
+            None => self.store.note("not exported: pubsub nodes, because their service is turned off"),
         }
         self.groups()?;
-        note(format_args!("not exported: {NEVER_EXPORTED}"));
+        self.store.note(format_args!("not exported: {NEVER_EXPORTED}"));
         if !host.is_isolated {
-            note(format_args!(
+            self.store.note(format_args!(
                 "after a move, run `althing domain remove {domain} --keep-data` before --purge, or remote contacts lose \
                  their subscriptions"
             ));
@@ -91,16 +84,18 @@ impl Export<'_, '_> {
 
     /// Writes the uploaded files of a user, with their content.
     pub(super) fn embed_files(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        self.each_file(user, |export, id, upload| {
-            match export.embed_file(user, id, &upload)? {
-                None => export.counts.files += 1,
+        for (id, upload) in self.store.uploads_of(user)? {
+            match self.embed_file(user, id, &upload)? {
+                None => self.counts.files += 1,
                 Some(reason) => {
-                    note(format_args!("not exported: the file {:?} of {user}: {reason}", upload.name));
-                    export.counts.missing_files += 1;
+                    self.store
+                        .note(format_args!("not exported: the file {:?} of {user}: {reason}", upload.name));
+                    self.counts.missing_files += 1;
                 }
             }
-            Ok(export.out.end_if_open("upload")?)
-        })
+            self.out.end_if_open("upload")?;
+        }
+        Ok(())
     }
 
     /// Returns the reason if the content is incomplete.
@@ -110,9 +105,6 @@ impl Export<'_, '_> {
         id: UploadId,
         upload: &Upload,
     ) -> anyhow::Result<Option<&'static str>> {
-        if upload.node == IN_BUCKET {
-            return Ok(Some(STAYS_IN_BUCKET));
-        }
         let (encoded_id, size) = (STANDARD.encode(id), upload.size.to_string());
         let (uploaded, expires) = (upload.stored.to_xep0082(), upload.expires.map(|time| time.to_xep0082()));
         let mut attributes = vec![
@@ -125,21 +117,14 @@ impl Export<'_, '_> {
         ];
         attributes.extend(expires.as_deref().map(|time| ("expires", time)));
         attributes.extend(upload.is_lasting.then_some(("lasting", "true")));
-        let (file, mut from) = (DiskFile { id, size: upload.size }, 0);
-        while from < file.size {
-            let bytes = match self.store.send(Request::BackupFile { file, from })? {
-                Answer::BackupFile { bytes } if !bytes.is_empty() => bytes,
-                Answer::BackupFileAbsent { absence } => return Ok(Some(explain(absence))),
-                _ => bail!(OTHER_ANSWER),
-            };
-            if from == 0 {
+        self.store.read_file(id, upload, &mut |bytes| {
+            if !self.out.open.contains(&("upload", EXTENSION)) {
                 self.out.start("upload", EXTENSION, &attributes)?;
             }
             self.out
                 .element(&Element::builder("chunk", EXTENSION).append(STANDARD.encode(&bytes)).build())?;
-            from += bytes.len() as u64;
-            self.progress.report(|| self.counts.to_string());
-        }
-        Ok(None)
+            (self.progress)(&|| self.counts.to_string());
+            Ok(())
+        })
     }
 }

@@ -9,7 +9,7 @@ use althing_storage::{
 };
 
 use super::{DAMAGED, Draft, Loader, Note, OTHER_SOURCE, Owner};
-use crate::cli::moving::report::{Effect, Kind};
+use crate::report::{Effect, Kind};
 
 /// Number of changed rows of a room in one entry.
 const ROOM_ROWS_PER_ENTRY: usize = 50;
@@ -23,8 +23,11 @@ const CHANGED_ROOM: &str = "the source has changed the settings or the affiliati
 impl Loader<'_> {
     /// Waits if the room was just destroyed, because its last rows occupy the address for several seconds.
     pub(super) fn wait_for_destruction(&mut self, room: &BareJid) -> anyhow::Result<()> {
-        while self.store.has_node() && self.waited < DESTRUCTION_TIMEOUT && self.is_being_destroyed(room)? {
-            self.progress.report(|| format!("waiting until {room} is destroyed"));
+        while self.store.server.has_node()
+            && self.waited < DESTRUCTION_TIMEOUT
+            && self.is_being_destroyed(room)?
+        {
+            (self.progress)(&|| format!("waiting until {room} is destroyed"));
             std::thread::sleep(DESTRUCTION_POLL_INTERVAL);
             self.waited += DESTRUCTION_POLL_INTERVAL;
         }

@@ -11,8 +11,9 @@ use althing_storage::{
 };
 
 use super::{DAMAGED, Loader, SkipReason};
-use crate::cli::moving::messages::address;
-use crate::cli::moving::report::{Effect, Kind};
+use crate::messages::address;
+use crate::report::{Effect, Kind};
+use crate::server::Action;
 
 const NO_NODE: &str = "groups need a running server: start it and import again";
 
@@ -65,7 +66,7 @@ impl Loader<'_> {
                 _ if GroupName::from_key(name).domain.is_some_and(|it| it != user.domain().as_str()) => {
                     Some("the group belongs to another domain than this member".to_owned())
                 }
-                _ if !self.store.has_node() => Some(NO_NODE.to_owned()),
+                _ if !self.store.server.has_node() => Some(NO_NODE.to_owned()),
                 _ if self.args.dry_run => None,
                 Some(_) => Some("this member of a group has no imported account".to_owned()),
                 None => self.store.add_to_group(name, &user)?,
@@ -96,10 +97,10 @@ impl Loader<'_> {
         let is_selected =
             self.args.only.is_empty() || self.args.only.iter().any(|only| Some(only.as_str()) == domain);
         if users.is_empty() && is_selected {
-            if !self.store.has_node() {
+            if !self.store.server.has_node() {
                 self.report.skip(origin, NO_NODE);
             } else if !self.args.dry_run {
-                self.store.create_group(key)?;
+                self.store.server.perform(Action::CreateGroup(key))?;
             }
         }
         for domain in directories {
@@ -185,12 +186,17 @@ impl Loader<'_> {
     /// Removes the members that an earlier import has added, and that the source no longer has.
     pub(super) fn leave_groups(&mut self) -> anyhow::Result<()> {
         for (group, user) in std::mem::take(&mut self.memberships) {
-            if self.report.is_broken() || !self.store.has_node() {
-                self.report.warn_of(Some(&user), if self.store.has_node() { DAMAGED } else { NO_NODE });
+            if self.report.is_broken() || !self.store.server.has_node() {
+                self.report
+                    .warn_of(Some(&user), if self.store.server.has_node() { DAMAGED } else { NO_NODE });
                 continue;
             }
             if !self.args.dry_run
-                && let Err(error) = self.store.remove_from_group(&group, &user)
+                && let Err(error) = self.store.server.perform(Action::SetMember {
+                    group: &group,
+                    user: &user,
+                    is_member: false,
+                })
             {
                 self.report
                     .warn_of(Some(&user), &format!("the member stays in a group that it has left: {error}"));

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
-use clap::Args;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_base::runtime::clock;
@@ -30,13 +29,13 @@ use althing_storage::{
     ReadRoomRows, RoomPart, UpdateImport, import_digest,
 };
 
-use super::account::{Account, Context, DAY};
-use super::earlier::Earlier;
-use super::messages::{Unusable, address};
-use super::report::{Effect, Kind, Report};
-use super::room::Room;
-use super::store::Store;
-use crate::cli::backup::{Progress, note};
+use crate::account::{Account, Context, DAY};
+use crate::earlier::Earlier;
+use crate::messages::{Unusable, address};
+use crate::observer::Progress;
+use crate::report::{Effect, Kind, Report};
+use crate::room::Room;
+use crate::store::Store;
 pub(super) use restoration::{Restoration, erasure_since, is_completion};
 
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
@@ -54,23 +53,18 @@ const DAMAGED: &str =
     "data that the source no longer has is kept, because a part of the source cannot be used";
 
 /// The options that select and control what is imported.
-#[derive(Debug, Default, Args)]
-pub(super) struct ImportOptions {
-    /// Only report what would be imported, and what is skipped or corrupt
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Merge data into existing accounts, which keep their passwords and current data
-    #[arg(long)]
-    pub(super) merge: bool,
-    /// Only this account, room or domain, even if it was deleted after an earlier import; can be repeated
-    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
-    pub(super) only: Vec<BareJid>,
-    /// Skip messages older than archive.retention_days, instead of stopping at the first one
-    #[arg(long)]
-    pub(super) skip_expired: bool,
-    /// List every skipped item
-    #[arg(long)]
-    pub(super) verbose: bool,
+#[derive(Debug, Default)]
+pub struct ImportOptions {
+    /// Whether nothing is stored.
+    pub dry_run: bool,
+    /// Whether existing accounts get the data too.
+    pub merge: bool,
+    /// The only accounts, rooms and domains to import, even if they were deleted after an earlier import.
+    pub only: Vec<BareJid>,
+    /// Whether expired messages are skipped, instead of stopping the import.
+    pub skip_expired: bool,
+    /// Whether the observer gets every skipped item.
+    pub verbose: bool,
 }
 
 /// The account or room whose records arrive.
@@ -209,7 +203,7 @@ pub(super) struct Loader<'a> {
     failure: Option<anyhow::Error>,
 }
 
-fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+pub(super) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
     ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
     Ok(bytes)
@@ -230,13 +224,13 @@ fn date(time: Timestamp) -> String {
 impl<'a> Loader<'a> {
     pub(super) fn new(store: Store, args: &'a ImportOptions, coverage: Coverage) -> Self {
         Loader {
-            store,
             args,
             restoration: None,
             coverage,
             source: import_digest(&[coverage.kind.as_bytes()]),
-            report: Report::new(args.dry_run, args.verbose),
-            progress: Progress::default(),
+            report: Report::new(args.dry_run, args.verbose, store.observer),
+            progress: store.begin_step(),
+            store,
             owner: None,
             service_node: None,
             file: None,
@@ -277,10 +271,10 @@ impl<'a> Loader<'a> {
         let Loader { store, args, report, progress, has_missing_keys, .. } = self;
         drop(progress);
         if has_missing_keys && store.settings.is_cluster && !args.dry_run {
-            note("waiting until all nodes offer the mechanisms of the imported passwords");
+            store.note("waiting until all nodes offer the mechanisms of the imported passwords");
             std::thread::sleep(missing_keys::INTERVAL + missing_keys::INTERVAL / 5);
         }
-        (report, outcome.and(store.close()))
+        (report, outcome.and(store.server.close()))
     }
 
     fn end_source(&mut self) -> anyhow::Result<()> {
@@ -870,7 +864,7 @@ impl Sink for Loader<'_> {
 
     fn progress(&mut self, done: u64, total: u64) {
         let report = &self.report;
-        self.progress.report(|| {
+        (self.progress)(&|| {
             let percent = done.saturating_mul(100).checked_div(total).unwrap_or(0).min(100);
             let messages = report.total(Kind::ArchivedMessages) + report.total(Kind::RoomMessages);
             format!(

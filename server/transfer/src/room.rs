@@ -9,8 +9,8 @@ use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
 use althing_storage::ImportData;
 
-use super::account::{Context, fields};
-use super::messages::{Message, SameTime, Unusable, address};
+use crate::account::{Context, fields};
+use crate::messages::{Message, SameTime, Unusable, address};
 
 /// Maximum number of affiliations: the highest value of `rooms.affiliations`.
 const MAX_AFFILIATIONS: usize = 100_000;

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use althing_admin::control::protocol::Request;
 use althing_modules::rooms::operator::{Change, Member, Update};
 use althing_moving::model::{EmbeddedFile, Origin, Record};
 use althing_proto::jid::{self, BareJid};
@@ -17,9 +16,10 @@ use althing_storage::{
 };
 
 use super::{Loader, Note, digest_of};
-use crate::cli::moving::report::{Effect, Kind};
-use crate::cli::moving::store::Store;
-use crate::cli::restore::Verified;
+use crate::backup::Backup;
+use crate::report::{Effect, Kind};
+use crate::server::Action;
+use crate::store::Store;
 
 /// An account with this mark has its memberships back. Restoring them again would undo later removals from rooms and groups.
 const MEMBERSHIPS: ImportPlace = ImportPlace::RoomMembers;
@@ -28,22 +28,22 @@ const WITHOUT_FILES: u64 = 1;
 const COMPLETE: u64 = 0;
 
 /// Whether this mark of an account says that nothing is left to restore.
-pub(in crate::cli::moving) fn is_completion(mark: &ImportMark) -> bool {
+pub(crate) fn is_completion(mark: &ImportMark) -> bool {
     mark.place == MEMBERSHIPS && mark.digest == COMPLETE
 }
 
 /// The backup from which the records come.
-pub(in crate::cli::moving) struct Restoration<'a> {
+pub(crate) struct Restoration<'a> {
     /// Its rows.
-    pub(in crate::cli::moving) backup: &'a mut Store,
+    pub(crate) backup: &'a mut Store,
     /// Its file.
-    pub(in crate::cli::moving) origin: Origin,
+    pub(crate) origin: Origin,
     /// Whether each sender that was looked up has been erased since.
-    pub(in crate::cli::moving) erased: HashMap<BareJid, bool>,
+    pub(crate) erased: HashMap<BareJid, bool>,
 }
 
 /// The time at which a user was erased, if that was after the backup.
-pub(in crate::cli::moving) fn erasure_since(
+pub(crate) fn erasure_since(
     backup: &mut Store,
     server: &mut Store,
     user: &BareJid,
@@ -62,7 +62,7 @@ fn affiliation_of(members: &[Member], user: &BareJid) -> Affiliation {
 
 impl<'a> Loader<'a> {
     /// Turns the import into a restore. `source` identifies the backup in the marks.
-    pub(in crate::cli::moving) fn restoring(self, restoration: Restoration<'a>, source: u64) -> Self {
+    pub(crate) fn restoring(self, restoration: Restoration<'a>, source: u64) -> Self {
         Loader { restoration: Some(restoration), source, ..self }
     }
 
@@ -139,13 +139,13 @@ impl<'a> Loader<'a> {
     }
 
     /// Restores what the export of an account does not have, after its last record. `files` is `None` to skip uploaded files.
-    pub(in crate::cli::moving) fn complete_user(&mut self, user: &BareJid, files: Option<&mut Verified>) {
+    pub(crate) fn complete_user(&mut self, user: &BareJid, files: Option<&mut Backup<'_>>) {
         if self.failure.is_none() {
             self.failure = self.restore_relations(user, files).err();
         }
     }
 
-    fn restore_relations(&mut self, user: &BareJid, files: Option<&mut Verified>) -> anyhow::Result<()> {
+    fn restore_relations(&mut self, user: &BareJid, files: Option<&mut Backup<'_>>) -> anyhow::Result<()> {
         self.end_owner()?;
         self.flush()?;
         self.repair_subscriptions()?;
@@ -153,7 +153,7 @@ impl<'a> Loader<'a> {
         if !self.read_marks(user, false)?.has(&MEMBERSHIPS) {
             self.restore_groups(backup, &origin, user)?;
             for room in backup.list(ListRoomsOfUser { user: user.clone(), after: None })? {
-                self.progress.report(|| format!("restoring the membership in {room}"));
+                (self.progress)(&|| format!("restoring the membership in {room}"));
                 self.restore_membership(backup, &origin, user, &room)?;
             }
             self.mark_progress(&origin, user, WITHOUT_FILES)?;
@@ -234,7 +234,7 @@ impl<'a> Loader<'a> {
         let Member { user, affiliation, nick, reason, hats } = member;
         let update =
             Update { affiliations: [(user.clone(), affiliation)].into(), reason, ..Update::default() };
-        let mut send = |change: Change| self.store.send(Request::RoomChange { room: room.clone(), change });
+        let mut send = |change: Change| self.store.server.perform(Action::ChangeRoom { room, change });
         if let Err(error) = send(Change::Update(update.clone())) {
             self.report.skip_of(Some(room), origin, 1, &format!("a membership was not restored: {error}"));
             return;
@@ -254,7 +254,7 @@ impl<'a> Loader<'a> {
         backup: &mut Store,
         origin: &Origin,
         user: &BareJid,
-        file: &mut Verified,
+        file: &mut Backup<'_>,
     ) -> anyhow::Result<()> {
         let uploads = backup.uploads_of(user)?.into_iter();
         let (in_bucket, mut wanted): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -269,7 +269,7 @@ impl<'a> Loader<'a> {
             && let Some(piece) = reader.next_piece()?
         {
             self.store.keep_alive()?;
-            self.progress.report(|| format!("uploaded files that are left to restore: {}", wanted.len()));
+            (self.progress)(&|| format!("uploaded files that are left to restore: {}", wanted.len()));
             let Some(upload) = wanted.get(&piece.file.id) else { continue };
             if piece.from == 0 {
                 let embedded = EmbeddedFile {

@@ -8,7 +8,7 @@ use althing_storage::{
 };
 
 use super::{Loader, Note, OTHER_SOURCE, Owner, SkipReason, digest_of};
-use crate::cli::moving::report::{Effect, Kind};
+use crate::report::{Effect, Kind};
 
 impl Loader<'_> {
     /// Queues the creation of the account, unless that is done. Returns `false` if the account is skipped. `identity` is `None` if

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ImportData, ImportMark, ImportPlace};
 
-use super::report::Effect;
+use crate::report::Effect;
 
 /// The marks of one owner.
 pub(super) struct Earlier {

@@ -11,6 +11,7 @@ use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::Member;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{
@@ -19,25 +20,27 @@ use althing_storage::{
 };
 
 use super::{ARCHIVE, EXTENSION, Export, result, stored};
-use crate::cli::backup::note;
 
 impl Export<'_, '_> {
-    /// Calls `visit` for each room of the server.
-    pub(super) fn each_room(
-        &mut self,
-        mut visit: impl FnMut(&mut Self, &BareJid) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let mut after = None;
-        loop {
-            let page = self.store.ask(ListRooms { after: after.take() })?;
-            for (room, _) in page.rows {
-                visit(self, &room).with_context(|| format!("cannot export {room}"))?;
-                after = Some(room);
-            }
-            if !page.more {
-                return Ok(());
-            }
+    /// The next room of the server. `after` is the previous result.
+    pub(super) fn next_room(&mut self, after: Option<BareJid>) -> anyhow::Result<Option<BareJid>> {
+        if self.listed_rooms.is_empty() {
+            let page = self.store.ask(ListRooms { after })?;
+            self.listed_rooms = page.rows.into_iter().rev().map(|(room, _)| room).collect();
         }
+        Ok(self.listed_rooms.pop())
+    }
+
+    /// Writes all rooms, or those of one service.
+    pub(super) fn all_rooms(&mut self, service: Option<&str>) -> anyhow::Result<()> {
+        let mut after = None;
+        while let Some(room) = self.next_room(after)? {
+            if service.is_none_or(|service| room.domain().as_str() == service) {
+                self.room(&room).with_context(|| format!("cannot export {room}"))?;
+            }
+            after = Some(room);
+        }
+        Ok(())
     }
 
     /// Writes these rooms, which must exist.
@@ -60,7 +63,7 @@ impl Export<'_, '_> {
             return Ok(false);
         };
         if is_moved && !settings.is_persistent {
-            note(format_args!("not exported: the temporary room {room}"));
+            self.store.note(format_args!("not exported: the temporary room {room}"));
             return Ok(true);
         }
         self.out.start("room", EXTENSION, &[("jid", room.as_str())])?;
@@ -92,43 +95,49 @@ impl Export<'_, '_> {
             self.out.child_of("query", ns::MUC_ADMIN, &item.build())?;
         }
         self.out.end_if_open("query")?;
-        self.room_archive(room, None, |export, message| export.out.child_of("archive", ARCHIVE, message))?;
-        self.out.end_if_open("archive")?;
-        self.out.end()?;
+        let mut after = None;
+        while let Some(last) = self.room_archive(room, None, after)? {
+            after = Some(last);
+        }
         self.counts.rooms += 1;
         Ok(true)
     }
 
-    /// Passes the messages of a room in the period to `write`: all, or those of `author`.
+    /// Writes a page of the messages of a room in the period: all, or those of `author`. Returns the next value of `after`, or ends
+    /// the `<room/>`.
     pub(super) fn room_archive(
         &mut self,
         room: &BareJid,
         author: Option<&BareJid>,
-        mut write: impl FnMut(&mut Self, &Element) -> std::io::Result<()>,
-    ) -> anyhow::Result<()> {
-        let mut query = ArchiveQuery { with: author.cloned().map(Into::into), ..self.period.clone() };
-        loop {
-            // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
-            let Ok(page) = self.store.ask(ReadRoomArchive { room: room.clone(), query: query.clone() })?
-            else {
-                query.after.clear();
-                continue;
-            };
-            for message in &page.messages {
-                let stanza = stored(&message.archived.xml)?;
-                let id = archived_id(message.archived.id, Some(&stanza));
-                let mut element = result(&id, message.archived.stamp, stanza);
-                if let Some(author) = &message.author {
-                    element.set(name!("author"), author.as_str());
-                }
-                write(self, &element)?;
-            }
-            self.progress.report(|| format!("{}, at {room}", self.counts));
-            match page.looked.or(page.messages.last().map(|message| message.archived.id)) {
-                Some(last) if !page.complete => query.after = vec![last],
-                _ => return Ok(()),
-            }
+        after: Option<StanzaId>,
+    ) -> anyhow::Result<Option<StanzaId>> {
+        let with = author.cloned().map(Into::into);
+        let query = ArchiveQuery { with, after: Vec::from_iter(after), ..self.period.clone() };
+        // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
+        let Ok(page) = self.store.ask(ReadRoomArchive { room: room.clone(), query })? else {
+            return self.room_archive(room, author, None);
+        };
+        // A personal export names only the rooms in which the user has written.
+        if !page.messages.is_empty() && !self.out.open.contains(&("room", EXTENSION)) {
+            self.out.start("room", EXTENSION, &[("jid", room.as_str())])?;
         }
+        for message in &page.messages {
+            let stanza = stored(&message.archived.xml)?;
+            let id = archived_id(message.archived.id, Some(&stanza));
+            let mut element = result(&id, message.archived.stamp, stanza);
+            if let Some(author) = &message.author {
+                element.set(name!("author"), author.as_str());
+            }
+            self.out.child_of("archive", ARCHIVE, &element)?;
+        }
+        (self.progress)(&|| format!("{}, at {room}", self.counts));
+        let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
+        if last.is_some() && !page.complete {
+            return Ok(last);
+        }
+        self.out.end_if_open("archive")?;
+        self.out.end_if_open("room")?;
+        Ok(None)
     }
 
     /// Writes the shared roster groups with their members: all, or those of the exported domain.
@@ -156,7 +165,7 @@ impl Export<'_, '_> {
                 continue;
             }
             if !others.is_empty() {
-                note(format_args!(
+                self.store.note(format_args!(
                     "not exported: the members of the group {label} in other domains ({})",
                     others.len()
                 ));

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use althing_admin::control::moving::ImportSettings;
 use althing_modules::pubsub::import::{ImportedNodes, UnusedOption};
 use althing_modules::{read_archive_preferences, read_privacy_list, vcard_document};
 use althing_moving::model::{Origin, Record, Setting};
@@ -22,8 +21,9 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_storage::{ImportData, MAX_NODE_USERS, NewDocument};
 
-use super::messages::{self, Message, SameTime, Unusable, address};
-use super::report::Report;
+use crate::messages::{self, Message, SameTime, Unusable, address};
+use crate::report::Report;
+use crate::settings::ImportSettings;
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Maximum size of what is collected for one account, in bytes.

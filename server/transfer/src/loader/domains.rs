@@ -1,19 +1,18 @@
 //! Imports the settings of an exported domain, and the nodes of its pubsub service.
 
 use anyhow::{Context as _, ensure};
-use serde_json::json;
 
-use althing_admin::control::moving::HostSettings;
-use althing_admin::operations::domains::PutDomainSettings;
-use althing_base::config::OwnSettings;
+use althing_base::config::{EffectiveSettings, OwnSettings};
 use althing_base::runtime::clock;
 use althing_moving::model::{DomainSettings, Origin, Record};
 use althing_proto::jid::BareJid;
 use althing_storage::{ExtendedAction, ImportAction, ImportData, ListStoredDomains};
 
 use super::{Loader, Note};
-use crate::cli::moving::account::{Account, Context};
-use crate::cli::moving::report::{Effect, Kind};
+use crate::account::{Account, Context};
+use crate::report::{Effect, Kind};
+use crate::server::Action;
+use crate::settings::HostSettings;
 
 /// The node of a pubsub service that is being read.
 pub(super) struct ServiceNode {
@@ -71,15 +70,19 @@ impl Loader<'_> {
             return Ok(());
         }
         let failed = || format!("cannot import the settings of {name}");
-        let change = PutDomainSettings::from_text(name, values, Vec::new()).with_context(failed)?;
-        let here = if self.is_domain_new { OwnSettings::new() } else { self.store.own_settings(name)? };
+        for (setting, text) in values {
+            EffectiveSettings::check(setting, text).map_err(anyhow::Error::msg).with_context(failed)?;
+        }
+        let here =
+            if self.is_domain_new { OwnSettings::new() } else { self.store.server.own_settings(name)? };
         let missing = values.iter().filter(|(setting, value)| here.get(*setting) != Some(*value));
         let missing =
             missing.map(|(setting, value)| format!("{setting}={value}")).collect::<Vec<_>>().join(" ");
         if self.is_domain_new {
             self.report.warn(&format!("{name} gets these settings: {missing}"));
             if !self.args.dry_run {
-                self.store.put_own_settings(&change).with_context(failed)?;
+                let action = Action::SetOwnSettings { domain: name, values };
+                self.store.server.perform(action).with_context(failed)?;
             }
         } else if !missing.is_empty() {
             self.report.warn(&format!(
@@ -96,7 +99,7 @@ impl Loader<'_> {
             "{name} was removed here, but its data was kept: purge it, or add it again with `althing domain add`"
         );
         ensure!(
-            self.store.has_node(),
+            self.store.server.has_node(),
             "{name} is not a domain of this server: start the server, so that it can be added"
         );
         self.report.warn(&format!(
@@ -109,16 +112,10 @@ impl Loader<'_> {
             self.store.settings.add_host(name, host);
             return Ok(());
         }
-        let input = json!({
-            "domain": name,
-            "rooms": host.rooms,
-            "pubsub": host.pubsub,
-            "upload": host.upload,
-            "admins": host.admins,
-            "retention_days": host.retention_days,
-            "isolated": host.is_isolated,
-        });
-        self.store.put_domain(input).with_context(|| format!("cannot add {name}"))
+        let action = Action::AddDomain { name, host };
+        self.store.server.perform(action).with_context(|| format!("cannot add {name}"))?;
+        self.store.settings = self.store.server.settings()?;
+        Ok(())
     }
 
     pub(super) fn begin_service_node(&mut self, origin: &Origin, service: &str, creator: Option<&str>) {

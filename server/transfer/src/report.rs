@@ -9,13 +9,13 @@ use althing_moving::model::Origin;
 use althing_proto::jid::BareJid;
 use althing_storage::{ImportData, ImportPlace, RoomData};
 
-use crate::cli::backup::note;
+use crate::observer::Observer;
 
 /// Maximum number of different reasons. A source can cause any number of them, for example by the names of its hosts.
 const MAX_REASONS: usize = 200;
 /// Number of places that are kept for each reason.
 const EXAMPLES: usize = 3;
-/// Number of broken places that the output with `--json` has. Standard error has all.
+/// Number of broken places that the output with `--json` has. The observer gets all.
 const MAX_PROBLEMS: usize = 1_000;
 /// Maximum length of a text from the source, in characters.
 const MAX_TEXT_CHARS: usize = 400;
@@ -145,7 +145,7 @@ struct Occurrences {
 
 /// The report. It is also the output with `--json`.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Report {
+pub struct Report {
     dry_run: bool,
     /// The number of skipped pieces that users may miss.
     left_behind: u64,
@@ -155,9 +155,19 @@ pub(super) struct Report {
     broken: Occurrences,
     #[serde(skip)]
     is_verbose: bool,
+    #[serde(skip)]
+    observer: Observer,
     /// The account or room that is being read.
     #[serde(skip)]
     pub(super) owner: Option<BareJid>,
+}
+
+/// The end of an import or a restore. What was stored before an error stays, so there is a report in any case.
+pub struct Finished {
+    /// What was imported and skipped.
+    pub report: Report,
+    /// Why it is incomplete, if it is.
+    pub outcome: anyhow::Result<()>,
 }
 
 /// Text of the source for a terminal: short, and without control characters.
@@ -220,8 +230,8 @@ fn write_list<'a>(text: &mut String, title: &str, list: impl Iterator<Item = (&'
 }
 
 impl Report {
-    pub(super) fn new(dry_run: bool, is_verbose: bool) -> Self {
-        Report { dry_run, is_verbose, ..Report::default() }
+    pub(super) fn new(dry_run: bool, is_verbose: bool, observer: Observer) -> Self {
+        Report { dry_run, is_verbose, observer, ..Report::default() }
     }
 
     pub(super) fn count(&mut self, kind: Kind, effect: Effect) {
@@ -258,7 +268,7 @@ impl Report {
     fn add_skipped(&mut self, place: String, count: u64, reason: &str, is_left_behind: bool) {
         if self.is_verbose {
             let title = if is_left_behind { "left behind" } else { "skipped" };
-            note(format!("{title}: {place}: {}", printable(reason)));
+            (self.observer.on_note)(format!("{title}: {place}: {}", printable(reason)));
         }
         add(&mut self.skipped, reason, count, Some(place), is_left_behind);
     }
@@ -272,7 +282,7 @@ impl Report {
     pub(super) fn warn_of(&mut self, owner: Option<&BareJid>, warning: &str) {
         let owner = owner.map(BareJid::to_string);
         if let Some(owner) = owner.as_ref().filter(|_| self.is_verbose) {
-            note(format!("warning: {owner}: {warning}"));
+            (self.observer.on_note)(format!("warning: {owner}: {warning}"));
         }
         add(&mut self.warnings, warning, 1, owner, false);
     }
@@ -280,19 +290,20 @@ impl Report {
     /// Reports data that cannot be read or used, at once.
     pub(super) fn broken(&mut self, origin: &Origin, problem: &str) {
         let line = format!("{}: {}", place(origin, self.owner.as_ref()), printable(problem));
-        note(format!("broken: {line}"));
+        (self.observer.on_note)(format!("broken: {line}"));
         self.broken.count += 1;
         if self.broken.places.len() < MAX_PROBLEMS {
             self.broken.places.push(line);
         }
     }
 
-    pub(super) fn is_broken(&self) -> bool {
+    /// Whether some data could not be read or used.
+    pub fn is_broken(&self) -> bool {
         self.broken.count > 0
     }
 
     /// Whether users may miss data that is not imported.
-    pub(super) fn leaves_data_behind(&self) -> bool {
+    pub fn leaves_data_behind(&self) -> bool {
         self.left_behind > 0
     }
 
@@ -307,7 +318,7 @@ impl Report {
     }
 
     /// The text begins with all that is missing.
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = String::new();
         // Writing to a `String` cannot fail.
         if self.is_broken() {

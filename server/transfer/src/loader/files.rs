@@ -12,9 +12,9 @@ use althing_services::backup::file::PIECE_BYTES;
 use althing_storage::{DiskFile, GetImportState, GetUploads, ImportAction, ImportState, Upload, UploadId};
 
 use super::{Loader, Note};
-use crate::cli::moving::account::DAY;
-use crate::cli::moving::messages::address;
-use crate::cli::moving::report::{Effect, Kind};
+use crate::account::DAY;
+use crate::messages::address;
+use crate::report::{Effect, Kind};
 
 /// An embedded file whose content is not complete yet.
 pub(super) struct IncomingFile {
@@ -128,7 +128,7 @@ impl Loader<'_> {
                 );
                 return Ok(None);
             }
-            _ if !self.store.has_node() => {
+            _ if !self.store.server.has_node() => {
                 Some("uploaded files need a running server: start it and import again")
             }
             ImportState::Imported => None,

@@ -5,12 +5,11 @@ use std::collections::HashMap;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::try_join_all;
+use tokio::runtime::Builder;
 
-use althing_admin::control::account_address;
 use althing_base::config::Config;
 use althing_moving::model::{Origin, Position};
 use althing_moving::readers::{self, Options};
@@ -22,91 +21,92 @@ use althing_storage::{
     ListDeletions, ListImportMarks, ListRoomsOfUser, RestoreRows, Storage, import_digest,
 };
 
-use super::export::write_for_restore;
-use super::loader::{ImportOptions, Loader, Restoration, erasure_since, is_completion};
-use super::store::Store;
-use crate::cli::account_access::AccountAccess;
-use crate::cli::backup::{Progress, note};
-use crate::cli::block_on;
-use crate::cli::restore::{RestoreArgs, Verified, verify};
+use crate::backup::Backup;
+use crate::export::write_for_restore;
+use crate::loader::{ImportOptions, Loader, Restoration, erasure_since, is_completion};
+use crate::observer::Observer;
+use crate::report::Finished;
+use crate::server::LocalStore;
+use crate::settings::ImportSettings;
+use crate::store::Store;
 
-/// The folder for the temporary store, unless `TMPDIR` names another. `/tmp` is often in memory.
-const TEMPORARY_FOLDER: &str = "/var/tmp";
 /// The temporary store leaves this much space free beyond `storage.reserve_mib`, since the server may use the same disk.
 const MARGIN_BYTES: u64 = 256 << 20;
 
-/// Restores the user or the room that `args` name.
-pub(in crate::cli) fn restore_one(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    // Fails before the backup is read. The node would close a connection that is idle for so long.
-    block_on(args.node_options.connect()).context("restoring one user or room needs a running server")?;
-    let mut file = verify(args)?;
-    note(file.describe(&args.file));
-    let parent = temporary_parent(args);
+/// What is restored, and how.
+pub struct RestoreOptions {
+    /// The deleted account.
+    pub user: Option<BareJid>,
+    /// The destroyed room.
+    pub room: Option<BareJid>,
+    /// Whether the user is restored although they were erased after the backup.
+    pub undo_erasure: bool,
+    /// Whether uploaded files are left out.
+    pub no_files: bool,
+    /// The folder in which the backup is unpacked.
+    pub temporary_parent: PathBuf,
+    /// The disk space that the server needs to stay free.
+    pub reserve_bytes: u64,
+}
+
+/// Restores a user or a room. It calls `connect` after unpacking, because a node closes idle connections. After an error of this
+/// function itself, nothing has changed.
+pub fn restore(
+    file: &mut Backup<'_>,
+    args: &RestoreOptions,
+    connect: &dyn Fn() -> anyhow::Result<Store>,
+    observer: Observer,
+) -> anyhow::Result<Finished> {
+    let parent = &args.temporary_parent;
     let failed = || format!("the backup cannot be unpacked in {}; TMPDIR sets this folder", parent.display());
     let folder = tempfile::Builder::new()
         .prefix("althing-restore-")
         .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(&parent)
+        .tempdir_in(parent)
         .with_context(failed)?;
-    let mut config = Config::default();
-    config.node.data_dir = folder.path().to_owned();
-    // With --socket, there may be no configuration.
-    let own = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
-    let reserve_bytes = own.storage.reserve_bytes().saturating_add(MARGIN_BYTES);
-    block_on(unpack(&mut file, &config, reserve_bytes)).with_context(failed)?;
-    let mut backup = Store::of(AccountAccess::by(&config))?;
-    let outcome = transfer(args, &mut file, &mut backup, &folder.path().join("data.xml"));
-    let closed = backup.close();
-    outcome.and_then(|code| closed.map(|()| code))
+    let (config, runtime) =
+        (Config::default(), Builder::new_multi_thread().worker_threads(1).enable_all().build()?);
+    let (engine, reserve_bytes) =
+        (config.storage.engine.into(), args.reserve_bytes.saturating_add(MARGIN_BYTES));
+    let options = EmbeddedOptions { engine, reserve_bytes, ..EmbeddedOptions::default() };
+    let storage =
+        runtime.block_on(async { Storage::open_embedded(folder.path(), options) }).with_context(failed)?;
+    let unpacked = runtime.block_on(Box::pin(unpack(file, &storage, observer))).with_context(failed);
+    let finished = unpacked.and_then(|()| {
+        let (settings, runtime) = (ImportSettings::of(&config), runtime.handle().clone());
+        let mut backup =
+            Store::new(Box::new(LocalStore { storage: storage.clone(), settings, runtime }), observer)?;
+        transfer(args, file, &mut backup, connect()?, &folder.path().join("data.xml"))
+    });
+    let closed = runtime.block_on(storage.close()).map_err(anyhow::Error::from);
+    finished.map(|Finished { report, outcome }| Finished { report, outcome: outcome.and(closed) })
 }
 
-/// The folder in which the backup is unpacked. The container image can write only to the data directory.
-fn temporary_parent(args: &RestoreArgs) -> PathBuf {
-    let usual = PathBuf::from(TEMPORARY_FOLDER);
-    match std::env::var_os("TMPDIR") {
-        Some(folder) => PathBuf::from(folder),
-        None if usual.is_dir() => usual,
-        None => Config::data_dir(&args.node_options.config.path).unwrap_or(usual),
-    }
-}
-
-/// Writes the rows of a backup to a new store in the data directory of `config`.
-async fn unpack(file: &mut Verified, config: &Config, reserve_bytes: u64) -> anyhow::Result<()> {
-    let all = file.totals.rows;
-    let mut reader = file.reader()?;
-    let head = reader.head();
+/// Writes the rows of a backup to an empty store.
+async fn unpack(file: &mut Backup<'_>, storage: &Storage, observer: Observer) -> anyhow::Result<()> {
+    let (head, all, mut reader) = (file.head, file.rows, file.reader()?);
     let step = LADDER
         .find(head.format)
         .with_context(|| format!("release {} made it, and this one cannot read its rows", head.release))?;
-    let engine = config.storage.engine.into();
-    let options = EmbeddedOptions { engine, reserve_bytes, ..EmbeddedOptions::default() };
-    let storage = Storage::open_embedded(&config.node.data_dir, options)?;
-    let written = Box::pin(async {
-        let (id, mut progress) = (1, Progress::default());
-        storage.run(BeginRestore { id }).await?;
-        storage.engine.raise_format(step).await?;
-        while let Some(parts) = reader.next_rows()? {
-            try_join_all(parts.into_iter().map(|rows| storage.run(RestoreRows { id, rows }))).await?;
-            progress.report(|| format!("unpacking: {} of {all} rows", reader.totals().rows));
-        }
-        storage.run(FinishRestore { id }).await?;
-        anyhow::Ok(())
-    })
-    .await;
-    let closed = storage.close().await;
-    written?;
-    Ok(closed?)
+    let (id, mut progress) = (1, (observer.on_step)());
+    storage.run(BeginRestore { id }).await?;
+    storage.engine.raise_format(step).await?;
+    while let Some(parts) = reader.next_rows()? {
+        try_join_all(parts.into_iter().map(|rows| storage.run(RestoreRows { id, rows }))).await?;
+        progress(&|| format!("unpacking: {} of {all} rows", reader.totals().rows));
+    }
+    storage.run(FinishRestore { id }).await?;
+    Ok(())
 }
 
 /// Exports from `backup` to the file `export`, and imports that.
 fn transfer(
-    args: &RestoreArgs,
-    file: &mut Verified,
+    args: &RestoreOptions,
+    file: &mut Backup<'_>,
     backup: &mut Store,
+    mut server: Store,
     export: &Path,
-) -> anyhow::Result<ExitCode> {
-    let connect = async { args.node_options.connect().await.map(AccountAccess::of_node) };
-    let mut server = Store::of(connect)?;
+) -> anyhow::Result<Finished> {
     let source = import_digest(&["backup".as_bytes(), file.head.made.as_bytes(), file.head.node.as_bytes()]);
     let mut comparison = Comparison { backup: &mut *backup, server: &mut server, source };
     let mut rooms = Vec::new();
@@ -122,7 +122,7 @@ fn transfer(
     let mut records = readers::open(export, &Options::default())?;
     let only = args.user.iter().cloned().chain(rooms).collect();
     let options = ImportOptions { only, skip_expired: true, ..ImportOptions::default() };
-    let origin = Origin { file: args.file.as_path().into(), position: Position::Whole };
+    let origin = Origin { file: file.path.into(), position: Position::Whole };
     let restoration = Restoration { backup, origin, erased: HashMap::new() };
     let mut loader = Loader::new(server, &options, records.coverage()).restoring(restoration, source);
     let is_complete = records.read(&mut loader).is_ok();
@@ -130,9 +130,8 @@ fn transfer(
         loader.complete_user(user, (!args.no_files).then_some(file));
     }
     let (report, outcome) = loader.finish(is_complete);
-    args.format.print(&report, || report.text())?;
-    outcome.context("the restore is not complete: run the same command again to resume it")?;
-    Ok(super::exit_code(&report))
+    let outcome = outcome.context("the restore is not complete: run the same command again to resume it");
+    Ok(Finished { report, outcome })
 }
 
 /// Decides what may be restored, by comparing the backup with the server.
@@ -145,7 +144,6 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     fn check_user(&mut self, user: &BareJid, undoes_erasure: bool) -> anyhow::Result<()> {
-        account_address(user.as_str(), &self.server.settings.domains)?;
         let is_deleted = self.backup.ask(ListDeletions)?.contains(user);
         let Some(earlier) = self.backup.holder(user)?.filter(|_| !is_deleted) else {
             bail!("the backup has no account {user}: use one that was made before the deletion");

@@ -1,0 +1,151 @@
+//! Translates the calls of a transfer to requests for the admin socket, or for the store of a single server that is not running.
+
+use actix_rt::SystemRunner;
+use anyhow::bail;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use althing_admin::control::client::OlderRelease;
+use althing_admin::control::groups::{GroupAnswer, GroupRequest};
+use althing_admin::control::protocol::{Answer, OperationInput, Request};
+use althing_admin::operations::Operation;
+use althing_admin::operations::contacts::PutContact;
+use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
+use althing_base::config::OwnSettings;
+use althing_modules::upload::Absence;
+use althing_storage::{self as storage, Command, DiskFile, Imported, Query};
+use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
+
+use crate::cli::OTHER_ANSWER;
+use crate::cli::account_access::{AccountAccess, AccountSource};
+use crate::cli::backup::{Progress, note};
+
+/// Prints the notes and the progress of a transfer.
+pub(super) const STANDARD_ERROR: Observer = Observer {
+    on_note: note,
+    on_step: || {
+        let mut progress = Progress::default();
+        Box::new(move |text| progress.report(text))
+    },
+};
+
+/// The store that `opening` gives access to.
+pub(super) fn open(opening: impl Future<Output = anyhow::Result<AccountAccess>>) -> anyhow::Result<Store> {
+    let runner = actix_rt::System::new();
+    let source = runner.block_on(Box::pin(opening))?.into_source();
+    Store::new(Box::new(Connection { source, runner }), STANDARD_ERROR)
+}
+
+struct Connection {
+    source: AccountSource,
+    runner: SystemRunner,
+}
+
+impl Connection {
+    fn send(&mut self, request: Request) -> anyhow::Result<Answer> {
+        self.runner.block_on(self.source.ask(request))
+    }
+}
+
+fn operation<O: Operation>(input: Value) -> Request {
+    Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) }
+}
+
+impl Server for Connection {
+    fn settings(&mut self) -> anyhow::Result<ImportSettings> {
+        if let AccountSource::Store(accounts) = &self.source {
+            return Ok(ImportSettings::of(&accounts.config));
+        }
+        let Answer::ImportSettings(found) = self.send(Request::ImportSettings)? else { bail!(OTHER_ANSWER) };
+        Ok(*found)
+    }
+
+    fn ask(&mut self, query: Query) -> anyhow::Result<storage::Answer> {
+        let request = Request::StoreQuery { query: query.encode()? };
+        let Answer::StoreAnswer { bytes } = self.send(request)? else { bail!(OTHER_ANSWER) };
+        Ok(storage::Answer::decode(&bytes)?)
+    }
+
+    fn has_node(&self) -> bool {
+        matches!(self.source, AccountSource::Node(_))
+    }
+
+    fn own_settings(&mut self, domain: &str) -> anyhow::Result<OwnSettings> {
+        let node = match &mut self.source {
+            AccountSource::Node(node) => node,
+            AccountSource::Store(accounts) => {
+                return Ok(accounts.config.stored_settings().get(domain).cloned().unwrap_or_default());
+            }
+        };
+        match self.runner.block_on(node.run::<GetDomainSettings>(json!({ "domain": domain }))) {
+            Ok(found) => {
+                Ok(found.settings.into_iter().filter_map(|it| Some((it.name, it.own_value?))).collect())
+            }
+            // A node of an older release has no such settings.
+            Err(error) if error.is::<OlderRelease>() => Ok(OwnSettings::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn read_file(&mut self, file: DiskFile, from: u64) -> anyhow::Result<Result<Bytes, Absence>> {
+        match self.send(Request::BackupFile { file, from })? {
+            Answer::BackupFile { bytes } if !bytes.is_empty() => Ok(Ok(bytes)),
+            Answer::BackupFileAbsent { absence } => Ok(Err(absence)),
+            _ => bail!(OTHER_ANSWER),
+        }
+    }
+
+    fn import(&mut self, batch: Command) -> anyhow::Result<Vec<Imported>> {
+        let request = Request::Import { command: batch.encode()? };
+        let Answer::Imported { outcomes } = self.send(request)? else { bail!(OTHER_ANSWER) };
+        Ok(outcomes)
+    }
+
+    fn perform(&mut self, action: Action<'_>) -> anyhow::Result<bool> {
+        let is_replication = matches!(action, Action::ReplicateFile(_));
+        let request = match action {
+            Action::BeginExport { targets } => Request::ExportBegin { targets },
+            Action::AddDomain { name, host } => operation::<PutDomain>(json!({
+                "domain": name,
+                "rooms": host.rooms,
+                "pubsub": host.pubsub,
+                "upload": host.upload,
+                "admins": host.admins,
+                "retention_days": host.retention_days,
+                "isolated": host.is_isolated,
+            })),
+            Action::SetOwnSettings { domain, values } => {
+                let change = PutDomainSettings::from_text(domain, values, Vec::new())?;
+                operation::<PutDomainSettings>(serde_json::to_value(change)?)
+            }
+            Action::SetSubscription { user, contact, to, is_one_sided } => operation::<PutContact>(json!({
+                "user": user.as_str(),
+                "contact": contact.as_str(),
+                "subscription": to.as_str(),
+                "one_sided": is_one_sided,
+            })),
+            Action::EndSessions { user, reason } => {
+                Request::SessionKick { jid: user.to_string(), reason: Some(reason.to_owned()) }
+            }
+            Action::CreateGroup(key) => Request::Group { action: GroupRequest::Create { group: key.into() } },
+            Action::SetMember { group, user, is_member } => Request::Group {
+                action: GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member },
+            },
+            Action::ChangeRoom { room, change } => Request::RoomChange { room: room.clone(), change },
+            Action::WriteFile { file, from, bytes } => Request::RestoreFile { file, from, bytes },
+            Action::ReplicateFile(file) => Request::RestoreCopies { file },
+        };
+        Ok(match self.send(request)? {
+            Answer::Group { result: GroupAnswer::Member { skipped, .. } } => skipped == 0,
+            Answer::Done { changed } if is_replication => changed,
+            _ => true,
+        })
+    }
+
+    fn close(self: Box<Self>) -> anyhow::Result<()> {
+        match self.source {
+            AccountSource::Store(accounts) => self.runner.block_on(accounts.close()),
+            AccountSource::Node(_) => Ok(()),
+        }
+    }
+}

@@ -6,6 +6,7 @@ mod create_reset_link;
 mod create_token;
 mod delete;
 mod erase;
+mod export;
 mod get;
 mod get_delivery;
 mod get_usage;
@@ -29,6 +30,7 @@ pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken, TokenAccess};
 pub use delete::{DeleteUser, UserDeletion};
 pub use erase::{EraseUser, UserErasure};
+pub use export::{ExportUser, UserExport};
 pub use get::{GetUser, User};
 pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessage};
 pub use get_usage::{GetUsage, StoredData, UserUsage};
@@ -48,6 +50,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<EraseUser>(),
+    Entry::of::<ExportUser>(),
     Entry::of::<GetOwnership>(),
     Entry::of::<TransferOwnership>(),
     Entry::of::<CreateLoginToken>(),

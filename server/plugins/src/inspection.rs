@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::Module;
@@ -18,6 +19,8 @@ use crate::requests::MODULE;
 use crate::runtime::{Program, Runtime};
 
 const MAX_SOURCE_BYTES: usize = 256 << 10;
+/// Most of an operation's 30 s, so that the CPU limit decides about a plug-in even on a busy node.
+const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A version that an operator wants to install.
 #[doc(hidden)]
@@ -64,7 +67,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         node.runtime.clone(),
         WorkPriority::of(&node.config()),
     );
-    let description = runtime.loaded().await.map_err(|failure| diagnostics.clean(&failure.to_string()))?;
+    let description = runtime.loaded(TIMEOUT).await.map_err(|error| diagnostics.clean(&error.to_string()))?;
     check_operations(source, description.scopes(), catalog)
         .map_err(|(line, text)| format!("{text} [at {name}.js:{line}]"))?;
     for handler in &description.handlers {

@@ -29,6 +29,8 @@ use crate::runtime::{CPU_LIMIT, Call, Failure, Finished, Program, Runtime};
 const MAX_CALLS: usize = 128;
 /// How often a queued call checks whether the thread is stuck, which would keep all permits.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the top-level code of a module is waited for.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A plug-in as this node has loaded it. A change by the operator replaces it.
 pub(crate) struct Plugin {
@@ -151,7 +153,7 @@ impl Plugin {
     /// Waits until its thread has tried to load it.
     pub(crate) async fn wait_until_loaded(&self) {
         if let Ok(runtime) = &self.runtime
-            && let Err(failure) = runtime.loaded().await
+            && let Err(failure) = runtime.loaded(LOAD_TIMEOUT).await
         {
             self.diagnostics.record_failure("loading", &failure);
         }

@@ -37,8 +37,6 @@ const MEMORY_LIMIT: usize = 64 << 20;
 const STACK_BYTES: usize = 16 << 20;
 /// After one piece of JavaScript has run for this long, calls fail without being queued.
 const MAX_BUSY_TIME: Duration = Duration::from_secs(5);
-/// How long the top-level code of a module is waited for.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A plug-in to be run.
 pub(crate) struct Program {
@@ -155,10 +153,10 @@ impl Runtime {
         Runtime { inputs, status }
     }
 
-    /// Waits until the program is loaded.
-    pub(crate) async fn loaded(&self) -> Result<Arc<Description>, Failure> {
+    /// Waits until the program is loaded, for at most `limit`.
+    pub(crate) async fn loaded(&self, limit: Duration) -> Result<Arc<Description>, Failure> {
         let mut loaded = self.status.loaded.subscribe();
-        let result = timeout(LOAD_TIMEOUT, loaded.wait_for(Option::is_some)).await;
+        let result = timeout(limit, loaded.wait_for(Option::is_some)).await;
         result.ok().and_then(Result::ok).and_then(|loaded| loaded.clone()).unwrap_or(Err(Failure::Deadline))
     }
 

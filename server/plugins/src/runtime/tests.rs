@@ -63,7 +63,7 @@ async fn a_limit_fails_one_call_and_spares_the_others() {
         ("return false;", "must return plugin.refuse()"),
     ] {
         let (runtime, host) = (start(body), Arc::new(SlowHost::default()));
-        runtime.loaded().await.unwrap();
+        runtime.loaded(Duration::from_secs(60)).await.unwrap();
         let careless = async {
             let failure = call(&runtime, 0, Arc::default(), 60).await.unwrap_err().to_string();
             assert!(failure.contains(expected), "{body}: {failure}");
@@ -78,7 +78,7 @@ async fn a_limit_fails_one_call_and_spares_the_others() {
 #[tokio::test]
 async fn a_promise_that_never_settles_frees_its_host() {
     let (runtime, host) = (start("await new Promise(() => {});"), Arc::new(SlowHost::default()));
-    runtime.loaded().await.unwrap();
+    runtime.loaded(Duration::from_secs(60)).await.unwrap();
     assert_eq!(call(&runtime, 0, Arc::clone(&host), 1).await, Err(Failure::Deadline));
     let is_freed = async {
         while Arc::strong_count(&host) > 1 {
@@ -91,7 +91,7 @@ async fn a_promise_that_never_settles_frees_its_host() {
 #[tokio::test]
 async fn a_loop_that_swallows_interrupts_is_abandoned() {
     let runtime = start("for (;;) new Promise(() => { for (;;); });");
-    runtime.loaded().await.unwrap();
+    runtime.loaded(Duration::from_secs(60)).await.unwrap();
     let mut loaded = runtime.status.loaded.subscribe();
     assert!(call(&runtime, 0, Arc::default(), 1).await.is_err());
     let is_parked = loaded.wait_for(|loaded| *loaded == Some(Err(Failure::Stuck)));

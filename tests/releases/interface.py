@@ -1,0 +1,158 @@
+"""Checks that Rust programs written against a release still compile.
+
+    interface.py check DEPS FILE...    compiles a program that uses everything in the files
+    interface.py record DEPS >FILE     lists the interface of the checkout in the current directory
+
+DEPS is a build's folder of libraries, such as target/debug/deps. Each line of a file is one of:
+
+    use PATH                a public path, which the program imports
+    struct PATH FIELD...    a struct with only public fields, which it destructures
+    enum PATH VARIANT...    an exhaustive enum, which it matches
+
+The compiler supplies the fields and variants, so macros hide none. Methods and signatures are not checked.
+"""
+
+import argparse
+import dataclasses
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+ITEM = re.compile(
+    r"^(?P<indent> *)(?P<attributes>(?:#\[[^\n]*\]\n *)*)"
+    r"pub (?P<kind>(?:const |async )*fn|struct|enum|trait|const|type|static|mod|use) (?=(?P<rest>[^;]*))",
+    re.MULTILINE,
+)
+# How the compiler reports missing variants and fields.
+INCOMPLETE = ("non-exhaustive patterns: `", "pattern does not mention")
+
+
+@dataclasses.dataclass
+class Use:
+    """A line of an interface file."""
+
+    kind: str
+    path: str
+    parts: list[str] = dataclasses.field(default_factory=list)
+
+    def code(self) -> str:
+        """One line of Rust that compiles only while the item is unchanged."""
+        if self.kind == "use":
+            return f"use {self.path} as _;"
+        if self.kind == "enum":
+            body = "match x { " + "".join(f"T::{variant} {{ .. }} => {{}} " for variant in self.parts) + "}"
+        else:
+            body = "let T { " + "".join(f"{field}: _, " for field in self.parts) + "} = x;"
+        return f"const _: () = {{ use {self.path} as T; fn f(x: T) {{ {body} }} }};"
+
+
+def read(file: Path) -> list[Use]:
+    lines = [line.split() for line in file.read_text().splitlines() if not line.startswith("#")]
+    return [Use(kind, path, parts) for kind, path, *parts in lines]
+
+
+def errors(deps: Path, uses: list[Use]) -> dict[int, str]:
+    """The compiler's first error for each use that has one, by its index."""
+    libraries = sorted(deps.glob("libalthing_*.rlib"), key=lambda file: file.stat().st_mtime)
+    if not libraries:
+        sys.exit(f"{deps} has no libraries of Althing: run `make build`")
+    newest = {file.name.removeprefix("lib").split("-")[0]: file for file in libraries}
+    command = ["rustc", "-", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json"]
+    command += ["-Awarnings", f"-L{deps}", *(f"--extern={name}={file}" for name, file in newest.items())]
+    program = "\n".join(use.code() for use in uses)
+    with tempfile.TemporaryDirectory() as output:
+        done = subprocess.run([*command, f"--out-dir={output}"], input=program, text=True, capture_output=True)
+    found: dict[int, str] = {}
+    for error in (json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")):
+        for span in error["spans"]:
+            if span["is_primary"]:
+                found.setdefault(span["line_start"] - 1, error["message"])
+    if done.returncode and not found:
+        sys.exit(f"rustc has failed:\n{done.stderr}")
+    return found
+
+
+def candidates(file: Path, module: str) -> Iterator[str]:
+    """The paths in a module that look public. The compiler rejects those that are not."""
+    text = re.sub(r"^\s*//.*\n", "", file.read_text(), flags=re.MULTILINE).split("#[cfg(test)]\nmod tests {")[0]
+    if "#![doc(hidden)]" in text:
+        return
+    folder = file.parent if file.name in ("lib.rs", "mod.rs") else file.with_suffix("")
+    yield from (f"{module}::{name}" for name in re.findall(r"^(?:section! \{\s*| +enum )(\w+)", text, re.MULTILINE))
+    for item in ITEM.finditer(text):
+        kind, rest = item["kind"], item["rest"]
+        if re.search("hidden|cfg", item["attributes"]) or (item["indent"] and kind not in ("struct", "enum")):
+            continue
+        names = re.findall(r"(\w+)\s*(?:,|\}|$)" if kind == "use" else r"^(\w+)", rest)
+        yield from (f"{module}::{name}" for name in names if name not in ("self", "_"))
+        children = {}
+        if kind == "mod":
+            children = {name: f"{module}::{name}" for name in names}
+        elif kind == "use":
+            children = dict.fromkeys(re.findall(r"(\w+)::\*", rest), module)
+        for name, path in children.items():
+            for child in filter(Path.exists, (folder / f"{name}.rs", folder / name / "mod.rs")):
+                yield from candidates(child, path)
+    # A macro re-exports the store's concerns.
+    if file.name == "concerns.rs":
+        for child in folder.rglob("*.rs"):
+            yield from candidates(child, module)
+
+
+def complete(deps: Path, uses: list[Use]) -> list[Use]:
+    """Adds the fields and variants that the compiler misses, and drops the uses that have other errors."""
+    while found := errors(deps, uses):
+        for index, message in sorted(found.items(), reverse=True):
+            missing = [name.split("::")[-1] for name in re.findall(r"(?<= )`([\w:#]+)", message) if name != "_"]
+            if message.startswith(INCOMPLETE) and missing and set(missing).isdisjoint(uses[index].parts):
+                uses[index].parts += missing
+            else:
+                del uses[index]
+    return uses
+
+
+def record(deps: Path) -> None:
+    crates = ("proto", "cluster", "server", "server/*")
+    roots = [root for crate in crates for root in Path().glob(f"{crate}/src/lib.rs")]
+    paths = {path for root in roots for path in candidates(root, f"althing_{root.parts[-3]}")}
+    uses = complete(deps, [Use("use", path) for path in sorted(paths)])
+    types = [use.path for use in uses if re.search(r"::[A-Z]+[a-z0-9]\w*$", use.path)]
+    for kind in ("enum", "struct"):
+        uses += complete(deps, [Use(kind, path) for path in types])
+    print("# Generated by `interface.py record`. Do not edit.")
+    for use in uses:
+        print(use.kind, use.path, *use.parts)
+
+
+def check(deps: Path, files: list[Path]) -> bool:
+    uses = [use for file in files for use in read(file)]
+    broken = errors(deps, uses)
+    for index, message in broken.items():
+        print(f"{uses[index].path}: {message}")
+    if broken:
+        print('a released interface has changed: see "Frozen types" in CONTRIBUTING.md')
+    else:
+        print(f"all {len(uses)} uses of released interfaces compile")
+    return not broken
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("record").add_argument("deps", type=Path)
+    checking = commands.add_parser("check")
+    checking.add_argument("deps", type=Path)
+    checking.add_argument("files", type=Path, nargs="+")
+    arguments = parser.parse_args()
+    if arguments.command == "record":
+        record(arguments.deps)
+    elif not check(arguments.deps, arguments.files):
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

@@ -35,7 +35,7 @@ jobs:
 
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     # The tests install Debian packages, and need network namespaces and loop devices.
     container:
       image: rust:1-bookworm
@@ -44,6 +44,13 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The upgrade tests build earlier releases from their commits.
+          fetch-depth: 0
+      - uses: actions/cache@v4
+        with:
+          path: target/released
+          key: released-${{ hashFiles('tests/releases/list.txt') }}
+          restore-keys: released-
       - uses: actions/setup-node@v4
         with:
           node-version: 20

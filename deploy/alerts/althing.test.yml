@@ -1,4 +1,4 @@
-# Tests of the alerts: each has a case in which it is quiet, and one in which it fires. Run by `make ops`, or
+# Tests of the alerts: each has a case in which it is quiet, and one in which it fires. Run by `make test-ops`, or
 #   promtool test rules deploy/alerts/althing.test.yml
 rule_files: [althing.rules.yml]
 evaluation_interval: 1m

@@ -64,7 +64,7 @@ fn a_seed_repeats_its_history() {
     assert_ne!(first, history(1212));
 }
 
-/// The targets `simulation` and `simulation-proof` of the Makefile.
+/// Run by `make test-simulation` and `make test-simulation-proof`.
 mod search {
     use super::*;
 

@@ -118,7 +118,7 @@ pub(crate) fn check(runs: impl Iterator<Item = Run> + Send) {
         }
     }
     for (Run { scene, seed, .. }, violation) in &failures {
-        println!("make simulation SCENE={} SEED={seed} RUNS=1  # {violation}", scene.name());
+        println!("make test-simulation SCENE={} SEED={seed} RUNS=1  # {violation}", scene.name());
     }
     report();
     assert!(failures.is_empty(), "{} runs have a violation", failures.len());

@@ -1,6 +1,6 @@
 """Installs the chart, and scales, restarts, damages and restores it while clients chat.
 
-`make kubernetes-test` runs it. docs/contributors/testing.md explains the checks and the environment variables.
+`make test-kubernetes` runs it. docs/contributors/testing.md explains the checks and the environment variables.
 """
 
 import argparse
@@ -553,7 +553,7 @@ def main() -> int:
     if unknown := set(chosen) - set(names):
         parser.error(f"no step {', '.join(unknown)}; the steps are {', '.join(names)}")
     if reason := missing_prerequisite():
-        print(f"SKIPPED kubernetes-test: {reason}")
+        print(f"SKIPPED test-kubernetes: {reason}")
         return 0
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)

@@ -1,6 +1,6 @@
 //! Tests with complete clusters that need minutes, root, or an otherwise idle machine: `make test-cluster`.
 //!
-//! Some of them measure time, so `cargo test` needs `--test-threads 1`. For nextest, `.config/nextest.toml` names them.
+//! Some of them measure time, so `cargo test` needs `--test-threads 1`.
 
 mod balance;
 mod conflict;

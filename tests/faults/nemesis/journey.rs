@@ -1,4 +1,4 @@
-//! `make journey`: a single server grows to 3, 5 and 7 nodes, shrinks to 3, grows to 5 on the old disks, and shrinks to 3 and 1.
+//! `make test-journey`: a single server grows to 3, 5 and 7 nodes, shrinks to 3, grows to 5 on the old disks, and shrinks to 3 and 1.
 //! After each step a file is uploaded, one node is killed if there are three or more, and all files are fetched from all others.
 
 use althing_tests::login::connect;

@@ -1,4 +1,4 @@
-//! `make nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
+//! `make test-nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
 //! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
 //! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`). Sleeping phones have to get an alert after each text
 //! (`src/nemesis/phones.rs`). Accounts with several devices have to get each chat on all of them (`carbons.rs`).

@@ -1,5 +1,5 @@
-//! `make nemesis-federation SEED=… SECONDS=…`: the nodes of two clusters are killed, paused and stopped, one at a time,
-//! while their users write to each other and share rooms. Clients and checkers are those of `make nemesis`.
+//! `make test-nemesis-federation SEED=… SECONDS=…`: the nodes of two clusters are killed, paused and stopped, one at a time,
+//! while their users write to each other and share rooms. Clients and checkers are those of `make test-nemesis`.
 
 #![allow(clippy::print_stdout, reason = "the figures of the run are its result")]
 

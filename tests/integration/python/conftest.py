@@ -1,4 +1,4 @@
-"""Fixtures: one node for all tests that do not kill it, and nodes of their own for those that do."""
+"""Test levels, and fixtures: one node for all tests that do not kill it, and own nodes for those that do."""
 
 import asyncio
 
@@ -6,6 +6,31 @@ import pytest
 
 from harness.node import Cluster, Node
 from harness.wait import TIMEOUT_S
+
+# Parameters that repeat a test on a more expensive server.
+GATE_VARIANTS = ("postgres", "three", "three nodes")
+
+
+def level_of(test):
+    """`quick` for `make test`, `gate` for the gate, or `slow` for `make test-all`."""
+    marks = {mark.name for mark in test.iter_markers()}
+    parameters = test.callspec.params.values() if hasattr(test, "callspec") else []
+    if "slow" in marks:
+        return "slow"
+    if any(parameter in GATE_VARIANTS for parameter in parameters):
+        return "gate"
+    # A test with `skipif` needs something that a newcomer may lack, such as root or an earlier release.
+    return "gate" if marks & {"gate", "skipif"} and "quick" not in marks else "quick"
+
+
+def pytest_addoption(parser):
+    parser.addoption("--level", choices=["quick", "gate", "slow"], help="run only the tests of this level")
+
+
+def pytest_collection_modifyitems(config, items):
+    if level := config.getoption("--level", None):
+        config.hook.pytest_deselected(items=[test for test in items if level_of(test) != level])
+        items[:] = [test for test in items if level_of(test) == level]
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""What the server does for the Helm chart. `make kubernetes-test` tests the two together."""
+"""What the server does for the Helm chart. `make test-kubernetes` tests the two together."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""The synchronization with a directory, against a mock. `make directory-test` has OpenLDAP and Samba."""
+"""The synchronization with a directory, against a mock. `make test-directory` has OpenLDAP and Samba."""
 
 import base64
 import hmac

@@ -1,4 +1,4 @@
-"""Shared roster groups on both stores: their cost, and changed contacts. `make groups-test` has 5,000 members."""
+"""Shared roster groups on both stores: their cost, and changed contacts. `make test-groups` has 5,000 members."""
 
 import concurrent.futures
 import contextlib

@@ -28,7 +28,7 @@ def test_a_new_plugin_passes_its_tests_and_is_never_overwritten(tmp_path):
     assert (tmp_path / "notes.js").read_text() == "mine"
 
 
-@pytest.mark.skipif(not TSC.exists(), reason="needs the TypeScript compiler, which `make web` installs")
+@pytest.mark.skipif(not TSC.exists(), reason="needs the TypeScript compiler, which `make test-web` installs")
 @pytest.mark.slow
 def test_the_declarations_accept_a_new_plugin_and_find_a_wrong_field(tmp_path):
     plugin(tmp_path, "new", "notes")

@@ -15,7 +15,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import WEB_PORT, Cluster, Node, free_address
 from harness.postgres import both_stores, store_config
-from harness.released import OlderNode, ReleasedNode, needs_release
+from harness.released import Node05, ReleasedNode, needs_0_5, needs_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
 from harness.xmpp import PING, chat, iq, outcome
@@ -544,11 +544,9 @@ def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path):
                 assert outcome(note(client, text)) == "result"
 
 
-@needs_release
+@needs_0_5
 def test_plugins_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    if OlderNode.version() >= (0, 6):
-        pytest.skip("this release has plug-ins")
-    with Cluster(tmp_path, CONFIG, kind=OlderNode) as cluster:
+    with Cluster(tmp_path, CONFIG, kind=Node05) as cluster:
         first, *others = cluster.nodes
         first.change_release(is_upgraded=True)
         cluster.start()

@@ -14,7 +14,7 @@ from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import KEY, Server, config, enable, trusting
 from harness.push_services import PushServices, Response, fcm_error, to_pem
-from harness.released import OlderNode, ReleasedNode, needs_release
+from harness.released import Node05, ReleasedNode, needs_0_5, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
@@ -367,11 +367,9 @@ def test_the_web_push_key_survives_an_upgrade(tmp_path):
         assert key and Client(node).open().log_in(account).ask("get", KEY).findtext("{*}key") == key
 
 
-@needs_release
+@needs_0_5
 def test_subscriptions_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    if OlderNode.version() >= (0, 6):
-        pytest.skip("this release has Web Push")
-    with Cluster(tmp_path, kind=OlderNode) as cluster:
+    with Cluster(tmp_path, kind=Node05) as cluster:
         first, *others = cluster.nodes
         first.change_release(is_upgraded=True)
         cluster.start()

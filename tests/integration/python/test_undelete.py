@@ -108,7 +108,7 @@ def others_chatting(nodes):
         chatting.result()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 def test_a_deleted_user_comes_back_while_others_chat(nodes, api, backup):
     first, second, third = nodes
     ben, ann, blocker, remover, replaced = map(first.add_user, ["ben", "ann", "blocker", "remover", "replaced"])

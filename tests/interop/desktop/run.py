@@ -1,4 +1,4 @@
-"""`make desktop-test`: Gajim and Dino log in, chat, send pictures and meet in a room, driven through their windows."""
+"""`make test-desktop`: Gajim and Dino log in, chat, send pictures and meet in a room, driven through their windows."""
 
 import os
 import shutil

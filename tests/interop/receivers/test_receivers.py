@@ -1,4 +1,4 @@
-"""Webhooks and filters with Express behind nginx, directly and through Tinyproxy: `make http-test`."""
+"""Webhooks and filters with Express behind nginx, directly and through Tinyproxy: `make test-http`."""
 
 import contextlib
 import json

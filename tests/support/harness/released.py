@@ -60,7 +60,15 @@ class OlderNode(ReleasedNode):
     release = OLDER_RELEASE
 
 
-# Runs a test with each of the two, as its parameter `kind`.
+class Node05(ReleasedNode):
+    """Runs 0.5.0, the last release without plug-ins and Web Push, until it is upgraded."""
+
+    release = os.environ.get("ALTHING_RELEASE_0_5_0", "")
+
+
+needs_0_5 = pytest.mark.skipif(not Node05.release, reason="needs ALTHING_RELEASE_0_5_0, the binary of that release")
+
+# Runs a test with ReleasedNode and OlderNode, as its parameter `kind`.
 with_each_release = pytest.mark.parametrize(
     "kind", [ReleasedNode] if OLDER_RELEASE == RELEASED else [ReleasedNode, OlderNode]
 )

@@ -1,4 +1,4 @@
-//! Deliberate bugs that prove that the fault tests (`make nemesis`) and the session model detect them. They exist only in unit tests,
+//! Deliberate bugs that prove that the fault tests (`make test-nemesis`) and the session model detect them. They exist only in unit tests,
 //! and in a binary with the feature `faults`, which activates the one that the environment variable `ALTHING_FAULT` names.
 
 /// A deliberate bug.

@@ -48,7 +48,7 @@ async fn find_missed_alert(seeds: Range<u64>) -> Option<String> {
     None
 }
 
-/// `make session-model` sets the variables.
+/// `make test-session-model` sets the variables.
 fn seeds() -> Range<u64> {
     let number = |name, default| match std::env::var(name) {
         Ok(text) if !text.is_empty() => text.parse().expect(name),

@@ -1,0 +1,31 @@
+# The manual
+
+MDBOOK ?= target/mdbook-0.5.2/bin/mdbook
+REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
+              api:docs/reference/api.md openapi:docs/reference/openapi.json \
+              queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
+
+# Tables between marks in pages that are written by hand.
+TABLES := xeps:docs/developers/specifications.md
+
+references: $(ALTHING)
+	@for pair in $(REFERENCES); do \
+		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
+	done
+	@$(PYTHON) tests/integration/python/test_api_promises.py
+	@for pair in $(TABLES); do \
+		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.table && \
+		awk -v name=$${pair%%:*} -v table=$${pair#*:}.table '\
+			index($$0, "<!-- End of what `althing reference " name "` made") { inside = 0 } !inside { print } \
+			index($$0, "<!-- Made by `althing reference " name "`") { inside = 1; while ((getline row < table) > 0) print row }' \
+			$${pair#*:} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} && rm $${pair#*:}.table || exit 1; \
+	done
+	@$(PYTHON) tests/integration/python/test_doap.py
+
+book: $(MDBOOK) ## build the manual as a site in target/book, and check its links
+	$(PYTHON) deploy/book/build.py $(MDBOOK)
+
+# conda-forge has it built. Compiling it takes some minutes.
+target/mdbook-%/bin/mdbook:
+	if command -v micromamba >/dev/null; then micromamba create -q -y -p $(CURDIR)/target/mdbook-$* -c conda-forge mdbook=$*; \
+	else $(CARGO) install --locked --root target/mdbook-$* --version $* mdbook; fi

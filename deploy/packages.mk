@@ -1,0 +1,21 @@
+# Packages
+
+deb: ## build a Debian package in target/dist; BINARY=FILE packs an existing program
+	deploy/package/build deb
+
+dist: ## build a tarball with a static program in target/dist; BINARY=FILE as above
+	deploy/package/build tar
+
+image: ## build the container image althing:dev
+	deploy/image/build
+
+release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FINGERPRINT
+	deploy/release
+
+# What is linked into the binary on Linux. The text above the table is written by hand.
+third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
+	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new
+	@$(CARGO) tree --locked -p althing-server -e normal --target x86_64-unknown-linux-gnu --no-dedupe \
+		--prefix none --format '| {p} | {l} | {r} |' | sed 's/ (proc-macro)//' | grep -v '^| althing-' | LC_ALL=C sort -u \
+		>> deploy/THIRD-PARTY.md.new
+	@mv deploy/THIRD-PARTY.md.new deploy/THIRD-PARTY.md

@@ -1,0 +1,30 @@
+# Earlier names of targets, which keep working
+
+clients: test-clients
+comparison-test: test-comparison
+desktop-test: test-desktop
+directory-test: test-directory
+fuzz: test-fuzz
+groups-test: test-groups
+http-test: test-http
+image-test: test-image
+journey: test-journey
+kubernetes-test: test-kubernetes
+lints: lint-rust
+moving-test: test-moving
+nemesis: test-nemesis
+nemesis-federation: test-nemesis-federation
+nemesis-proof: test-nemesis-proof
+ops: test-ops
+package-test: test-package
+proxy-test: test-proxy
+release-test: test-release
+rows: lint-rows
+scripts: lint-scripts
+session-model: test-session-model
+simulation: test-simulation
+simulation-proof: test-simulation-proof
+tidy: lint-tidy
+web: test-web
+web-test: test-web-library
+wire: test-wire

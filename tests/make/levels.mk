@@ -1,0 +1,89 @@
+# The three levels of tests, and parts of them
+#
+# `make test` runs each unit and integration test that is not assigned to the gate or to `make test-all`. Rust tests are assigned
+# here, and Python tests by their marks. tests/lint/test_levels.py checks that no test is left out.
+
+# Rust test programs of the gate. They have `test = false` in their manifests, so `make test` does not even compile them.
+GATE_PROGRAMS := --test postgres --test upgrade
+
+# Other Rust tests of the gate, by a part of their names.
+GATE_NAMES := wire::three wire::postgres
+
+# Rust tests that only `make test-all` runs, by a part of their names. Those named `slow_` have targets of their own.
+SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a_chat_for_a_session_that_never_starts \
+	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages
+
+# The targets of `make test-all`. After a colon is what the target needs from the machine; see tests/make/require.
+ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-groups:postgresql \
+	test-cluster test-federation test-health test-backup:postgresql,micromamba test-clocks:postgresql,libfaketime test-stalls \
+	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof \
+	test-session-model test-simulation-seeds test-simulation test-simulation-proof test-fuzz \
+	test-clients:apt test-comparison:apt,namespaces test-web:npm test-web-library:apt test-desktop:apt,namespaces \
+	test-api:apt,namespaces test-acme:pebble test-check:apt,namespaces test-calls:apt,namespaces \
+	test-http:nginx-light,tinyproxy-bin,npm test-proxy:apt,namespaces,micromamba test-directory:apt,postgresql \
+	test-moving:apt,namespaces,postgresql test-ops:prometheus,docker-compose,shellcheck \
+	test-package:apt,namespaces,cgroup2 test-release:apt,namespaces test-image:apt,dockerd test-kubernetes:kubernetes
+
+# Targets that only select some tests of `test-full`.
+PARTS_OF_FULL := test test-gate test-wire
+
+# nextest runs the tests of all programs side by side (.config/nextest.toml). NEXTEST= runs the same tests without it.
+NEXTEST ?= $(shell command -v cargo-nextest)
+
+# Runs the Rust test programs $(1), without the tests $(2). If given, only the tests $(3) run.
+rust = $(CARGO) $(if $(NEXTEST),nextest run --workspace $(1) --,test --workspace --no-fail-fast $(1) -- --test-threads 4) \
+	$(foreach name,::slow_ $(2),--skip $(name)) $(3)
+
+# Runs the Python tests of the level $(1), or all.
+python = $(PYTEST) tests/integration/python tests/lint -q -rfEs -n 3 $(addprefix --level=,$(1)) --durations 10 --junit-xml target/test-logs/$@.xml
+
+# Only doctests have `.rs` in their names; `--doc` would also search the large crates that have `doctest = false`.
+DOCTESTS = $(CARGO) test -q --workspace -- .rs
+
+# On fewer than four cores, running both suites concurrently saves no time.
+BESIDE = $(if $(filter 1 2 3,$(shell nproc)),,--beside)
+WITH_RELEASES := tests/releases/with last older first 0.5.0 --
+
+# ALTHING_TEST_SIZE=full adds the tests of the other levels that are in the same programs.
+unless_full = $(if $(filter full,$(ALTHING_TEST_SIZE)),,$(1))
+
+test: build $(VENV)/.installed ## test the main path of every feature; ONLY selects Rust tests of any level by name
+ifdef ONLY
+	@CARGO='$(CARGO)' tests/steps rust='tests/make/only "$(GATE_PROGRAMS) --test simulation" $(ONLY)'
+else
+	@tests/steps --beside compile='$(CARGO) test --workspace --tests --no-run' \
+		$(BESIDE) python='$(call python,$(call unless_full,quick))' \
+		rust='$(call rust,--tests,$(call unless_full,$(GATE_NAMES) $(SLOW_NAMES)))'
+endif
+
+test-gate: build $(VENV)/.installed ## run the unit and integration tests that the gate (.ci/run) adds
+	@$(WITH_RELEASES) tests/steps --beside doctests='$(DOCTESTS)' \
+		$(BESIDE) gate-python='$(call python,gate)' \
+		gate-rust='$(call rust,--tests,$(SLOW_NAMES),$(GATE_NAMES))' \
+		gate-programs='$(call rust,$(GATE_PROGRAMS),$(SLOW_NAMES))'
+
+test-all: ## run every test that this machine can, with a fresh SEED, and name the others (several hours)
+	@ALTHING_TEST_SIZE=full tests/make/all $(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)) $(ALL_TESTS)
+
+test-full: build $(VENV)/.installed ## run the unit and integration tests of all levels, at full size
+	@ALTHING_TEST_SIZE=full $(WITH_RELEASES) tests/steps --beside doctests='$(DOCTESTS)' \
+		$(BESIDE) python='$(call python)' rust='$(call rust,--tests)' programs='$(call rust,$(GATE_PROGRAMS))'
+
+test-interface: $(ALTHING) ## check that programs which use the released Rust interfaces still compile
+	$(PYTHON) tests/releases/interface.py check $(or $(CARGO_TARGET_DIR),target)/debug/deps tests/releases/interface-*.txt
+
+test-wire: $(SERVER) ## run the wire scripts only; ONLY selects scripts
+	$(CARGO) test --workspace --test wire -- $(ONLY)
+
+test-postgres: $(SERVER) $(VENV)/.installed ## run the wire scripts, the tests of servers and a short fault test on PostgreSQL
+	@ALTHING_TEST_STORE=postgres ALTHING_TEST_LIFE_CYCLE=all tests/steps \
+		wire='$(CARGO) test --workspace --test wire' \
+		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
+		python='$(PYTEST) -q -n 3 $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
+		nemesis='ALTHING_NEMESIS_SCENE=fixed $(call nemesis,$(SEED),60)'
+
+test-life-cycle: $(SERVER) $(VENV)/.installed ## check all rows of the tables in docs/operators/access.md on three nodes; STORE=postgres
+	ALTHING_TEST_STORE=$(STORE) ALTHING_TEST_LIFE_CYCLE=all $(PYTEST) -q tests/integration/python/test_life_cycle.py
+
+test-groups: $(SERVER) $(VENV)/.installed ## test a shared roster group of 5,000 members on both stores
+	ALTHING_GROUP_MEMBERS=5000 $(PYTEST) tests/integration/python/test_groups.py -q -rP -k size

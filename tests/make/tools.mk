@@ -1,0 +1,43 @@
+# Settings and tools that the test targets share
+
+SECONDS ?= 60
+SEED ?= 1
+STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
+
+# The binary under test needs no build if ALTHING_BIN names one.
+SERVER := $(if $(ALTHING_BIN),,$(ALTHING))
+PYTEST := $(VENV)/bin/python -m pytest
+WITH_HARNESS := PYTHONPATH=tests/support $(VENV)/bin/python
+
+# The services of the tests are on loopback, where a developer's proxy cannot reach them.
+export no_proxy := localhost,127.0.0.0/8,$(or $(no_proxy),$(NO_PROXY))
+
+# Installed again when the pinned versions change.
+$(VENV)/.installed: tests/support/requirements.txt
+	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
+		echo "python3 with venv is needed: apt-get install python3-venv"; exit 1; }
+	$(PYTHON) -m venv $(VENV)
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/support/requirements.txt
+	@touch $@
+
+$(VENV)/api/.installed: tests/interop/api/requirements.txt $(VENV)/.installed
+	$(PYTHON) -m venv $(VENV)/api
+	$(VENV)/api/bin/python -m pip install --quiet --disable-pip-version-check -r tests/interop/api/requirements.txt
+	@touch $@
+
+$(VENV)/.lint: tests/lint/requirements.txt $(VENV)/.installed
+	@command -v shellcheck >/dev/null || { echo "shellcheck is needed: apt-get install shellcheck"; exit 1; }
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/lint/requirements.txt
+	@touch $@
+
+$(VENV)/.ops: tests/deploy/ops/requirements.txt tests/deploy/ops/tools $(VENV)/.installed
+	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/deploy/ops/requirements.txt
+	PYTHON=$(VENV)/bin/python tests/deploy/ops/tools
+	@touch $@
+
+server/web/node_modules/.package-lock.json: server/web/package-lock.json
+	cd server/web && npm ci --silent --ignore-scripts
+
+target/geckodriver-%/bin/geckodriver:
+	if command -v micromamba >/dev/null; then micromamba create -q -y -p $(CURDIR)/target/geckodriver-$* -c conda-forge geckodriver=$*; \
+	else $(CARGO) install --locked --root target/geckodriver-$* --version $* geckodriver; fi

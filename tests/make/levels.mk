@@ -4,7 +4,7 @@
 # here, and Python tests by their marks. tests/lint/test_levels.py checks that no test is left out.
 
 # Rust test programs of the gate. They have `test = false` in their manifests, so `make test` does not even compile them.
-GATE_PROGRAMS := --test postgres --test upgrade
+GATE_PROGRAMS := --test interface --test postgres --test upgrade
 
 # Other Rust tests of the gate, by a part of their names.
 GATE_NAMES := wire::three wire::postgres

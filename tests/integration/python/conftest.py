@@ -8,7 +8,7 @@ from harness.node import Cluster, Node
 from harness.wait import TIMEOUT_S
 
 # Parameters that repeat a test on a more expensive server.
-GATE_VARIANTS = ("postgres", "three", "three nodes")
+GATE_VARIANTS = ("postgres", "three nodes")
 
 
 def level_of(test):

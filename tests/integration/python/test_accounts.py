@@ -225,6 +225,7 @@ def test_a_ban_ends_sessions_and_refuses_clients_on_all_nodes(cluster):
     until(lambda: not is_refused(second, "127.200.0.9") and not third.rows("ban", "list"))
 
 
+@pytest.mark.gate
 def test_accounts_are_described_and_a_new_password_can_end_their_sessions(cluster):
     first, second, third = cluster.nodes
     account, idle = first.add_user("erin"), first.add_user("idle").jid
@@ -256,6 +257,7 @@ def test_accounts_are_described_and_a_new_password_can_end_their_sessions(cluste
     assert "third one" not in first.log
 
 
+@pytest.mark.gate
 def test_ad_hoc_commands_name_the_administrator_in_the_log_and_know_the_last_login(cluster):
     node = cluster.nodes[1]
     root, account = stream_from(node, "127.200.3.1").log_in(node.add_user(ADMIN)), node.add_user("frank")

@@ -16,6 +16,8 @@ from harness.node import Node
 from harness.wait import until
 from harness.xmpp import SM, name
 
+pytestmark = pytest.mark.gate
+
 TRANSPORTS = ["tcp", "websocket", "bosh"]
 # Defaults: `limits.unacked_stanzas`, and a tenth of `offline.messages`.
 WINDOW, KEPT_MESSAGES = 250, 100

@@ -61,6 +61,7 @@ def test_the_first_lines_of_the_manual_deliver_a_message(tmp_path):
         assert ben.body() == "Hello, Ben"
 
 
+@pytest.mark.gate
 def test_a_key_expires(cluster):
     api = Api(cluster.nodes[0], create_key(cluster.nodes[0], "--scope", "all", "--for", "3s"))
     until(lambda: "expired" in api.request("GET", "/v1/keys").json.get("detail", ""), "the key expires")
@@ -116,6 +117,7 @@ def test_the_description_is_that_of_the_repository(cluster):
     assert served == json.loads((ROOT / "docs/reference/openapi.json").read_text()), "run `make fix`"
 
 
+@pytest.mark.gate
 def test_wrong_keys_are_slowed_down(own_node):
     right, wrong = Api(own_node), Api(own_node, "althing_" + "A" * 54)
     right.get("/v1/keys")
@@ -130,6 +132,7 @@ def test_wrong_keys_are_slowed_down(own_node):
     right.get("/v1/keys")
 
 
+@pytest.mark.gate
 def test_a_key_above_its_rate_is_refused_alone(own_node):
     busy, quiet, account = Api(own_node), Api(own_node), own_node.add_user()
     with concurrent.futures.ThreadPoolExecutor(30) as pool:

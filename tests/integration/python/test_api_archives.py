@@ -12,6 +12,8 @@ from harness.released import OlderNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING, outcome
 
+pytestmark = pytest.mark.gate
+
 CONFIG = API + 'xmpp.domains = ["localhost", "other.localhost"]\nrooms.messages_per_minute = 0\n'
 # Low enough for tests to exceed.
 CONFIG += "limits.pubsub_items = 10\n"
@@ -120,6 +122,7 @@ def bodies(messages):
     return [message["body"] for message in messages]
 
 
+@pytest.mark.quick
 def test_an_archive_is_paged_in_both_orders_by_contact_and_time(api, ann, ben):
     cat = User(api)
     ben.send(ann.jid, "1", "2")
@@ -162,6 +165,7 @@ def test_wrong_requests_are_named(api, ann):
         assert api.request("GET", path).error == error, path
 
 
+@pytest.mark.quick
 def test_markers_positions_and_answers_read_a_part_of_a_chat(ann, ben):
     ids = ben.send(ann.jid, *map(str, range(1, 31)))
     assert ann.conversations() == [(ben.jid, "30", 30)]
@@ -197,6 +201,7 @@ def test_only_messages_with_content_count(ann, ben):
     assert ann.conversations() == [(ben.jid, "Text", 0)]
 
 
+@pytest.mark.quick
 def test_conversations_are_paged_by_their_last_messages_and_not_by_markers(api, ann):
     contacts = [User(api) for _ in range(12)]
     for contact in contacts[1:]:
@@ -231,6 +236,7 @@ def search(user, text, to=None, paging="", **fields):
     return [result.findtext(".//{*}body") for result in results if result is not None], answer
 
 
+@pytest.mark.quick
 def test_a_search_finds_words_in_the_archive_of_a_user(api, ann, ben):
     texts = ["Lunch in Z\u00fcrich?", "R&amp;D", "no lunch today", "ZURICH, after lunchtime", "100%"]
     ann.send(ben.jid, *texts, f"<body>x</body><thread>lunch</thread>{STORE}")
@@ -271,6 +277,7 @@ def test_a_search_examines_a_part_of_a_long_archive_and_says_where_it_goes_on(ap
     assert outcome(search(ann, "needle", room)[1]) == "forbidden"
 
 
+@pytest.mark.quick
 def test_a_room_has_an_archive_and_is_a_conversation_of_its_members(api, ann, ben):
     room = ben.create_room(ann)
     ben.send(room, "1", "2", "3", "4", kind="groupchat")

@@ -12,6 +12,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 OTHER, BOSS = "other.example", f"boss@{DOMAIN}"
 CONFIG = API + f'xmpp = {{ domains = ["{DOMAIN}", "{OTHER}"], admins = ["{BOSS}"] }}\nlimits.roster_items = 5\n'
 ROSTER, BLOCKING, PUBSUB = "jabber:iq:roster", "urn:xmpp:blocking", "http://jabber.org/protocol/pubsub"
@@ -89,6 +91,7 @@ def befriend(api, ann, ben):
     ben.presence_of(ann)
 
 
+@pytest.mark.quick
 def test_one_call_makes_contacts_who_see_each_other_and_one_ends_that(api, ann, ben):
     path, body = f"{ann.path}/contacts/{ben.bare}", {"name": "B <&> \u00fc", "groups": ["a", "b"]}
     assert api.put(path, body) == CHANGED
@@ -224,6 +227,7 @@ def test_unusable_requests_change_nothing(api, ann, ben):
     assert subscriptions(api, ann) == subscriptions(api, ben) == {}
 
 
+@pytest.mark.quick
 def test_a_block_applies_at_once(api, ann, ben):
     befriend(api, ann, ben)
     path = f"{ann.path}/blocks/{ben.bare}"
@@ -241,6 +245,7 @@ def test_a_block_applies_at_once(api, ann, ben):
     assert api.request("DELETE", path).error == "not-found"
 
 
+@pytest.mark.quick
 def test_a_profile_keeps_what_a_client_has_stored(api, ann, ben):
     befriend(api, ann, ben)
     mails = "<EMAIL><WORK/><USERID>a@a.example</USERID></EMAIL><EMAIL><USERID>b@a.example</USERID></EMAIL>"

@@ -12,6 +12,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster, Node, free_address
 from harness.xmpp import bind2, name, outcome
 
+pytestmark = pytest.mark.gate
+
 CONFIG = API + f'xmpp.domains = ["{DOMAIN}", "second.test"]\noffline.messages = 20\noffline.strangers_per_hour = 2\n'
 GATEWAY = f"gateway.{DOMAIN}"
 BODY, STANZA_ID, OCCUPANT_ID = ".//{jabber:client}body", ".//{*}stanza-id", "{*}occupant-id"
@@ -97,6 +99,7 @@ def enable_push(client):
     return node
 
 
+@pytest.mark.quick
 def test_a_message_is_in_both_archives_and_on_all_devices_once(cluster, api, ann, ben):
     own, phone, tablet = online(cluster.nodes[1], ann), online(cluster.nodes[2], ben, 1), online(cluster.nodes[0], ben)
     text = 'a < b & "c"\r\n]]> \U0001f600'
@@ -244,6 +247,7 @@ def test_simultaneous_repetitions_on_all_nodes_send_once(cluster, apis, ann, ben
     assert not send(Api(cluster.nodes[0]), ann, room or ben, keys[0], body="of another API key")["repeated"]
 
 
+@pytest.mark.quick
 def test_members_and_the_room_post_without_entering(cluster, apis, ann, ben):
     node = cluster.nodes[0]
     room = create_room(node, ben, "membersonly=true")

@@ -11,6 +11,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster
 from harness.xmpp import name
 
+pytestmark = pytest.mark.gate
+
 OTHER, ADMIN = "other.test", f"root@{DOMAIN}"
 CONFIG = API + f'xmpp.domains = ["{DOMAIN}", "{OTHER}"]\nxmpp.admins = ["{ADMIN}"]\nrooms.affiliations = 5\n'
 
@@ -49,6 +51,7 @@ def members(api, path):
     return {item["user"]: item["affiliation"] for item in api.items(f"{path}/members", limit=1)}
 
 
+@pytest.mark.quick
 def test_one_call_creates_a_private_room_and_invites_its_members(cluster, api):
     first, second, third = cluster.nodes
     ann, ben, stranger = (first.add_user(user) for user in ("ann", "ben", "stranger"))

@@ -82,6 +82,7 @@ def test_a_ban_ends_the_sessions_of_its_network(cluster, api):
     assert api.request("POST", "/v1/bans", {"network": "example.com"}).error == "invalid"
 
 
+@pytest.mark.gate
 def test_the_cluster_is_shown_and_a_node_is_drained(cluster, api):
     names = ["node-0", "node-1", "node-2"]
     assert sorted(member["name"] for member in api.get("/v1/cluster")["members"]) == names

@@ -14,6 +14,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 OTHER, THIRD = "other.test", "third.test"
 CONFIG = f"""{API}
 xmpp.domains = ["{DOMAIN}", "{OTHER}", "{THIRD}"]
@@ -75,6 +77,7 @@ def test_a_new_password_replaces_the_old_one_on_all_nodes_immediately(nodes, api
         client.drop()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("password", ["a-&()|<>\\'\"", "za\u017c\u00f3\u0142\u0107 \u5bc6\u7801"])
 def test_a_user_is_created_changed_and_deleted(nodes, api, password):
     account = Account(f"\u00e4+{uuid.uuid4().hex}%#?@{DOMAIN}", password)
@@ -140,6 +143,7 @@ def test_pages_cross_domains_and_show_a_key_only_its_own(nodes, api):
         client.drop()
 
 
+@pytest.mark.quick
 def test_a_user_without_a_password_logs_in_with_a_token_on_any_node(nodes, api):
     account, other = Account.unique("app"), Account.unique("app")
     assert api.put(path(account), {})["created"] and api.put(path(other), {})["created"]
@@ -183,6 +187,7 @@ def test_passwords_are_checked_within_the_limit_for_wrong_ones(api):
     assert check(other, other.password) is True
 
 
+@pytest.mark.quick
 def test_sessions_show_their_presence_and_are_ended(nodes, api):
     account = create(api)
     presence = path(account, "/presence")

@@ -136,6 +136,7 @@ def test_a_reload_by_signal_is_recorded_with_its_outcome(node):
     until(lambda: records(node, "reload") == ["reload ok", "reload conflict"], "the failure is recorded")
 
 
+@pytest.mark.gate
 def test_a_key_without_rights_is_recorded_but_cannot_flood_the_log(node):
     api = Api(node, create_key(node, "--scope", "users:read"))
     for number in range(10):
@@ -144,6 +145,7 @@ def test_a_key_without_rights_is_recorded_but_cannot_flood_the_log(node):
     assert records(node, "reload", "key") == ["delete_user forbidden"]
 
 
+@pytest.mark.gate
 def test_transfers_of_a_stopped_server_and_a_restore_are_recorded(node, tmp_path):
     node.end(signal.SIGTERM)
     node.run("export", tmp_path / "all.xml")

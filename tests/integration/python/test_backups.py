@@ -18,6 +18,8 @@ from harness.postgres import store_config
 from harness.sources import available
 from harness.wait import TIMEOUT_S
 
+pytestmark = pytest.mark.gate
+
 # A published test key pair.
 IDENTITY = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33"
 RECIPIENT = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa"
@@ -32,6 +34,7 @@ def node(tmp_path):
         yield started
 
 
+@pytest.mark.quick
 def test_a_missed_encrypted_backup_is_made_and_sets_up_a_new_server(node, tmp_path):
     folder, key = tmp_path / "backups", tmp_path / "key"
     assert "not made a backup" in until_condition(node, "backup", "notice")["summary"]

@@ -13,6 +13,8 @@ from harness.node import WEB_PORT, Cluster
 from harness.wait import until
 from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, names, outcome, plain, resume
 
+pytestmark = pytest.mark.gate
+
 PING_SERVER = iq("get", PING, DOMAIN)
 CONFIG = f"""
 listen.web = ["{{address}}:{WEB_PORT}"]
@@ -77,6 +79,7 @@ def friend(cluster):
     started.drop()
 
 
+@pytest.mark.quick
 def test_a_user_chats_and_is_listed_and_leaves_with_last_words(cluster, nodes, friend):
     account = add_user(nodes[0])
     client = log_in(nodes, account, path="/http-bind/")
@@ -100,6 +103,7 @@ def test_a_user_chats_and_is_listed_and_leaves_with_last_words(cluster, nodes, f
     assert client.request().condition() == "item-not-found"
 
 
+@pytest.mark.quick
 def test_requests_count_once_and_in_order_and_a_lost_answer_comes_again(nodes, friend):
     client = log_in(nodes, add_user(nodes[0]))
     first, second = client.wrap(chat(friend.jid, "1")), client.wrap(chat(friend.jid, "2"))
@@ -187,6 +191,7 @@ def test_the_first_request_may_log_in_by_sasl2(nodes):
     until(lambda: exchange(client, "a", f"<r xmlns='{SM}'/>").get("h") == "1")
 
 
+@pytest.mark.quick
 def test_errors_say_what_is_wrong(cluster):
     nodes = cluster.nodes
 

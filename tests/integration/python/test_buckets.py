@@ -16,6 +16,8 @@ from harness.node import Node
 from harness.s3 import DENIED, Response, StrictBucket, error, upload_config, variables
 from harness.sources import available
 
+pytestmark = pytest.mark.gate
+
 PREFIX = "s3://backups/chat"
 LOST = Response(0, is_applied=True)
 
@@ -83,6 +85,7 @@ DIALECTS = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("case", DIALECTS)
 def test_backups_are_rotated_listed_and_read(node: Node, bucket: StrictBucket, case: str) -> None:
     setattr(bucket, *DIALECTS[case])

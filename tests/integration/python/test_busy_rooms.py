@@ -12,6 +12,8 @@ from harness.endpoint import DOMAIN
 from harness.node import SECRET, Cluster, Node
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 MUC, GATEWAY = "http://jabber.org/protocol/muc", f"gateway.{DOMAIN}"
 BURST = 20
 

@@ -17,6 +17,8 @@ from harness.postgres import both_stores, store_config
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import PING, name, outcome
 
+pytestmark = pytest.mark.gate
+
 GATEWAY, MUC = f"gateway.{DOMAIN}", "http://jabber.org/protocol/muc"
 CONFIG = API + 'upload.url = "https://{address}:5281"\nfederation.block = ["configured.test"]\n'
 
@@ -108,6 +110,7 @@ def bucket():
         server.shutdown()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("store", both_stores())
 def test_files_are_deleted_from_the_disk_and_from_a_bucket(tmp_path, bucket, store):
     (tmp_path / "secret").write_text("secret")

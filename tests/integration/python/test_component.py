@@ -157,6 +157,7 @@ def test_connections_on_two_nodes_share_the_users_and_take_over(cluster, run_asy
     run_async(conversation())
 
 
+@pytest.mark.gate
 def test_users_of_a_node_that_dies_leave_the_gateway(cluster, run_async):
     async def conversation():
         home, one, _ = cluster.nodes

@@ -19,6 +19,8 @@ from harness.postgres import store_config
 from harness.wait import eventually, until
 from harness.xmpp import bind2
 
+pytestmark = pytest.mark.gate
+
 ADMIN = Account.unique("admin")
 CONFIG = API + f'xmpp.admins = ["{ADMIN.jid}"]\nupload.url = "https://{{address}}:5281"\n'
 LOGIN = "/console/login"
@@ -95,6 +97,7 @@ def test_markup_stays_text_on_each_page(node):
     assert "Call us" not in console.get("/console", done="Call us", seal="x").text
 
 
+@pytest.mark.quick
 def test_a_link_works_once_and_its_session_on_all_nodes_until_the_logout(cluster):
     link, visitor = create_link(cluster.nodes[0]), Visitor(cluster.nodes[1])
     assert "Open the console" in visitor.get(LOGIN, link=link).text
@@ -122,6 +125,7 @@ def test_a_cookie_of_another_application_need_not_be_in_utf8(node):
     assert console.request("GET", "/console", headers={"Cookie": f"name=Jos\xe9; {console.cookie}"}).status == 200
 
 
+@pytest.mark.quick
 def test_only_an_administrator_logs_in_and_a_new_password_ends_the_session(node):
     user = node.add_user()
     for jid, password in (user, (ADMIN.jid, "wrong"), ("", "")):
@@ -140,6 +144,7 @@ def test_a_session_ends_with_the_key_that_has_made_its_link(node):
     until(lambda: is_sent_to_login(visitor.get("/console")), "the session has ended")
 
 
+@pytest.mark.quick
 def test_the_command_of_a_form_does_the_same(node):
     console, owner, api = Console(node), node.add_user(), Api(node)
     for number, kind in enumerate(re.findall(r'<option value="([^"]+)"', console.get("/console/rooms").text)):
@@ -163,6 +168,7 @@ def test_wrong_passwords_are_slowed_down(tmp_path):
         until(lambda: guess() == 429, "guesses are refused")
 
 
+@pytest.mark.quick
 def test_a_change_is_in_the_audit_log_under_the_name_of_the_administrator(node):
     node.run("events", "enable", "audit")
     admin, api = log_in(node, ADMIN), Api(node)
@@ -180,6 +186,7 @@ def test_the_configuration_has_no_secret(node):
     assert "components.external" in text and SECRET not in text
 
 
+@pytest.mark.quick
 def test_the_check_logs_in(node):
     assert "<td>login</td>" in Console(node).post("/console/check", part="login").text
 

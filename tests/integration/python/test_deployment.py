@@ -12,6 +12,8 @@ from harness.node import Cluster, Node
 from harness.postgres import store_config
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 
 def login_result(node, account):
     """None if the connection was closed, after which a client retries."""

@@ -25,6 +25,8 @@ from harness.xmpp import (
     token_verifier,
 )
 
+pytestmark = pytest.mark.gate
+
 NONE, ENDP = "HT-SHA-256-NONE", "HT-SHA-256-ENDP"
 REFUSED = "credentials-expired"
 BIND = bind2(ENABLE)
@@ -104,6 +106,7 @@ def devices(node, account):
     return {row["device"]: row for row in node.rows("user", "devices", account.jid)}
 
 
+@pytest.mark.quick
 def test_a_token_works_on_any_node_for_its_device_mechanism_and_count(cluster):
     one, two, three = cluster.nodes
     account = one.add_user()
@@ -133,6 +136,7 @@ def test_a_token_works_on_any_node_for_its_device_mechanism_and_count(cluster):
     assert first not in cluster.nodes[0].log + cluster.nodes[1].log
 
 
+@pytest.mark.quick
 def test_an_operator_lists_and_revokes_devices_on_all_nodes(cluster):
     one, two, three = cluster.nodes
     account = one.add_user()

@@ -11,6 +11,8 @@ from harness.node import Cluster, Node
 from harness.wait import until
 from harness.xmpp import ENABLE, PING, SM, chat, iq, name, outcome, resume
 
+pytestmark = pytest.mark.gate
+
 PUSH, SECRET, SESSIONS = "push.localhost", "the secret of the push service", 18
 # No timeout may do the work within the deadline of a test.
 CONFIG = f"""{API}

@@ -16,6 +16,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import bind2, name, outcome
 
+pytestmark = pytest.mark.gate
+
 PASSWORD = "a password"
 INFO = "<query xmlns='http://jabber.org/protocol/disco#info'/>"
 MAM = "urn:xmpp:mam:2"
@@ -79,6 +81,7 @@ def slot(client, service, size):
     return outcome(client.ask("get", wanted, service))
 
 
+@pytest.mark.quick
 def test_registration_and_invitations_of_a_configured_domain_change_on_all_nodes(cluster, domain):
     first, second, third = cluster.nodes
     usual = offers(third, DOMAIN)
@@ -140,6 +143,7 @@ def test_only_the_operator_changes_settings_and_wrong_ones_change_nothing(cluste
     assert "federation.enabled" in node.execute("domain", "settings", domain, "federation=true").stderr
 
 
+@pytest.mark.quick
 def test_rooms_and_uploads_follow_the_domain(cluster, domain):
     first, second, _ = cluster.nodes
     ann, boss, cat = (online(second, jid) for jid in (f"ann@{domain}", f"boss@{domain}", f"c-{domain}@{DOMAIN}"))

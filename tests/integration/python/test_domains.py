@@ -18,6 +18,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import bind2, name, outcome
 
+pytestmark = pytest.mark.gate
+
 ADMIN = "http://jabber.org/protocol/admin#"
 ROOM_COMMAND = "urn:althing:commands:room-"
 PUBSUB = "http://jabber.org/protocol/pubsub"
@@ -110,6 +112,7 @@ def listed(node, domain):
     return next((row for row in node.rows("domain", "list") if row["domain"] == domain), None)
 
 
+@pytest.mark.quick
 def test_an_added_domain_has_all_services_on_all_nodes(cluster, api, domain):
     first, second, third = cluster.nodes
     assert greeting(second, domain) == "host-unknown"

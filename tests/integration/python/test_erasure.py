@@ -18,6 +18,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import PING, chat, name, outcome
 
+pytestmark = pytest.mark.gate
+
 OTHER, FAR = "other.test", "far.test"
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
 CONFIG = f"""{API}
@@ -122,6 +124,7 @@ def texts(api, path):
     return [message["body"] for message in api.items(f"{path}/messages", limit=500)]
 
 
+@pytest.mark.quick
 def test_no_row_of_a_backup_has_a_text_of_an_erased_user(nodes, tmp_path):
     first, second, third = nodes
     api, words = Api(third), {}
@@ -246,6 +249,7 @@ def bodies(element):
     return [body.text for body in element.iterfind(".//{jabber:client}body")]
 
 
+@pytest.mark.quick
 def test_exports_for_a_user_and_of_rooms_and_groups(nodes, tmp_path):
     first, second, third = nodes
     api, ann, ben = Api(first), first.add_user("ann"), first.add_user("ben")

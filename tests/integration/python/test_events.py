@@ -17,6 +17,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import ENABLE, bind2, chat, registration
 
+pytestmark = pytest.mark.gate
+
 OTHER = "other.test"
 ADMIN = Account("root@localhost", "the password of root")
 CONFIG = (
@@ -163,6 +165,7 @@ def test_a_repeated_send_has_one_event_and_a_retraction_takes_its_text(api):
     assert [event["type"] for event in events].count("message.stored") == 1 and "oops" not in json.dumps(events)
 
 
+@pytest.mark.quick
 def test_the_life_of_a_room_is_in_order(cluster, api):
     reader, ann = Reader(api, kinds="room"), new_user(api)
     room, client = new_room(api, [ann.jid]), online(cluster.nodes[0], ann)
@@ -315,6 +318,7 @@ def test_waiting_polls_leave_the_key_free_and_all_get_the_event(api):
         assert {one.result()[0]["subject"] for one in polls} == {ann.jid}
 
 
+@pytest.mark.quick
 def test_the_audit_log_has_changes_with_their_callers_and_no_secrets(cluster, api):
     node, reader = cluster.nodes[1], Reader(api, kinds="audit")
     root, ann = session(node, node.add_user(ADMIN), bind2()), new_user(api)

@@ -20,6 +20,8 @@ from harness.postgres import store_config
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, PING, SM, bind2, chat, name, outcome, resume
 
+pytestmark = pytest.mark.gate
+
 PUPILS, TEACHERS, GATEWAY = f"pupils.{DOMAIN}", f"teachers.{DOMAIN}", f"gateway.{DOMAIN}"
 MUC_USER = "http://jabber.org/protocol/muc#user"
 KEY = bytes(range(32))
@@ -182,6 +184,7 @@ def invitation(room, to, reason=""):
     return message(room, f"<x xmlns='{MUC_USER}'><invite to='{to}'><reason>{reason}</reason></invite></x>")
 
 
+@pytest.mark.quick
 def test_no_form_of_a_message_gets_around_a_word(node):
     others = "".join(
         f"[[filters.rules]]\nname = 'w{n}'\ntext = '(?i)\\bword{n}\\b'\naction = 'drop'\n" for n in range(100)
@@ -225,6 +228,7 @@ def test_no_form_of_a_message_gets_around_a_word(node):
     assert count(node, "w57", "drop") == 1
 
 
+@pytest.mark.quick
 def test_only_contacts_send_links_and_strangers_are_reported(node):
     use(node, LINKS)
     ann, ben, link = online(node), online(node), "see https://example.org"
@@ -265,6 +269,7 @@ def test_pupils_reach_only_teachers_and_their_class(node):
     assert other.body() == "all"
 
 
+@pytest.mark.quick
 def test_a_rule_is_checked_and_tried_before_it_is_in_force(node, hook):
     use(node, WORDS)
     rule = "[[filters.rules]]\nname = 'a'\naction = 'drop'\n"
@@ -302,6 +307,7 @@ def test_a_rule_is_checked_and_tried_before_it_is_in_force(node, hook):
     assert send(ann, chat(ann.bare, "casino")) == ["policy-violation"]
 
 
+@pytest.mark.quick
 def test_a_url_is_asked_once_and_passes_refuses_or_rewrites(node, hook):
     use(node, ASK.replace(f"https://app.{DOMAIN}/filter", hook.url) + WORDS)
     ann, ben = online(node), online(node)
@@ -324,6 +330,7 @@ def test_a_url_is_asked_once_and_passes_refuses_or_rewrites(node, hook):
     assert len(hook.questions) == 4 and count(node, "moderation", "rewrite") == 2
 
 
+@pytest.mark.quick
 def test_messages_of_the_api_are_filtered(node, hook):
     use(node, asking(hook.url))
     api, ann, ben = Api(node), online(node), online(node)

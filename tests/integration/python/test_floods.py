@@ -12,6 +12,8 @@ from harness.client import Client, session
 from harness.node import SECRET, Node
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 PAUSES = "althing_account_pauses_total"
 ITEM = "<publish node='n'><item id='one'><text xmlns='urn:example:flood'/></item></publish>"
 

@@ -140,6 +140,7 @@ def test_a_failing_directory(tmp_path):
         directory.shutdown()
 
 
+@pytest.mark.gate
 def test_lost_replicas_and_another_nodes_problem(cluster):
     first, second, third = cluster.nodes
     third.configure("limits.no_such_key = 1")

@@ -15,6 +15,8 @@ from harness.released import RELEASED, ReleasedNode
 from harness.wait import until
 from harness.xmpp import bind2, name, outcome
 
+pytestmark = pytest.mark.gate
+
 ADMIN = Account(f"root@{DOMAIN}", "secret")
 
 

@@ -19,6 +19,8 @@ from harness.slix import SlixClient
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import outcome
 
+pytestmark = pytest.mark.gate
+
 ADMIN = f"root@{DOMAIN}"
 INVITE, CREATE_ACCOUNT = "urn:xmpp:invite#invite", "urn:xmpp:invite#create-account"
 # Each token that the tests have seen. No log may contain one.
@@ -129,6 +131,7 @@ def subscribe(client, contact, token):
     )
 
 
+@pytest.mark.quick
 def test_registration_is_closed_without_an_invitation(cluster):
     guest = Guest(cluster.nodes[0])
     for feature in ("urn:xmpp:ibr-token:0", "urn:xmpp:invite", "http://jabber.org/features/iq-register"):
@@ -139,6 +142,7 @@ def test_registration_is_closed_without_an_invitation(cluster):
     assert guest.register("stranger") == "not-allowed"
 
 
+@pytest.mark.quick
 def test_a_user_invites_a_friend_who_registers(cluster, run_async):
     first, second, third = cluster.nodes
     account, friend = first.add_user("alice"), Account.unique("friend")
@@ -292,6 +296,7 @@ def test_an_invitation_expires(cluster):
     assert early.register("early") == "result"
 
 
+@pytest.mark.quick
 def test_the_page_changes_nothing_until_its_form_is_sent(cluster, run_async):
     first, second, third = cluster.nodes
     contact = first.add_user("alice")

@@ -15,6 +15,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import PING, bind2, chat, name, outcome
 
+pytestmark = pytest.mark.gate
+
 PUBSUB = "http://jabber.org/protocol/pubsub"
 ITEMS = "<query xmlns='http://jabber.org/protocol/disco#items'/>"
 INFO = "<query xmlns='http://jabber.org/protocol/disco#info'/>"
@@ -120,6 +122,7 @@ def subscriptions(api, client):
     return [item["subscription"] for item in api.items(f"/v1/users/{client.bare}/contacts")]
 
 
+@pytest.mark.quick
 def test_no_stanza_crosses_the_boundary(cluster, api, user, domain):
     cluster.nodes[1].run("domain", "change", domain, "--isolated")
     assert "added,isolated" in cluster.nodes[2].run("domain", "list")

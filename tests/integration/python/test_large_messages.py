@@ -14,6 +14,8 @@ from harness.released import OlderNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING, bind2, outcome
 
+pytestmark = pytest.mark.gate
+
 STANZA_BYTES = 256 << 10
 # A large message uses up the burst of a room, and the next one would wait.
 CONFIG = API + "rooms.messages_per_minute = 0\n"

@@ -27,6 +27,8 @@ from harness.released import needs_release, with_each_release
 from harness.wait import eventually, until
 from harness.xmpp import bind2, outcome
 
+pytestmark = pytest.mark.gate
+
 MANUAL = ROOT / "docs/operators/access.md"
 STAFF, PUSH = "staff.test", f"gateway.{DOMAIN}"
 PASSWORD, NEW_PASSWORD = "the first password", "the second password"
@@ -61,7 +63,7 @@ CHANGES = {
     "restore on a new server": ["restore_elsewhere"],
     "export --domain, then import on another server": ["import_elsewhere"],
 }
-# Each row costs seconds of CPU time, so `make test` runs these, and `make test-life-cycle` runs all.
+# Each row costs seconds of CPU time, so the gate runs these, and `make test-life-cycle` runs all.
 USUAL = (
     "no change",
     "user disable",

@@ -18,6 +18,8 @@ from harness.node import Cluster
 from harness.wait import until
 from harness.xmpp import outcome
 
+pytestmark = pytest.mark.gate
+
 OTHER, ADMIN, READER = "other.test", f"root@{DOMAIN}", f"abuse@{DOMAIN}"
 CONFIG = f"""{API}
 xmpp.domains = ["{DOMAIN}", "{OTHER}"]
@@ -209,6 +211,7 @@ def test_a_token_cannot_manage_credentials(nodes, api):
     assert login(nodes[2], account) == "success"
 
 
+@pytest.mark.quick
 def test_a_chat_token_only_chats(nodes, api):
     account, peer = create(api), online(nodes[2], create(api))
     client = online(nodes[1], token(api, account, access="chat"))

@@ -14,6 +14,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import name, outcome
 
+pytestmark = pytest.mark.gate
+
 OTHER = "other.test"
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
 CONFIG = (
@@ -79,6 +81,7 @@ def report(client, about, text):
     request(client, "set", f"<block xmlns='urn:xmpp:blocking'><item jid='{about}'>{reason}</item></block>")
 
 
+@pytest.mark.quick
 def test_operators_list_and_close_the_reports_of_users_and_rules(nodes):
     first, second, third = nodes
     ann, ben = first.add_user("ann"), first.add_user("ben")
@@ -109,6 +112,7 @@ def test_operators_list_and_close_the_reports_of_users_and_rules(nodes):
     assert api.items("/v1/reports") == []
 
 
+@pytest.mark.quick
 def test_one_command_removes_all_that_a_user_wrote_in_a_room(nodes):
     first, second, third = nodes
     eve = first.add_user("eve")

@@ -165,6 +165,7 @@ def test_users_find_everything_and_keep_their_changes(stopped, tmp_path):
         assert User(node, JULIET).try_log_in("juliet", "SCRAM-SHA-512")
 
 
+@pytest.mark.gate
 def test_an_export_is_imported_unchanged_into_a_cluster(stopped, tmp_path):
     first, second = tmp_path / "first.xml", tmp_path / "second.xml"
     with stopped as node:

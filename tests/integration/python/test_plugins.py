@@ -460,6 +460,7 @@ def test_an_event_that_triggers_itself_is_throttled(own_server):
     until_condition(server.node, "plugin", None)
 
 
+@pytest.mark.gate
 def test_a_backup_has_everything_but_the_secrets(own_server, tmp_path):
     old = own_server
     old.install(NOTES, "notes")
@@ -486,6 +487,7 @@ def test_a_backup_has_everything_but_the_secrets(own_server, tmp_path):
         until_condition(node, "plugin", None)
 
 
+@pytest.mark.gate
 def test_a_cluster_updates_under_load_and_survives_a_killed_node(tmp_path):
     with Cluster(tmp_path, CONFIG) as cluster:
         servers = [Server(node) for node in cluster.nodes]

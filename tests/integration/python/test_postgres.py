@@ -236,6 +236,7 @@ def test_root_checks_peer_authentication_as_the_owner_of_the_data_directory(post
     assert findings(node, "failed") == {}
 
 
+@pytest.mark.quick
 def test_data_moves_to_postgresql_and_back(postgres, nodes, run_async, tmp_path):
     url = postgres.chat_url(postgres.create())
     first, second, third = nodes(), nodes(url), nodes()

@@ -73,6 +73,7 @@ def test_a_resumption_causes_no_event(cluster):
     other.close()
 
 
+@pytest.mark.gate
 def test_the_users_of_a_killed_node_go_offline(cluster):
     first, _, last = cluster.nodes
     account = first.add_user()

@@ -15,6 +15,8 @@ from harness.node import Node, free_address
 from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
 from harness.wait import TIMEOUT_S
 
+pytestmark = pytest.mark.gate
+
 HOST = "db.test"
 AUTHORITY = "basicConstraints=CA:TRUE"
 NAMED = f"subjectAltName=DNS:{HOST}"

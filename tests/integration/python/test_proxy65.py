@@ -95,6 +95,7 @@ async def send_file(sender, receiver):
     assert hashlib.sha1(b"".join(parts)).digest() == hashlib.sha1(FILE).digest()
 
 
+@pytest.mark.gate
 def test_slixmpp_sends_a_file_at_the_configured_speed(node, run_async):
     async def scenario():
         sender, receiver = await user(node), await user(node)
@@ -176,6 +177,7 @@ def test_the_proxy_serves_only_bytestreams_and_only_local_users(node, run_async)
     run_async(scenario())
 
 
+@pytest.mark.gate
 def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, run_async):
     node = Node(tmp_path, f"{CONFIG}waiting = 2\nactivation_timeout_s = 2\nidle_timeout_s = 2")
 
@@ -196,6 +198,7 @@ def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, run_async
         run_async(scenario())
 
 
+@pytest.mark.gate
 def test_a_transfer_works_whichever_nodes_have_the_users_and_the_connections(cluster, run_async):
     async def scenario():
         first, second, third = cluster.nodes

@@ -12,6 +12,8 @@ from harness.postgres import STORE, store_config
 from harness.wait import until
 from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
+pytestmark = pytest.mark.gate
+
 SERVICE = f"gateway.{DOMAIN}"
 UNHURRIED_S = 0.2
 READS = 'althing_storage_duration_seconds_count{op="read"}'

@@ -16,6 +16,8 @@ from harness.released import OlderNode, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
+pytestmark = pytest.mark.gate
+
 GATEWAY = f"gateway.{DOMAIN}"
 ROOMS = f"conference.{DOMAIN}"
 HOLD_S = 15
@@ -91,6 +93,7 @@ def wakes(gateway, node):
     return push.findtext(".//{*}field[@var='last-message-body']/{*}value")
 
 
+@pytest.mark.quick
 def test_a_locked_phone_is_alerted_of_chats_copies_and_groups(server):
     ann, (ben, cleo, dora, eve) = server.user("Ann"), (server.user() for _ in range(4))
     room = room_of(server, ann, cleo, dora, eve)

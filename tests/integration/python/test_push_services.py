@@ -18,6 +18,8 @@ from harness.released import Node05, ReleasedNode, needs_0_5, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
+pytestmark = pytest.mark.gate
+
 MECHANISM = "HT-SHA-256-NONE"
 
 
@@ -46,6 +48,7 @@ def services(tmp_path):
         yield started
 
 
+@pytest.mark.quick
 def test_a_closed_browser_gets_names_and_texts_but_nothing_silent(server):
     ann, ben = server.user("Ann <b>Smith"), server.user()
     browser = server.closed_browser(ben)
@@ -166,6 +169,7 @@ def test_a_chat_token_can_subscribe_but_not_register_an_xmpp_service(server):
     assert browser.next()["body"] == "hello"
 
 
+@pytest.mark.quick
 def test_fcm_shares_one_access_token_and_replaces_an_expired_one(server):
     services, ann, users = server.services, server.user("Ann"), [server.user() for _ in range(2)]
     phones = [server.app(user, "fcm") for user in users for _ in range(10)]
@@ -181,6 +185,7 @@ def test_fcm_shares_one_access_token_and_replaces_an_expired_one(server):
     assert (len(services.access_tokens), services.connections) == (tokens + 1, connections)
 
 
+@pytest.mark.quick
 def test_apns_hides_the_message_by_default_and_replaces_an_expired_token(server):
     services, ann, ben = server.services, server.user("Ann"), server.user()
     phone, client = services.device(), Client(server.node).open().log_in(ben)

@@ -7,6 +7,8 @@ import pytest
 from harness.client import Client, session
 from harness.xmpp import ENABLE, PING, bind2, chat, iq, names, plain, resume
 
+pytestmark = pytest.mark.gate
+
 
 def standalone(stanza):
     """RFC 7395 §3.3.3: a WebSocket message inherits no namespace."""

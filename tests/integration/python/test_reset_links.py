@@ -16,6 +16,8 @@ from harness.node import Cluster, Node, free_address
 from harness.wait import until
 from harness.xmpp import SASL2, agent, bind2, name, outcome, plain_message, request_token, token_message
 
+pytestmark = pytest.mark.gate
+
 ADMIN = f"root@{DOMAIN}"
 NEW = "a new password"
 CONFIG = f'{API}xmpp.admins = ["{ADMIN}"]\nregistration.enabled = false\ninvitations.enabled = true\n'
@@ -69,6 +71,7 @@ def present(client, token):
     return outcome(client.ask("set", f"<preauth xmlns='urn:xmpp:pars:0' token='{token}'/>"))
 
 
+@pytest.mark.quick
 def test_the_page_sets_the_password_once_and_ends_sessions_and_tokens(nodes):
     one, two, three = nodes
     account, other = one.add_user(), one.add_user()

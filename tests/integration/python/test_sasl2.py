@@ -30,6 +30,8 @@ from harness.xmpp import (
     token_verifier,
 )
 
+pytestmark = pytest.mark.gate
+
 PRESENCE = "<presence xmlns='jabber:client'/>"
 PING_SERVER = f"<iq xmlns='jabber:client' type='get' id='ping' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"
 
@@ -60,6 +62,7 @@ def store(client, to, text, more=""):
         client.send(f"<r xmlns='{SM}'/>")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("transport", ["tls", "starttls", "websocket"])
 def test_a_phone_is_back_in_one_round_trip_on_another_node(cluster, transport):
     first, second, third = cluster.nodes
@@ -136,6 +139,7 @@ def test_an_unknown_user_has_the_same_salt_on_all_nodes(cluster):
     until(lambda: len({salt(node) for node in cluster.nodes}) == 1)
 
 
+@pytest.mark.quick
 def test_bind_2_loses_no_offline_message_and_enables_features(cluster):
     first, second, _ = cluster.nodes
     account, other = add_user(first), add_user(first)

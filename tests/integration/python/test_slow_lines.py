@@ -15,6 +15,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Node, free_address
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 GATEWAY, MUC, MAM = f"gateway.{DOMAIN}", "http://jabber.org/protocol/muc", "urn:xmpp:mam:2"
 VCARD = "<vCard xmlns='vcard-temp'/>"
 PHOTO = f"<vCard xmlns='vcard-temp'><PHOTO><BINVAL>{'A' * 50_000}</BINVAL></PHOTO></vCard>"

@@ -13,6 +13,8 @@ from harness.postgres import store_config
 from harness.wait import until
 from harness.xmpp import PING, bind2, outcome
 
+pytestmark = pytest.mark.gate
+
 # A contact can leave 10 messages, all strangers 8, and one stranger 4.
 CONFIG = API + "offline.messages = 20\n"
 RECEIPTS = [

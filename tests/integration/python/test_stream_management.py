@@ -86,6 +86,7 @@ def test_r3_a_stream_is_resumed_on_another_node(cluster, run_async):
     run_async(conversation(first, second, [second, third, first]))
 
 
+@pytest.mark.gate
 def test_r3_a_stream_goes_on_when_its_node_stops(cluster, run_async):
     """SIGTERM: the session waits on another node, and a contact notices nothing."""
 
@@ -140,6 +141,7 @@ async def first_copies(client, count, name, got):
     return bodies
 
 
+@pytest.mark.gate
 def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, run_async):
     """SIGKILL: the stream is lost, but not what it had taken or was to bring. The client learns the number (0198 §5),
     sends what is above it once more, and tells by their ids what it has got twice."""
@@ -198,6 +200,7 @@ def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, r
     run_async(attempt())
 
 
+@pytest.mark.gate
 def test_r4_who_does_not_come_back_in_time_binds_anew(node, run_async):
     """What was not acknowledged goes to another resource, with the time of its delivery (XEP-0203)."""
 

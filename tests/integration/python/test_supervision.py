@@ -9,6 +9,8 @@ from harness.health import until_condition
 from harness.node import Cluster, Node, binary
 from harness.wait import TIMEOUT_S, until
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.fixture
 def inject(monkeypatch):

@@ -16,6 +16,8 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, Cluster, Node
 from harness.xmpp import name, outcome
 
+pytestmark = pytest.mark.gate
+
 PAGE = (ROOT / "docs/operators/undelete.md").read_text()
 RESTORE_USER, RESTORE_ROOM = re.findall(r"^```sh\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
@@ -108,7 +110,6 @@ def others_chatting(nodes):
         chatting.result()
 
 
-@pytest.mark.gate
 def test_a_deleted_user_comes_back_while_others_chat(nodes, api, backup):
     first, second, third = nodes
     ben, ann, blocker, remover, replaced = map(first.add_user, ["ben", "ann", "blocker", "remover", "replaced"])
@@ -162,6 +163,7 @@ def test_a_deleted_user_comes_back_while_others_chat(nodes, api, backup):
     assert ben.jid not in members(api, team)
 
 
+@pytest.mark.quick
 def test_a_destroyed_room_comes_back_without_an_erased_member(nodes, api, backup):
     first, second, third = nodes
     ann, ben, erased = map(first.add_user, ["ann", "ben", "erased"])

@@ -4,7 +4,11 @@ import os
 import subprocess
 import time
 
+import pytest
+
 from harness.wait import until
+
+pytestmark = pytest.mark.gate
 
 LAST_BACKUP = "althing_last_backup_timestamp_seconds"
 DEFERRALS = "althing_drain_deferrals_total"

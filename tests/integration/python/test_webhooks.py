@@ -17,6 +17,8 @@ from harness.wait import TIMEOUT_S, until
 from harness.webhooks import Receiver, verify
 from harness.xmpp import bind2
 
+pytestmark = pytest.mark.gate
+
 CONFIG = API + "events.undelivered_after_s = 1\n"
 
 
@@ -66,6 +68,7 @@ def chat(node):
     chat.api.request("DELETE", f"/v1/webhooks/{chat.name}")
 
 
+@pytest.mark.quick
 def test_events_arrive_signed_in_order_and_with_their_texts(chat):
     texts = ["a&b=c+d%20", 'Grüße "\\" <b>', "👋🏽\nпривет", *(f"text {number}" for number in range(30))]
     with chat.receiver as receiver:
@@ -266,6 +269,7 @@ def test_skip_drops_all_that_waits_and_replay_sends_the_whole_log(chat):
         assert chat.api.request("POST", f"/v1/webhooks/{chat.name}/replay", {"after": cursor}).error == error
 
 
+@pytest.mark.quick
 def test_after_a_rotation_both_secrets_sign(chat):
     with chat.receiver as receiver:
         secrets = [chat.secret, chat.command("rotate"), chat.command("rotate")]
@@ -275,6 +279,7 @@ def test_after_a_rotation_both_secrets_sign(chat):
     assert [verify(secret, request.headers, request.body) for secret in secrets] == [False, True, True]
 
 
+@pytest.mark.quick
 def test_the_test_event_says_whether_the_endpoint_accepts(chat):
     assert "no connection" in chat.command("test", fails=True)
     with chat.receiver as receiver:
@@ -301,6 +306,7 @@ def test_the_list_shows_a_kind_that_was_turned_off(chat):
     assert "turned off: message.stored" in chat.node.run("webhook", "list")
 
 
+@pytest.mark.quick
 def test_wrong_webhooks_are_refused(chat):
     url, host = chat.receiver.url, chat.receiver.address
     urls = ["", "hook", "/hook", "http://", f"ftp://{host}/", f"http://a:b@{host}/", f"http://{host}:65536/", f"{url} "]
@@ -315,6 +321,7 @@ def test_wrong_webhooks_are_refused(chat):
     assert [webhook["name"] for webhook in chat.node.rows("webhook", "list")] == [chat.name]
 
 
+@pytest.mark.quick
 def test_the_example_of_the_manual_gets_its_pushes(node):
     api = Api(node)
     variables = os.environ | {"API": api.url, "KEY": api.key, "HOST": free_address(), "no_proxy": "*"}

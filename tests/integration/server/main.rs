@@ -1,4 +1,4 @@
-//! Tests of whole servers and of small clusters, as part of `make test`.
+//! Tests of whole servers and of small clusters, for `make test` and the gate.
 //!
 //! They are one program, because Cargo runs the tests of a program side by side, but programs one after another.
 

@@ -6,8 +6,21 @@
 # Rust test programs of the gate. They have `test = false` in their manifests, so `make test` does not even compile them.
 GATE_PROGRAMS := --test interface --test postgres --test upgrade
 
-# Other Rust tests of the gate, by a part of their names.
-GATE_NAMES := wire::three wire::postgres
+# Other Rust tests of the gate, by a part of their names. These repeat a test on another kind of server or store:
+GATE_NAMES := wire::three wire::postgres ::replicated:: postgres_takes_added
+# Many random cases:
+GATE_NAMES += properties:: session::tests:: embedded::engine_tests:: embedded::replica_tests:: lsm::tests::
+# Clusters, beyond their main paths:
+GATE_NAMES += raft::tests:: cluster_init:: cluster_kept:: cluster_log:: cluster_metrics:: cluster_overload:: cluster_rebind:: \
+	cluster_version:: lagging_device:: late_resumption:: one_order:: a_backup_of_a_cluster nodes_change_to_another_ca
+# Heavy load:
+GATE_NAMES += catch_up:: crowd:: hostile:: shares:: a_large_file_takes downloads_that_nobody_reads idle_strangers_cost
+# Timeouts of a few seconds, which a busy machine can miss:
+GATE_NAMES += remote_rooms:: silence:: sleep:: tasks::tests::lease:: a_node_stops_quickly web::a_connection_serves web::http2_ \
+	senders_learn_why a_lost_server remote_occupants_are_limited any_answer_to_a_ping a_silent_target wrong_handshakes_are \
+	stalled_and_broken_requests only_an_unknown_node answers_to_one_who_does_not_read
+# Needs a network namespace:
+GATE_NAMES += metrics_that_are_open
 
 # Rust tests that only `make test-all` runs, by a part of their names. Those named `slow_` have targets of their own.
 SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a_chat_for_a_session_that_never_starts \

@@ -12,6 +12,8 @@ from harness.client import Client, session
 from harness.node import Node
 from harness.wait import until
 
+pytestmark = pytest.mark.gate
+
 LIMITS = "[limits]\naccount_burst_s = 1\n"
 PAUSES = "althing_account_pauses_total"
 
@@ -45,6 +47,7 @@ def send_too_much(node, client, receiver):
     until(lambda: node.metric(PAUSES) > before, "the connection pauses")
 
 
+@pytest.mark.quick
 def test_the_sessions_of_an_account_share_a_rate_and_lose_nothing(tmp_path):
     with Node(tmp_path, LIMITS + "account_stanzas_per_second = 20") as node:
         alice, bob = node.add_user("alice"), node.add_user("bob")

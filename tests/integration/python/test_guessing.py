@@ -14,6 +14,8 @@ from harness.node import Node
 from harness.wait import until
 from harness.xmpp import SASL, SASL2, b64
 
+pytestmark = pytest.mark.gate
+
 WAYS = [(mechanism, profile) for mechanism in ("PLAIN", "SCRAM-SHA-256") for profile in (SASL, SASL2)]
 WRONG, REFUSED = "not-authorized", "policy-violation"
 BALANCER = "127.0.7.1"

@@ -13,6 +13,8 @@ from harness.postgres import Postgres, is_installed
 from new_server import KEEP_ALL, disabled_users, effects, report_of
 from test_moving_others import MysqlDump, at, insert, openfire_schema, write
 
+pytestmark = pytest.mark.gate
+
 LEFT_BEHIND = 4
 # The name of the account, and the normalized one, which the old server has used for all other data.
 NAMES = {"Bert": "bert", "ZOË": "zoë", "Strauß": "strauss", "Rene\u0301": "ren\u00e9"}

@@ -1,7 +1,7 @@
 //! A rolling upgrade: the nodes of a cluster change from an earlier release to this one, one after another, while
 //! clients exchange messages, talk in chat rooms and use personal eventing.
 //!
-//! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of 0.2.0 or a later release.
+//! `ALTHING_RELEASED` names the binary of 0.2.0 or a later release; `make test-gate` sets it.
 //! Without it, the test is skipped. `ALTHING_OLDER_RELEASE` adds the same test for a second release, whose protocol version is
 //! older. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
 

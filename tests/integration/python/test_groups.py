@@ -117,6 +117,7 @@ def round_trips(proxy, work, undo=lambda: None):
     return min(counts)
 
 
+@pytest.mark.gate
 def test_the_size_of_a_group_does_not_change_its_cost(node):
     group, others = create_group(node), [f"member-{number}@{DOMAIN}" for number in range(MEMBERS)]
     with concurrent.futures.ThreadPoolExecutor(4) as pool:

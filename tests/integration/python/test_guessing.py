@@ -68,6 +68,7 @@ def delayed(node):
     return node.metric('althing_logins_slowed_total{action="delayed"}')
 
 
+@pytest.mark.quick
 def test_parallel_guesses_get_few_results_and_the_owner_still_logs_in(node):
     def guess(jid, way):
         results = at_once(lambda number: log_in(node, "127.0.9.1", Account(jid, f"guess{number}"), way), range(9))

@@ -411,6 +411,7 @@ def test_a_message_from_a_component_creates_the_account(node):
     assert [fay.body() for _ in texts] == texts
 
 
+@pytest.mark.gate
 def test_a_slow_service_delays_nobody_else(node):
     node.service.users["eve"] = "pass-word"
     reload(node, sources(node, timeout_s=2))

@@ -117,14 +117,9 @@ struct Job<C: Group> {
 }
 
 /// Proposes the commands of one node. Cheap to clone.
+#[derive(Clone)]
 pub struct Proposer<C: Group> {
     jobs: mpsc::Sender<Job<C>>,
-}
-
-impl<C: Group> Clone for Proposer<C> {
-    fn clone(&self) -> Self {
-        Proposer { jobs: self.jobs.clone() }
-    }
 }
 
 impl<C: Group> Proposer<C> {

@@ -77,10 +77,7 @@ pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)
 }
 
 fn frame<T: Serialize>(out: &mut impl Write, value: &T) -> io::Result<()> {
-    let bytes = wire::encode(value).map_err(io::Error::other)?;
-    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    out.write_all(&length.to_be_bytes())?;
-    out.write_all(&bytes)
+    super::store_machine::frame(out, &wire::encode(value).map_err(io::Error::other)?)
 }
 
 fn unframe<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<T> {

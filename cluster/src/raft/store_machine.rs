@@ -343,7 +343,7 @@ async fn replace_rows(replica: &dyn Replica, path: &Path, progress: &Progress) -
 }
 
 /// Writes a part after its length, a big-endian u32. An empty part marks the end.
-fn frame(out: &mut impl io::Write, part: &[u8]) -> io::Result<()> {
+pub(super) fn frame(out: &mut impl io::Write, part: &[u8]) -> io::Result<()> {
     let length = u32::try_from(part.len()).map_err(io::Error::other)?;
     out.write_all(&length.to_be_bytes())?;
     out.write_all(part)

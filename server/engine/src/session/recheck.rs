@@ -74,10 +74,7 @@ fn may_continue(session: &SessionHandle, access: &Access) -> bool {
 }
 
 async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
-    let mut indexes = Vec::new();
-    for session in node.sessions.all() {
-        indexes.push(session.index);
-    }
+    let indexes = Vec::from_iter(node.sessions.all().iter().map(|session| session.index));
     for batch in indexes.chunks(BATCH_SESSIONS) {
         let sessions = Vec::from_iter(batch.iter().filter_map(|index| node.sessions.get(*index)));
         let queries =

@@ -72,9 +72,8 @@ impl Module for Disco {
                 };
                 let (storage, owner) = (view.node.storage.clone(), account.clone());
                 Outcome::background(async move {
-                    let item = match storage.ask(GetRosterItem { owner, contact: asker }).await {
-                        Ok(item) => item,
-                        Err(_) => return refusal(&asked, StanzaCondition::InternalServerError),
+                    let Ok(item) = storage.ask(GetRosterItem { owner, contact: asker }).await else {
+                        return refusal(&asked, StanzaCondition::InternalServerError);
                     };
                     let found = match item.is_some_and(|item| item.subscription.is_from()) {
                         true => found,

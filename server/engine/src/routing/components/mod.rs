@@ -155,10 +155,8 @@ fn is_listed_by(component: &str, host: &str, served: &[String]) -> bool {
     let is_above = |above: &str| {
         component.strip_suffix(above).is_some_and(|below| below.len() > 1 && below.ends_with('.'))
     };
-    match served.iter().filter(|domain| is_above(domain)).max_by_key(|domain| domain.len()) {
-        Some(nearest) => nearest == host,
-        None => true,
-    }
+    let nearest = served.iter().filter(|domain| is_above(domain)).max_by_key(|domain| domain.len());
+    nearest.is_none_or(|nearest| nearest == host)
 }
 
 /// The counters of this node's components, sorted by domain. Several connections of one domain are added up. If a component is

@@ -45,18 +45,9 @@ pub(super) enum AccountSource {
     Store(Box<Accounts>),
 }
 
-impl AccountSource {
-    pub(super) async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
-        match self {
-            AccountSource::Node(node) => node.ask(&request).await,
-            AccountSource::Store(accounts) => accounts.admin.ask(request).await,
-        }
-    }
-}
-
 /// Open access to the accounts.
 pub(super) struct AccountAccess {
-    source: AccountSource,
+    pub(super) source: AccountSource,
     domains: Vec<String>,
 }
 
@@ -113,11 +104,6 @@ impl AccountAccess {
         AccountAccess { source: AccountSource::Node(node), domains: Vec::new() }
     }
 
-    /// The connection or the store itself.
-    pub(super) fn into_source(self) -> AccountSource {
-        self.source
-    }
-
     /// Parses the address of an account on a domain of this server.
     ///
     /// # Errors
@@ -128,7 +114,10 @@ impl AccountAccess {
 
     /// Sends a request of the admin socket.
     pub(super) async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
-        self.source.ask(request).await
+        match &mut self.source {
+            AccountSource::Node(node) => node.ask(&request).await,
+            AccountSource::Store(accounts) => accounts.admin.ask(request).await,
+        }
     }
 
     /// Writes all changes to the disk and closes the store, if it is open.

@@ -36,7 +36,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn open(opening: Asking<'_, AccountAccess>) -> anyhow::Result<Self> {
+    pub(super) fn open(opening: Asking<'_, AccountAccess>) -> anyhow::Result<Self> {
         let runner = System::new();
         Ok(Connection { access: runner.block_on(opening)?, runner })
     }
@@ -48,8 +48,13 @@ impl Connection {
     ) -> anyhow::Result<T> {
         let mut connection = Self::open(opening)?;
         let outcome = work(&mut connection);
-        connection.runner.block_on(connection.access.close())?;
+        connection.close()?;
         outcome
+    }
+
+    /// Writes all changes to the disk and closes the store, if it is open.
+    pub(super) fn close(self) -> anyhow::Result<()> {
+        self.runner.block_on(self.access.close())
     }
 
     /// Sends a request of the admin socket.
@@ -65,7 +70,7 @@ impl Connection {
 
     /// Performs an operation.
     pub(super) fn run<O: Input>(&mut self, input: &O) -> anyhow::Result<O::Output> {
-        decode(self.perform(O::SPEC.name, to_value(input)?)?)
+        decode(self.run_json(O::SPEC.name, to_value(input)?)?)
     }
 
     /// Returns the items of all pages.
@@ -79,14 +84,14 @@ impl Connection {
     fn all_pages(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
         let mut items = Vec::new();
         loop {
-            let page: Page<Value> = decode(self.perform(name, input.clone())?)?;
+            let page: Page<Value> = decode(self.run_json(name, input.clone())?)?;
             items.extend(page.items);
             let Some(next) = page.next else { return Ok(items.into()) };
             input["after"] = next.into();
         }
     }
 
-    fn perform(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
+    fn run_json(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
         // A node of an earlier release rejects fields that it does not know, even without a value.
         if let Value::Object(fields) = &mut input {
             fields.retain(|_, value| !value.is_null());

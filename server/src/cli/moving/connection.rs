@@ -1,6 +1,5 @@
 //! Translates the calls of a transfer to requests for the admin socket, or for the store of a single server that is not running.
 
-use actix_rt::SystemRunner;
 use anyhow::bail;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -17,8 +16,9 @@ use althing_storage::{self as storage, Command, DiskFile, Imported, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
 use crate::cli::OTHER_ANSWER;
-use crate::cli::account_access::{AccountAccess, AccountSource};
+use crate::cli::account_access::AccountSource;
 use crate::cli::backup::{Progress, note};
+use crate::cli::connection::Connection;
 
 /// Prints the notes and the progress of a transfer.
 pub(super) const STANDARD_ERROR: Observer = Observer {
@@ -29,22 +29,9 @@ pub(super) const STANDARD_ERROR: Observer = Observer {
     },
 };
 
-/// The store that `opening` gives access to.
-pub(super) fn open(opening: impl Future<Output = anyhow::Result<AccountAccess>>) -> anyhow::Result<Store> {
-    let runner = actix_rt::System::new();
-    let source = runner.block_on(Box::pin(opening))?.into_source();
-    Store::new(Box::new(Connection { source, runner }), STANDARD_ERROR)
-}
-
-struct Connection {
-    source: AccountSource,
-    runner: SystemRunner,
-}
-
-impl Connection {
-    fn send(&mut self, request: Request) -> anyhow::Result<Answer> {
-        self.runner.block_on(self.source.ask(request))
-    }
+/// The store that `connection` gives access to.
+pub(super) fn open(connection: Connection) -> anyhow::Result<Store> {
+    Store::new(Box::new(connection), STANDARD_ERROR)
 }
 
 fn operation<O: Operation>(input: Value) -> Request {
@@ -53,31 +40,28 @@ fn operation<O: Operation>(input: Value) -> Request {
 
 impl Server for Connection {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
-        if let AccountSource::Store(accounts) = &self.source {
+        if let AccountSource::Store(accounts) = &self.access.source {
             return Ok(ImportSettings::of(&accounts.config));
         }
-        let Answer::ImportSettings(found) = self.send(Request::ImportSettings)? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::ImportSettings(found) = Connection::ask(self, Request::ImportSettings)?);
         Ok(*found)
     }
 
     fn ask(&mut self, query: Query) -> anyhow::Result<storage::Answer> {
         let request = Request::StoreQuery { query: query.encode()? };
-        let Answer::StoreAnswer { bytes } = self.send(request)? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::StoreAnswer { bytes } = Connection::ask(self, request)?);
         Ok(storage::Answer::decode(&bytes)?)
     }
 
     fn has_node(&self) -> bool {
-        matches!(self.source, AccountSource::Node(_))
+        self.access.is_running()
     }
 
     fn own_settings(&mut self, domain: &str) -> anyhow::Result<OwnSettings> {
-        let node = match &mut self.source {
-            AccountSource::Node(node) => node,
-            AccountSource::Store(accounts) => {
-                return Ok(accounts.config.stored_settings().get(domain).cloned().unwrap_or_default());
-            }
-        };
-        match self.runner.block_on(node.run::<GetDomainSettings>(json!({ "domain": domain }))) {
+        if let AccountSource::Store(accounts) = &self.access.source {
+            return Ok(accounts.config.stored_settings().get(domain).cloned().unwrap_or_default());
+        }
+        match self.run(&GetDomainSettings { domain: domain.to_owned() }) {
             Ok(found) => {
                 Ok(found.settings.into_iter().filter_map(|it| Some((it.name, it.own_value?))).collect())
             }
@@ -88,7 +72,7 @@ impl Server for Connection {
     }
 
     fn read_file(&mut self, file: DiskFile, from: u64) -> anyhow::Result<Result<Bytes, Absence>> {
-        match self.send(Request::BackupFile { file, from })? {
+        match Connection::ask(self, Request::BackupFile { file, from })? {
             Answer::BackupFile { bytes } if !bytes.is_empty() => Ok(Ok(bytes)),
             Answer::BackupFileAbsent { absence } => Ok(Err(absence)),
             _ => bail!(OTHER_ANSWER),
@@ -97,7 +81,7 @@ impl Server for Connection {
 
     fn import(&mut self, batch: Command) -> anyhow::Result<Vec<Imported>> {
         let request = Request::Import { command: batch.encode()? };
-        let Answer::Imported { outcomes } = self.send(request)? else { bail!(OTHER_ANSWER) };
+        expect_answer!(Answer::Imported { outcomes } = Connection::ask(self, request)?);
         Ok(outcomes)
     }
 
@@ -135,7 +119,7 @@ impl Server for Connection {
             Action::WriteFile { file, from, bytes } => Request::RestoreFile { file, from, bytes },
             Action::ReplicateFile(file) => Request::RestoreCopies { file },
         };
-        Ok(match self.send(request)? {
+        Ok(match Connection::ask(self, request)? {
             Answer::Group { result: GroupAnswer::Member { skipped, .. } } => skipped == 0,
             Answer::Done { changed } if is_replication => changed,
             _ => true,
@@ -143,9 +127,6 @@ impl Server for Connection {
     }
 
     fn close(self: Box<Self>) -> anyhow::Result<()> {
-        match self.source {
-            AccountSource::Store(accounts) => self.runner.block_on(accounts.close()),
-            AccountSource::Node(_) => Ok(()),
-        }
+        Connection::close(*self)
     }
 }

@@ -18,7 +18,7 @@ use althing_transfer::{Destination, Finished, ImportOptions, RestoreOptions, Sel
 
 use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
-use super::block_on;
+use super::connection::Connection;
 use super::console::Format;
 use super::restore::{RestoreArgs, verify};
 use connection::{STANDARD_ERROR, open};
@@ -111,14 +111,15 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let ImportArgs { dry_run, merge, skip_expired, verbose, .. } = *args;
     let options = ImportOptions { dry_run, merge, only: args.only.clone(), skip_expired, verbose };
     let reading = Options { domain: args.domain.clone(), uploads: args.uploads.clone() };
-    let store = open(AccountAccess::open(&args.options))?;
+    let store = open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?;
     print_report(args.format, althing_transfer::import(store, &args.source, reading, &options)?)
 }
 
 pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     let ExportArgs { rooms, groups, since, until, replace, .. } = *args;
     ensure!(until.is_none() || since <= until, "--since is later than --until");
-    let (store, mut stdout) = (open(AccountAccess::open(&args.options))?, io::stdout());
+    let (store, mut stdout) =
+        (open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?, io::stdout());
     let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
     let selection =
         Selection { domain: args.domain.clone(), user, room: args.room.clone(), rooms, groups, since, until };
@@ -134,7 +135,7 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
 /// Restores the user or the room that `args` name.
 pub(super) fn restore_one(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     // Fails before the backup is read. The node would close a connection that is idle for so long.
-    block_on(args.node_options.connect()).context("restoring one user or room needs a running server")?;
+    args.node_options.open().context("restoring one user or room needs a running server")?;
     let mut file = verify(args)?;
     note(file.describe(&args.file));
     // With --socket, there may be no configuration.
@@ -148,7 +149,7 @@ pub(super) fn restore_one(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         reserve_bytes: config.storage.reserve_bytes(),
     };
     let connect = || {
-        let store = open(async { args.node_options.connect().await.map(AccountAccess::of_node) })?;
+        let store = open(args.node_options.open()?)?;
         if let Some(user) = &args.user {
             account_address(user.as_str(), &store.settings.domains).context("nothing was changed")?;
         }

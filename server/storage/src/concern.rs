@@ -11,6 +11,17 @@ pub(crate) use crate::embedded::tx::Tx;
 use crate::reply::Outcome;
 pub(crate) use crate::reply::Refusal;
 
+/// The names with which every concern is declared.
+pub(crate) mod prelude {
+    pub(crate) use althing_cluster::disk::SpaceLevel;
+    pub(crate) use althing_proto::jid::BareJid;
+    pub(crate) use althing_proto::time::Timestamp;
+    pub(crate) use serde::{Deserialize, Serialize};
+
+    pub(crate) use super::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
+    pub(crate) use crate::StorageError;
+}
+
 /// A change of the store, made by [`Storage::run`](crate::Storage::run).
 ///
 /// The fields of a type never change, because nodes must be able to read logs of an older release and messages of nodes

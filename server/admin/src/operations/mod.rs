@@ -54,6 +54,15 @@ pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use running::{AnyOperation, AnyOutput};
 
+/// The names with which every operation is declared.
+mod prelude {
+    pub(super) use schemars::JsonSchema;
+    pub(super) use serde::{Deserialize, Serialize};
+
+    pub(super) use super::values::{Changed, Limit, Page, Progress, Time};
+    pub(super) use super::{Call, Entry, Error, ErrorKind, Operation, Scope, Spec};
+}
+
 /// The operations of one subject.
 #[derive(Debug)]
 pub struct Subject {

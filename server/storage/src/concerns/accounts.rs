@@ -3,15 +3,11 @@
 mod access;
 mod deletion;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::events::{self, Fact};
 use crate::LifeCycle;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 pub(crate) use crate::keyspace::ACCOUNTS;
 use crate::keyspace::{Holds, Keyspace};
 

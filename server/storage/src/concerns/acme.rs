@@ -5,12 +5,10 @@
 
 use std::fmt;
 
-use althing_cluster::disk::SpaceLevel;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `!` key: the [`AcmeRow`].

@@ -1,15 +1,10 @@
 //! The last login of each user, and the summary of an account that operators see.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::accounts::GetAccountStatus;
 use super::groups::{ContactCounter, groups_of};
 use super::logouts::GetLogout;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `)` user: the time of the last login.

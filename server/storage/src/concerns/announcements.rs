@@ -3,17 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::stream::server::Pair;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::outbox::{self, OutboundRow, OutboxLimits};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, LockScope, left_out};
 use crate::outcomes::Withdrawal;
 

@@ -1,11 +1,7 @@
 //! The keys of the HTTP API. Nodes read a key for each request, so its removal takes effect everywhere at once.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `@` id: the [`ApiKey`].

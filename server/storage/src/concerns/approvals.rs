@@ -1,10 +1,8 @@
 //! Registrations that await approval. The account is created and disabled in one change, so nobody can log in between.
 
-use serde::{Deserialize, Serialize};
-
 use super::accounts::{CreateAccount, SetDisabled};
 use super::invitations::{InvitationOutcome, RegisterInvitee};
-use crate::concern::{Apply, Refusal, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 
 pub(crate) const ROWS: &[Keyspace] = &[];

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::inbox::InboxRow;
 use super::messages::{
@@ -14,8 +12,8 @@ use super::messages::{
     MailboxTotals, MessageName, MessageOwner, PageFill, PreferencesSummary, change_totals, contact_index_key,
     name_index_key, number_of, text_of,
 };
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::keyspace::{Keyspace, number_in};
 
 /// `messages.rs` declares the rows.

@@ -1,11 +1,7 @@
 //! Banned IP addresses and networks. Each node keeps all of them in memory.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `(` network: the [`Ban`].

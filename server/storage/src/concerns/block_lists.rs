@@ -2,11 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `]` list NUL byte: the entries that begin with this byte. `]` alone: the [`BlockListRevisions`].

@@ -1,13 +1,9 @@
 //! The logins of the web console: sessions, and links that begin one. Nodes read a session for each request.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::PasswordStamp;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, left_out};
 
 /// `>` hash of the secret: the [`ConsoleLogin`]. A restore must not bring back a session that has ended.

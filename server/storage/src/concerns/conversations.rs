@@ -3,17 +3,15 @@
 
 use std::collections::HashSet;
 
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::archive::{ArchiveQuery, ArchiveRow, ArchivedMessage, FIRST_IMPORTED, ReadArchive, first};
 use super::messages::{ARCHIVES, ARCHIVES_WITH, contact_index_key};
 use super::rooms::{
     ListRoomsOfUser, ReadRoomArchive, RoomHead, RoomMessage, head_key, message_key, unlisted_key,
 };
-use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tree, decode};
+use crate::concern::Tree;
+use crate::concern::prelude::*;
 use crate::keyspace::{self, Keyspace, number_in};
 
 pub(crate) const ROWS: &[Keyspace] = &[];

@@ -1,14 +1,10 @@
 //! Directories (LDAP): the entry to which each account belongs, and the state of the synchronization of each domain.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, CreateAccount, DISABLED, ListAccounts, SetDisabled};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `4` user: the [`EntryLink`].

@@ -6,12 +6,11 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::keyspace::{Holds, Keyspace};
 
 /// `d` user length(name, u16) name 0: the [`DocumentRow`]. `d` user length(name, u16) name 1 upload (u64) part (u32):

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `0xbd` domain: the domain, and its values by name.

@@ -1,12 +1,9 @@
 //! Domains that were added while the server runs. Each node keeps all of them in memory.
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
 use super::domain_settings::settings_key;
 use super::events::{EVENT_LOG_KEY, EventLog};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// A backtick and the name: the [`StoredDomain`].

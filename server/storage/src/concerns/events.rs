@@ -11,13 +11,10 @@ mod future;
 mod log;
 mod waiting;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace, LockScope, left_out};
 
 pub use cause::{CausedChange, current_cause, with_cause, with_cause_now};

@@ -3,16 +3,11 @@
 //! Times in an archive never decrease, so one message from a wrong clock passes its time on to all later ones. Such a tail is
 //! lowered from its oldest message on, which keeps the archive sorted after each step.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::archive::{self, ArchiveQuery, ArchiveRow, FIRST_IMPORTED};
 use super::inbox::InboxRow;
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals};
 use super::rooms::{ListRooms, ReadRoomArchive, RoomHead, RoomMessage, head_key, message_key};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 
 /// `messages.rs` and `rooms.rs` declare the rows.

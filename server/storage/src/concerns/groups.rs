@@ -12,14 +12,11 @@ mod ungrouped;
 
 use std::ops::Bound::{Excluded, Included};
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::roster::{MAX_GROUPS, RosterItem, RosterOutcome, Subscription};
-use serde::{Deserialize, Serialize};
 
 use super::rosters::{self, RosterLimits};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 

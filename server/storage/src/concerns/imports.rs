@@ -11,15 +11,13 @@ mod rooms;
 mod tests;
 mod updates;
 
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::privacy::{Connected, Item, PrivacyChange, SessionKey};
 use althing_proto::pubsub::{AccessModel, Affiliation, NodeConfig, NodeOptions, SubscriptionState};
 use althing_proto::roster::RosterItem;
 use althing_proto::sasl::Credentials;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, DISABLED};
 use super::archive::{ArchiveRow, FIRST_IMPORTED};
@@ -28,14 +26,15 @@ use super::messages::{
     ARCHIVE_PREFERENCES, ARCHIVES, BodyHead, Scope, contact_index_key, number_of, text_key,
 };
 use super::{privacy, private, pubsub, rosters};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::{Imported, OwnerOutcome};
 use crate::{
     ArchivePreferences, ChangePrivacy, ChangeSubscriptions, ConfigureNode, InboxDelivery, InboxQuota,
     ItemUpload, MAX_DOCUMENT_BYTES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_LARGE_MESSAGE_BYTES,
     MAX_NODE_NAME_BYTES, MAX_VALUE_BYTES, MessageOwner, PrivacyLimits, PublishItem, PubsubItem, PubsubNode,
-    PutPubsubNode, SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
+    PutPubsubNode, SealDocument, SetArchivePreferences, StoreMessage, Word,
 };
 
 pub use erasures::{GetErasure, RecordErasure};

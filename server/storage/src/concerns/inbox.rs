@@ -1,20 +1,17 @@
 //! The inbox: offline messages (XEP-0160, XEP-0013), and messages that are being delivered but not yet acknowledged.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::archive::find_archived;
 use super::messages::{
     ARCHIVES, DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner,
     PageFill, Scope, change_totals, number_of, text_key, text_of,
 };
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::keyspace::{Keyspace, number_in};
 use crate::outcomes::{DrainedRows, Purged};
 

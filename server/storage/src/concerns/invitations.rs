@@ -3,19 +3,15 @@
 //! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is used once,
 //! whatever the nodes do, and a refused attempt does not use it.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::roster::Direction::{self, Inbound, Outbound};
 use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
 use althing_proto::roster::{RosterChange, Subscription, SubscriptionEvent};
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, CreateAccount, DISABLED};
 use super::groups::roster_item;
 use super::rosters::{ChangeRoster, RosterLimits};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::{Changed, InvitationRefusal};
 

@@ -1,10 +1,6 @@
 //! The results of recent backups, so that all nodes know them, also after a restart.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `_`: the time. A restore keeps it, so that the alert fires if the new server gets no backups.

@@ -3,18 +3,16 @@
 //! The commands that change accounts are older than the life cycle, and replicas of all releases must apply them alike. So they
 //! only note their change, and [`Storage`](crate::Storage) wraps them in [`WithLifeCycle`] once all nodes know it.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::feature::Feature;
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserializer, Serializer};
 
 use super::accounts::{end_relation, update_generation};
 use super::added::AddedCommand;
 use super::events::{decode_change, encode_change};
-use crate::concern::{Apply, Fault, Refusal, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 use crate::reply::Reply;
-use crate::{Command, LifeCycle, MessageChange, MessageOwner, StorageError, StoreMessage, keyspaces};
+use crate::{Command, LifeCycle, MessageChange, MessageOwner, StoreMessage, keyspaces};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 

@@ -1,14 +1,12 @@
 //! The data that a session needs when it begins, read with one query.
 
-use althing_proto::jid::BareJid;
 use althing_proto::privacy::Lists;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, DISABLED};
 use super::documents::{DocumentHead, document_head};
 use super::privacy::{LoadPrivacy, WhichList};
 use super::rosters::{Roster, stored_roster};
-use crate::concern::{Fault, Lookup, Rows};
+use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 use crate::{ArchivePreferences, GetArchivePreferences};
 

@@ -10,13 +10,10 @@
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{BEING_DELETED, DISABLED};
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
@@ -26,8 +23,8 @@ use super::inbox::{AcknowledgeMessages, DeliverySession, InboxAck, InboxRow, Inb
 use super::privacy::denies_messages;
 use super::retention::SweepRules;
 use super::rosters::item_key;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, ReadRows, Refusal, Tree, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::OwnerOutcome;
 

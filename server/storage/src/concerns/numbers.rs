@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 
 use althing_cluster::routes::BindIndex;
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::archive::ArchiveRow;
 use super::inbox::InboxRow;
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, PageFill, text_of};
-use crate::concern::{Fault, Lookup, Rows, Tree, decode, within};
+use crate::MAX_PAGE;
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::keyspace::{Keyspace, number_in};
-use crate::{MAX_PAGE, StorageError};
 
 /// This concern only reads the rows of messages.
 pub(crate) const ROWS: &[Keyspace] = &[];

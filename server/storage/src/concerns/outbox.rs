@@ -3,21 +3,18 @@
 //! Each pair of domains has an outbox. A [`Counter`] numbers its rows, so it never uses a number again, although
 //! a pair without rows and without a holder leaves nothing in the store.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::wire;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::counters::Counter;
 use super::messages::{MAX_PAGE, StoreMessage, number_of};
 use super::streams::{Handled, StreamChange, StreamRow, stream_key};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, number_in};
 use crate::outcomes::OwnerOutcome;
 

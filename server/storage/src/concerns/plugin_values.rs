@@ -1,13 +1,10 @@
 //! The values that plug-ins store, for themselves or for one user.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::private::MAX_VALUE_BYTES;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, number_in};
 
 /// `0xb3` id: the size of the plug-in's own values. `0xb3` id key: such a value.

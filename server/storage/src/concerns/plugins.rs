@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::api_keys::{ApiKey, api_key_row};
 use super::plugin_values::mark_removed;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `0xb0` name: the [`PluginHead`].

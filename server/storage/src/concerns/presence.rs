@@ -1,12 +1,10 @@
 //! The status that the event log has last reported for each account.
 
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::events::{self, EventKind, Fact, PresenceStatus};
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, within};
+use crate::MAX_PAGE;
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
-use crate::{MAX_PAGE, StorageError};
 
 /// `0xb8` user: the [`PresenceStatus`], unless it is offline.
 const REPORTED: Keyspace = Keyspace::of_users(0xb8, Holds::Data);

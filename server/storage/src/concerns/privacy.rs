@@ -2,20 +2,17 @@
 
 use std::collections::HashSet;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::privacy::{
     BlockDelta, Connected, Entry, Item, Kinds, List, ListHead, Lists, PrivacyChange, PrivacyChanged,
     PrivacyError, SessionKey, keys_of,
 };
 use althing_proto::roster::RosterItem;
 
-use serde::{Deserialize, Serialize};
-
 use super::groups::roster_item;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, user};
 
 /// `b` user: the [`PrivacyHead`]. `b` user number (u32) `i`: the [`Item`]s of a list. `b` user number (u32) `e`

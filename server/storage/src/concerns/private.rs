@@ -3,12 +3,8 @@
 //! The store does not limit the number of rows. A module that writes rows on behalf of clients has to do so, with
 //! [`PutPrivateWithQuota`] or before it writes.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `p` user length(namespace, u16) namespace key: the value as given.

@@ -13,15 +13,12 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::pubsub::{Affiliation, NodeConfig};
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::concern::Tree;
+use crate::concern::prelude::*;
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Holds, Keyspace, push_user};

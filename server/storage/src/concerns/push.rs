@@ -15,16 +15,12 @@ mod registrations;
 
 use std::ops::Bound::Excluded;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::messages::{MAX_PAGE, MessageName};
 use super::private::namespace_key;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 pub use acknowledgements::{AcknowledgeAndSettle, SessionAck};

@@ -2,11 +2,8 @@
 //!
 //! A chat's position is deleted when its message expires, and a room's when the membership ends. So the rows need no limit.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use serde::{Deserialize, Serialize};
 
 use super::archive::{FIRST_IMPORTED, find_archived};
 use super::conversations::ConversationKind;
@@ -14,8 +11,7 @@ use super::inbox::{check_ids, waiting_after};
 use super::messages::{ARCHIVES, Scope, read_position_key};
 use super::retention::MESSAGES_PER_BATCH;
 use super::rooms::{membership_key, room_message_number};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 use crate::outcomes::Purged;
 

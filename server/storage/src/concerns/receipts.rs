@@ -5,9 +5,7 @@
 
 use std::borrow::Cow;
 
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use serde::{Deserialize, Serialize};
 
 use super::inbox::{InboxRow, InboxSummary, find_waiting};
 use super::messages::{
@@ -16,8 +14,8 @@ use super::messages::{
 use super::sends::{MessageChange, SendKey, StoreMessageOnce};
 use super::shares::{InboxShares, is_stranger};
 use super::streams::{Handled, StoreStreamMessage, stream_key};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::OwnerOutcome;
 

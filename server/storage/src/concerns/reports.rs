@@ -3,14 +3,11 @@
 use std::ops::Bound::Excluded;
 use std::time::Duration;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
+use althing_proto::jid::Jid;
 
 use super::events::{self, Fact};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, number_in};
 
 /// `[` number: an [`AbuseReport`]. `[` alone: the [`Counts`].

@@ -3,17 +3,13 @@
 //! An account has at most one link, so old ones need no sweep. The link has the stamp of the password that it replaces, so any
 //! other change of the password makes it void. Backups leave the links out: a restore would make used ones valid again.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, PasswordStamp};
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, DISABLED, SetCredentials};
 use super::api_keys::{ApiKey, api_key_row};
 use super::invitations::InvitationHash;
 use crate::LifeCycle;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::InvitationRefusal;
 

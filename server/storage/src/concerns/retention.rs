@@ -1,15 +1,10 @@
 //! The deletion of expired messages, and of the messages of a deleted account.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::archive::{ArchiveRow, FIRST_IMPORTED};
 use super::inbox::{InboxCursor, InboxRow, waiting_after};
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::Keyspace;
 use crate::outcomes::Swept;
 

@@ -13,19 +13,15 @@ mod sending;
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::NodeId;
-use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::events::{self, Fact};
 use super::messages::read_position_key;
 use super::sends::SendRecord;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::concern::Tree;
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};

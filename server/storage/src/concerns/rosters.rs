@@ -3,20 +3,17 @@
 
 use std::collections::HashMap;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::jid::BareJid;
 use althing_proto::roster::{
     Direction, PresenceChange, RosterChange, RosterError, RosterItem, RosterOutcome, Subscription,
     SubscriptionEvent, apply,
 };
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
 use super::events::{self, Fact};
 use super::groups::{self, Unsettled, roster_item};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::concern::Tree;
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace, left_out, number_in, push_user, user};
 use crate::outcomes::{Changed, ContactChanged};
 

@@ -1,16 +1,13 @@
 //! The records of messages that applications have sent. The change that stores a message also writes its record, and does nothing
 //! if there is one. So a request that is repeated, on any node, sends its message once.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::messages::{MAX_PAGE, StoreMessage};
 use super::outbox::StoreOutbound;
 use super::shares::StoreOfflineMessage;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 use crate::outcomes::OwnerOutcome;
 

@@ -1,9 +1,6 @@
 //! The remote domains that an operator has blocked. Each node keeps all of them in memory.
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
-use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `0xbb` domain: the domain.

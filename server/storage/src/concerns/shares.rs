@@ -6,16 +6,11 @@
 
 use std::time::Duration;
 
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::groups::roster_item;
 use super::inbox::{MAX_EXAMINED_ROWS, waiting_after};
 use super::messages::{InboxQuota, MAILBOXES, MAX_MESSAGE_BYTES, MailboxTotals, MessageName, StoreMessage};
 use super::streams::{Handled, StoreStreamMessage};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace, left_out};
 use crate::outcomes::OwnerOutcome;
 

@@ -3,16 +3,13 @@
 //! There is one small record per full JID, for its last stream. The number of handled stanzas is updated in the same
 //! change that stores a message, so it is correct whenever a node fails. For all other stanzas it is updated later.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::messages::{MAX_PAGE, StoreMessage, number_of};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::embedded::keys;
 use crate::keyspace::{Holds, Keyspace, left_out};
 use crate::outcomes::OwnerOutcome;

@@ -1,14 +1,11 @@
 //! Subscriptions to pubsub nodes (XEP-0060 §6). A node can have thousands, so each has a row of its own.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::pubsub::SubscriptionState;
-use serde::{Deserialize, Serialize};
 
 use super::pubsub::memberships::Membership;
 use super::pubsub::{PubsubNode, Used, node_key, row_bytes, within, write_node};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `S` owner length(node, u16) node subscriber: the [`SubscriptionState`].

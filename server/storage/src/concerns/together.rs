@@ -2,12 +2,11 @@
 //! read barrier of a cluster, and the round trips to PostgreSQL. As with separate requests, a change can come between them.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::added::{AddedAnswer, AddedQuery};
-use crate::concern::{Fault, Lookup, Rows};
+use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
-use crate::{Answer, Asked, Query, StorageError};
+use crate::{Answer, Asked, Query};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 

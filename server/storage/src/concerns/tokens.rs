@@ -5,14 +5,9 @@
 
 mod devices;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::LifeCycle;
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace};
-use crate::{LifeCycle, StorageError};
 
 pub use devices::{
     DeviceRecord, DeviceStatus, GetTokenDevice, GrantToken, ListTokenDevices, RecordTokenLogin,

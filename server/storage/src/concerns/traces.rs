@@ -3,11 +3,9 @@
 
 use std::ops::Bound::{Excluded, Included};
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::archive::ArchiveRow;
 use super::inbox::InboxRow;
@@ -15,8 +13,8 @@ use super::messages::{ARCHIVES, ARCHIVES_WITH, INBOXES, MAILBOXES, MAX_PAGE_BYTE
 use super::pubsub::{ITEMS, PubsubItem};
 use super::rooms::{TOMBSTONES, TombstoneRow};
 use super::uploads::{MAX_UPLOADS, UPLOADS, Upload, UploadId};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{self, Keyspace, number_in, push_user};
 
 /// This concern only uses the rows of others.

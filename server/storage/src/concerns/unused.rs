@@ -2,9 +2,6 @@
 
 use std::collections::HashSet;
 
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::activity::LAST_LOGINS;
 use super::directories::LINKS;
 use super::inbox::InboxRow;
@@ -12,7 +9,7 @@ use super::logouts::LOGOUTS;
 use super::messages::{ARCHIVES_WITH, INBOXES};
 use super::uploads::UPLOADS;
 use super::{imports, rooms};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::embedded::keys;
 use crate::keyspace::{self, ACCOUNTS, Keyspace};
 use crate::outcomes::RestoreRefusal;

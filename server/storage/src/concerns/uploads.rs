@@ -7,17 +7,13 @@
 mod quota;
 mod slots;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, left_out};
 pub use quota::{CheckUploadSpace, MIN_UPLOAD_BYTES, UploadLimit, UploadSpace, counted_upload_bytes};
 use quota::{count_step, space_for, write_upload};
 use slots::slot_key;
+
+use crate::concern::prelude::*;
 pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 
 /// `U` user id: the [`Upload`].

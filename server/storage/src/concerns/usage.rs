@@ -1,10 +1,7 @@
 //! The size of the data that the store has of an account, by concern.
 
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::messages::{MAILBOXES, MailboxTotals};
-use crate::concern::{Fault, Lookup, Rows};
+use crate::concern::prelude::*;
 use crate::concerns::keyspaces_by_concern;
 use crate::keyspace::Keyspace;
 

@@ -4,11 +4,8 @@
 
 use std::fmt;
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `0xb9`: the [`WebPushKey`].

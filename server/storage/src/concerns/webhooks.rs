@@ -2,14 +2,10 @@
 
 use std::fmt;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::events::{EventCursor, EventKinds};
 use super::outbox::OutboxHolder;
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
 
 /// `^` id: the [`Webhook`].

@@ -1,14 +1,10 @@
 //! Lists the conversations of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::inbox::conversations::{self, Selection};
 use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
 
 use super::ArchivedMessage;
-use crate::operations::values::{Limit, Time};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a user's conversations
 ///

@@ -1,13 +1,10 @@
 //! Marks a conversation as read.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_engine::routing::rooms::is_room;
 use althing_modules::displayed::{Mark, Marked, mark_read};
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Mark a conversation as read
 ///

@@ -1,15 +1,12 @@
 //! Reads and searches the archive of a user or of a room.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::{ArchiveOf, Words};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetRoomHead};
 
 use super::{ArchivedMessage, MessageOrder};
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Declares an input with the owner of the archive, `with`, and the fields that all archives understand.
 macro_rules! archive_input {

@@ -4,8 +4,6 @@ mod conversations;
 mod mark_read;
 mod messages;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use althing_base::rules::own_xml;
@@ -16,8 +14,8 @@ use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
 use althing_storage::ConversationMessage;
 
-use super::Entry;
-use super::values::{Time, payload_of};
+use super::values::payload_of;
+use crate::operations::prelude::*;
 
 pub use conversations::{Conversation, ConversationPage, ListConversations};
 pub use mark_read::MarkConversationRead;

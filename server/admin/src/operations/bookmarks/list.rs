@@ -1,12 +1,8 @@
 //! Lists the bookmarks of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::pubsub::account_bookmarks::{AccountBookmarks, BookmarkFields};
 
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// A user's bookmark of a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,14 +1,11 @@
 //! Adds or changes a bookmark.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::pubsub::account_bookmarks::{AccountBookmarks, BookmarkFields};
 use althing_proto::roster::MAX_TEXT_BYTES;
 
 use super::parse_room;
-use crate::operations::values::{Changed, check_text};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::values::check_text;
 
 /// Add or change a user's bookmark
 ///

@@ -1,13 +1,9 @@
 //! Removes a bookmark.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::pubsub::account_bookmarks::AccountBookmarks;
 
 use super::parse_room;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a user's bookmark
 ///

@@ -1,13 +1,10 @@
 //! Blocks an address for a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_proto::privacy::PrivacyChange;
 
 use super::change_blocks;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Block an address for a user
 ///

@@ -1,14 +1,10 @@
 //! Lists the contacts of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_proto::roster::RosterItem;
 use althing_storage::ListRosterItems;
 
 use super::{ContactSubscription, parse_contact};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// A contact of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,9 +7,6 @@ mod put;
 mod remove;
 mod unblock;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::core::effect::UserEvent;
 use althing_engine::routing::nodes::account_events;
 use althing_modules::roster::contacts::{ContactError, Sides};
@@ -18,7 +15,8 @@ use althing_proto::privacy::PrivacyChange;
 use althing_proto::roster::{RosterError, Subscription};
 use althing_storage::ChangePrivacy;
 
-use super::{Call, Entry, Error, ErrorKind, parse_address};
+use super::parse_address;
+use crate::operations::prelude::*;
 
 pub use block::BlockAddress;
 pub use list::{Contact, ListContacts};

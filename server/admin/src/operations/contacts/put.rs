@@ -1,15 +1,12 @@
 //! Adds or changes a contact.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::roster::contacts;
 use althing_proto::roster::Subscription;
 use althing_storage::ContactFields;
 
 use super::{ContactSubscription, is_local, parse_contact, sides};
-use crate::operations::values::{Changed, check_text};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::values::check_text;
 
 /// Add or change a contact
 ///

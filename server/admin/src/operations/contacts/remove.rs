@@ -1,13 +1,9 @@
 //! Removes a contact.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::roster::contacts;
 
 use super::{parse_contact, sides};
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a contact
 ///

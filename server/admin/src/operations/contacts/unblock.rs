@@ -1,13 +1,10 @@
 //! Unblocks an address for a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_proto::privacy::PrivacyChange;
 
 use super::change_blocks;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Unblock an address for a user
 ///

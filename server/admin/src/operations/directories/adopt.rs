@@ -1,15 +1,11 @@
 //! Gives an account to the entry that has its name now.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::life_cycle;
 use althing_engine::auth::sources::{StepResult, source_of};
 use althing_storage::{GetEntryLink, LifeCycle, LinkAccount};
 
 use super::need_current_nodes;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Reassign an account to its new directory entry
 ///

@@ -1,13 +1,9 @@
 //! Lists the directories that are synchronized.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{GetDirectoryState, SyncCounts, SyncReport};
 
 use super::need_current_nodes;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List synchronized directories
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

@@ -1,13 +1,10 @@
 //! Requests a round of synchronization.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::directory::NewRequests;
 use althing_storage::{ChangeDirectory, DirectoryChange};
 
 use super::need_current_nodes;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Synchronize a domain with its directory now
 ///

@@ -6,9 +6,6 @@ mod put;
 mod remove;
 mod settings;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::config::{Config, RefusedDomain};
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
@@ -16,7 +13,8 @@ use althing_proto::jid::BareJid;
 use althing_services::domains;
 use althing_storage::{ChangeDomain, ListPubsubNodes, StoredDomain, SwapDomain};
 
-use super::{Call, Entry, Error, parse_address};
+use super::parse_address;
+use crate::operations::prelude::*;
 
 pub use list::ListDomains;
 pub use put::{DomainAction, DomainChange, PutDomain};

@@ -1,13 +1,11 @@
 //! Adds or changes a domain.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::config::{DomainService, Host, HostError};
 use althing_storage::{MAX_DOMAINS, StoredDomain, SwapDomain};
 
 use super::{Domain, Known, configured, has_nodes, has_rooms, parse_name, swap};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Add or change a domain
 ///

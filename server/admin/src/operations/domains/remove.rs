@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
@@ -13,7 +11,7 @@ use althing_services::events;
 use althing_storage::{LifeCycle, ListAccounts, StorageError, StoredDomain, SwapDomain};
 
 use super::{Known, configured, contents, parse_name, swap};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// A call that purges begins no further batch after this time.
 const PURGE_TIME: Duration = Duration::from_secs(5);

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use althing_base::config::{Config, EffectiveSettings, OwnSettings, SettingError};
@@ -12,7 +10,7 @@ use althing_engine::core::context::NodeContext;
 use althing_services::domains;
 use althing_storage::ChangeDomainSettings;
 
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get the settings of a domain
 ///

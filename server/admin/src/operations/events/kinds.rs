@@ -1,11 +1,8 @@
 //! Lists the kinds of events, and turns them on and off.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// An event type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

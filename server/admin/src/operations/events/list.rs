@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::events::{self, Batch, Event, Filter, ReadError};
 use althing_storage::{EventKind, EventKinds, GetApiKey};
 
-use crate::operations::values::Limit;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// It is less than the timeouts of the API and of the admin socket.
 const MAX_WAIT_S: u64 = 25;

@@ -2,15 +2,12 @@
 
 mod takedown;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::routing::filters::plugins::{Action, Decision, decide};
 use althing_modules::upload::{FileError, delete_file, grant_slot};
 use althing_proto::stanza::StanzaCondition;
 
-use super::values::{Changed, check_text};
-use super::{Call, Entry, Error, ErrorKind, Operation, Scope, Spec};
+use super::values::check_text;
+use crate::operations::prelude::*;
 
 pub use takedown::{ListFiles, TakeDownFile, UploadedFile};
 

@@ -1,14 +1,11 @@
 //! Finds and deletes the files of any owner.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::feature::Feature;
 use althing_modules::upload::{FilePage, OwnedFile, delete_file, find_file, list_files};
 use althing_storage::{IN_BUCKET, UploadId};
 
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// List uploaded files
 ///

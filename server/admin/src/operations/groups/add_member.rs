@@ -1,12 +1,9 @@
 //! Adds a member to a group.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::groups::{MemberChanged, change_member};
 
 use super::{find, need_members};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Add a member to a shared group
 ///

@@ -1,13 +1,9 @@
 //! Creates a group.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::groups::create_group;
 
 use super::{exact_key, find};
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Create a shared group
 ///

@@ -2,14 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::groups::delete_group_until;
 
 use super::{find, need_members};
-use crate::operations::values::Progress;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// After this time, a request removes no further member.
 const WORK_PER_REQUEST: Duration = Duration::from_secs(2);

@@ -1,12 +1,9 @@
 //! Describes a group.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{GroupMember, GroupName};
 
 use super::{find, read_members};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get a shared group with its members
 #[derive(Debug, Deserialize, JsonSchema)]

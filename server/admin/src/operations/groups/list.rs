@@ -1,14 +1,10 @@
 //! Lists the groups.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::groups::check_key;
 use althing_storage::GroupName;
 
 use super::permitted_domain;
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the shared groups
 ///

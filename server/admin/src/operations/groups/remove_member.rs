@@ -1,13 +1,10 @@
 //! Removes a member from a group.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::groups::change_member;
 
 use super::find;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec, parse_account, parse_address};
+use crate::operations::prelude::*;
+use crate::operations::{parse_account, parse_address};
 
 /// Remove a member from a shared group
 ///

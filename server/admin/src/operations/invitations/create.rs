@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_modules::invitations::{Created, Draft, InvitationError, create, id_of};
 use althing_modules::new_address;
@@ -13,7 +10,7 @@ use althing_storage::{GetAccountStatus, InvitationPurpose, InvitationRefusal, MA
 
 use super::{ListedInvitation, listed, need_release};
 use crate::operations::groups::find_for_invitee;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// The longest time for which an invitation can be valid, in seconds.
 const MAX_VALID_S: u64 = 365 * 24 * 60 * 60;

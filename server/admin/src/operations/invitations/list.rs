@@ -2,14 +2,11 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use althing_storage::InvitationHash;
 
 use super::{ListedInvitation, is_visible, listed, need_release};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the invitations
 ///

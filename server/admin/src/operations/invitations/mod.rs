@@ -4,17 +4,13 @@ mod create;
 mod list;
 mod revoke;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::invitations::id_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{Invitation, InvitationPurpose, InvitationRefusal};
 
 use super::groups::names_of;
-use super::values::Time;
-use super::{Call, Entry, Error};
+use crate::operations::prelude::*;
 
 pub use create::{CreateInvitation, NewInvitation};
 pub use list::ListInvitations;

@@ -1,13 +1,10 @@
 //! Revokes an invitation.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::invitations::{ID_BYTES, id_of};
 use althing_storage::{DeleteInvitation, ListInvitations};
 
 use super::{ListedInvitation, is_visible, listed, need_release};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Revoke an invitation
 ///

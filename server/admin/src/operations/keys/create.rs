@@ -1,13 +1,10 @@
 //! Creates a key.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{ApiKey, CreateApiKey};
 
 use super::secret::{self, Fingerprint, KEY_BYTES};
-use crate::operations::values::{Time, check_name};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::values::check_name;
 
 /// Create a key
 ///

@@ -1,14 +1,10 @@
 //! Lists the keys.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_plugins::api::KEY_PREFIX;
 use althing_storage::ListApiKeys;
 
 use super::Key;
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the keys
 ///

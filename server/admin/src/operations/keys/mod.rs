@@ -5,13 +5,9 @@ mod list;
 mod revoke;
 pub(crate) mod secret;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::ApiKey;
 
-use super::values::Time;
-use super::{Entry, Scope};
+use crate::operations::prelude::*;
 
 pub use create::{CreateKey, NewKey};
 pub use list::ListKeys;

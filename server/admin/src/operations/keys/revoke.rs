@@ -1,15 +1,11 @@
 //! Revokes a key.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
 use althing_plugins::api::KEY_PREFIX;
 use althing_storage::{RemoveApiKey, RetireApiKey};
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Revoke a key
 ///

@@ -3,8 +3,6 @@
 mod retract;
 mod send;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use althing_engine::routing::messages::stored_messages::random_id;
@@ -15,8 +13,8 @@ use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::SendKey;
 
-use super::values::Time;
-use super::{Call, Entry, Error, ErrorKind, parse_address};
+use super::parse_address;
+use crate::operations::prelude::*;
 
 pub use retract::RetractMessage;
 pub use send::{SendMessage, SendType};

@@ -1,7 +1,5 @@
 //! Retracts a message (XEP-0424), or moderates one in the name of its room (XEP-0425).
 
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::json;
 
 use althing_engine::routing::messages::submission::{Submission, find_sent, submit_retraction};
@@ -13,7 +11,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// XEP-0428.
 const FALLBACK: &str = "urn:xmpp:fallback:0";

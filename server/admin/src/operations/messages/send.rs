@@ -1,7 +1,5 @@
 //! Sends a message.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use althing_cluster::feature::Feature;
@@ -14,8 +12,9 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::{Element, name};
 
 use super::{ERRORS, Parties, SentMessage, application, new_id, send_key};
+use crate::operations::Role;
+use crate::operations::prelude::*;
 use crate::operations::values::check_text;
-use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 /// XEP-0335.
 const JSON: &str = "urn:xmpp:json:0";

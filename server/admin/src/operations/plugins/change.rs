@@ -1,15 +1,11 @@
 //! Disables, enables, rolls back and removes a plug-in.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::key_sessions;
 use althing_plugins::reload_everywhere;
 use althing_storage::PluginHead;
 
 use super::{Content, PluginStatus, commit, find, subscribe};
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Disable a plug-in
 ///

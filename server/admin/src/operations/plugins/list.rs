@@ -2,16 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_plugins::{NodeReport, Outage, read_cursor, reports_of_all_nodes};
 use althing_services::events;
 use althing_storage::{GetEventSwitch, PluginHead, PluginVersion};
 
 use super::{Content, all, find};
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the plug-ins
 ///

@@ -1,13 +1,9 @@
 //! Reads the log of a plug-in from all nodes.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_plugins::{LogLine, reports_of_all_nodes};
 
 use super::find;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 const MAX_LINES: usize = 200;
 

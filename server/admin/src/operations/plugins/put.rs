@@ -2,17 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::feature::Feature;
 use althing_plugins::api::unknown;
 use althing_plugins::{Candidate, bundled, inspect};
 use althing_storage::{MAX_PLUGINS, PluginHead, PluginSecrets, PluginVersion};
 
 use super::{Content, PluginStatus, all, commit, list, random, subscribe};
+use crate::operations::prelude::*;
 use crate::operations::values::check_name;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Install or update a plug-in
 ///

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_plugins::{move_cursor, read_cursor};
 use althing_services::events::{self, Filter};
 
 use super::{Content, find};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Skip a plug-in's pending events
 ///

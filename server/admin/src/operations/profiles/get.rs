@@ -1,13 +1,10 @@
 //! Reads the profile of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
 use althing_services::vcard_fields::{self as fields, Field};
 
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// The profile of a user. Fields without a value are null.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,16 +1,13 @@
 //! Changes the profile of a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
 use althing_proto::roster::MAX_TEXT_BYTES;
 use althing_proto::xml::Element;
 use althing_services::vcard_fields as fields;
 
-use crate::operations::values::{Changed, check_text};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::values::check_text;
 
 /// Update a user's profile
 ///

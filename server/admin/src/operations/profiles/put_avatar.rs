@@ -1,13 +1,9 @@
 //! Sets the avatar of a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::pubsub::profile::PublishedProfile;
 use althing_proto::vcard::Photo;
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// RFC 6838 §4.2.
 const MAX_SUBTYPE_BYTES: usize = 127;

@@ -1,12 +1,8 @@
 //! Removes the avatar of a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::pubsub::profile::PublishedProfile;
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a user's avatar
 ///

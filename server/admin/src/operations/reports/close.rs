@@ -1,13 +1,9 @@
 //! Closes a report.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::RemoveReport;
 
 use super::covered_domains;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Close an abuse report
 ///

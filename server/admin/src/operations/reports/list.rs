@@ -1,13 +1,9 @@
 //! Lists the open reports.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{AbuseReport, ReadReports, Reporter};
 
 use super::covered_domains;
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Maximum number of pages of the store that one call examines.
 const MAX_STORE_PAGES: usize = 10;

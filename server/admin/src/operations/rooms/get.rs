@@ -1,13 +1,10 @@
 //! Describes a room.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{self, Overview};
 use althing_proto::muc::Affiliation;
 
 use super::RoomOptions;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get a room
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -1,12 +1,8 @@
 //! Removes an occupant from a room.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::rooms::operator::{self, Change};
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Kick an occupant
 ///

@@ -1,11 +1,7 @@
 //! Lists the rooms.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use super::{ListedRoom, list_rooms};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the rooms
 ///

@@ -1,14 +1,10 @@
 //! Lists the members and bans of a room.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::rooms::operator::{self, Member};
 use althing_proto::muc::Affiliation;
 
 use super::{RoomAffiliation, RoomMember, page_of, parse_cursor};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a room's members and bans
 ///

@@ -1,14 +1,10 @@
 //! Lists the occupants of a room.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{self, OccupantDetails};
 use althing_proto::muc::Role;
 
 use super::{page_of, parse_cursor};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a room's occupants
 ///

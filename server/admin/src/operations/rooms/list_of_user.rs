@@ -1,13 +1,9 @@
 //! Lists the rooms of a user.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::rooms::operator;
 
 use super::{ListedRoom, list_rooms};
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a user's rooms
 ///

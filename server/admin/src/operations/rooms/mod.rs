@@ -19,8 +19,6 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator::{self, Change, Listed, RoomError, RoomSummary};
@@ -29,8 +27,8 @@ use althing_proto::muc::Affiliation;
 use althing_proto::stanza::StanzaCondition;
 
 use super::audit::{Outcome, Record};
-use super::values::{Limit, Page};
-use super::{Call, Caller, Entry, Error, ErrorKind, Operation, parse_address};
+use super::{Caller, parse_address};
+use crate::operations::prelude::*;
 
 pub use destroy::DestroyRoom;
 pub use get::{GetRoom, Room};

@@ -1,11 +1,9 @@
 //! PURE: the options of a room as applications read and write them.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{Options, PASSWORD_OPTION, RoomOption};
 use althing_proto::muc::Role;
 
+use crate::operations::prelude::*;
 use crate::operations::values::Password;
 
 /// Who can send private messages to other occupants.

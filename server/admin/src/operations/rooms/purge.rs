@@ -1,14 +1,11 @@
 //! Removes all that a user has written in a room.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::purge::{self, Purge, Purged};
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 
 use super::{invalid_cursor, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove all of a user's messages from a room
 ///

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{self, Change, RoomError, Update};
 use althing_proto::stanza::StanzaCondition;
 
 use super::{RoomAffiliation, RoomOptionChanges, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Create or change a room
 ///

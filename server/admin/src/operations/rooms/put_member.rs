@@ -1,12 +1,9 @@
 //! Adds a member to a room, changes its rights, or bans a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{self, Change, Update};
 
 use super::{RoomAffiliation, parse_member};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Add a member, change an affiliation, or ban a user
 ///

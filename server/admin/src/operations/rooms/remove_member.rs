@@ -1,15 +1,11 @@
 //! Ends a membership in a room, or a ban.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_modules::rooms::operator::{self, Change, RoomError, Update};
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza::StanzaCondition;
 
 use super::parse_member;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a member or a ban
 ///

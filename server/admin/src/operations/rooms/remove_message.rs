@@ -1,14 +1,10 @@
 //! Removes a message from the archive of a room.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::rooms::operator::{self, Change};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, ReadRoomArchive};
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a message from a room
 ///

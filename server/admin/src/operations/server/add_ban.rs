@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{Ban, MAX_BAN_REASON_BYTES, MAX_BANS, PutBan};
 
 use super::bans::{ListedBan, canonical, reload_everywhere};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Ban an IP address or a network
 ///

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use althing_base::config::Network;
@@ -13,8 +11,7 @@ use althing_proto::time::Timestamp;
 use althing_storage::Ban;
 
 use crate::control::protocol::Reached;
-use crate::operations::Error;
-use crate::operations::values::Time;
+use crate::operations::prelude::*;
 
 /// How long a node has to read the bans.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

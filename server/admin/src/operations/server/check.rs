@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -18,7 +16,8 @@ pub use althing_check::{Part, Verdict};
 use crate::control::NodeAdmin;
 use crate::control::check::{Asking, CheckedNode, plan, prepare};
 use crate::control::protocol::{Answer, Request};
-use crate::operations::{Call, Error, ErrorKind, OPERATOR_NAME, Operation, Operations, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::{OPERATOR_NAME, Operations};
 
 /// How long a call waits for the result. The front ends give up after 30 s.
 const CALL_WAIT: Duration = Duration::from_secs(10);

@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::runtime::clock::{system_offset, time_at};
 use althing_proto::time::Timestamp;
 
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// A date is today's in some time zone while the time is this close to its noon in UTC.
 const MAX_DISTANCE_FROM_NOON: Duration = Duration::from_secs(26 * 3_600);

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_cluster::cluster::{Cluster, GroupNumbers};
 use althing_cluster::controller::{MemberReply, MemberRequest};
 use althing_cluster::lease::LeaseState;
@@ -13,8 +10,8 @@ use althing_engine::core::context::NodeContext;
 
 use super::cluster::progress;
 use crate::drain::DrainStage;
-use crate::operations::values::Progress;
-use crate::operations::{Call, Caller, Error, ErrorKind, Operation, Operations, Role, Scope, Spec};
+use crate::operations::prelude::*;
+use crate::operations::{Caller, Operations, Role};
 
 /// How long another node may take to answer a request to drain itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

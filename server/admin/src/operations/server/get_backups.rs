@@ -1,14 +1,10 @@
 //! Describes the backup schedule and recent backups.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::backup::last::{self, Results};
 use althing_services::backup::schedule::next_due;
 use althing_storage::BackupRun;
 
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get the backup schedule and history
 ///

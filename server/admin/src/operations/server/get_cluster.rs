@@ -1,10 +1,7 @@
 //! Describes the cluster.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use crate::control::status::ClusterStatus;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get the cluster status
 ///

@@ -1,10 +1,7 @@
 //! Lists the health conditions.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::health::{self, HealthReport};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get the server's health
 ///

@@ -1,11 +1,7 @@
 //! Lists the bans.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use super::ListedBan;
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List IP bans
 ///

@@ -1,12 +1,8 @@
 //! Lists the backups that the server has deleted.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::backup::last;
 
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the backups that the server has deleted
 ///

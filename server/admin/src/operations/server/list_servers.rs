@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::task::{ListServerLinks, TaskReply};
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
@@ -14,7 +11,7 @@ use althing_engine::routing::servers::senders::{SenderStatus, Senders};
 use althing_engine::routing::servers::{incoming, is_active};
 use althing_proto::stream::server::{Authentication, Pair};
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

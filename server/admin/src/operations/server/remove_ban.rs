@@ -1,10 +1,7 @@
 //! Removes a ban.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::bans::{canonical, reload_everywhere};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a ban
 ///

@@ -1,13 +1,9 @@
 //! Removes a member of the cluster.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_cluster::controller::MemberRequest;
 
 use super::cluster::{cluster_of, progress};
-use crate::operations::values::Progress;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a node from the cluster
 ///

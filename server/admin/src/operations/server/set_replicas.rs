@@ -1,13 +1,9 @@
 //! Sets the number of replicas.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_cluster::controller::MemberRequest;
 
 use super::cluster::{cluster_of, progress};
-use crate::operations::values::Progress;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Set the number of replicas
 ///

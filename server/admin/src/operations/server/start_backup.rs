@@ -1,13 +1,10 @@
 //! Requests a backup to the configured destination.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::backup::last;
 use althing_services::deployment::BackupJob;
 use althing_storage::ChangeBackupHistory;
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Make a backup now
 ///

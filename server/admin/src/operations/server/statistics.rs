@@ -2,15 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{RouteTable, is_session};
 use althing_modules::figures_by_node;
 
 use super::node_name;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get the statistics of all nodes
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -1,10 +1,7 @@
 //! Sends a test notification to the recipients of health notifications.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::health::{self, HealthTestResult};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Send a test health notification
 ///

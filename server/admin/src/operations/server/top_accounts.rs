@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::session::account_rates::AccountRates;
 
 use super::node_name;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Maximum number of accounts in the report.
 const MAX_ACCOUNTS: usize = 20;

@@ -1,12 +1,9 @@
 //! Sends an announcement.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_engine::routing::nodes::account_events;
 
 use super::ReachedSessions;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Send an announcement to online users
 ///

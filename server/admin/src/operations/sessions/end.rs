@@ -1,12 +1,10 @@
 //! Ends sessions of an account.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 use althing_engine::session::ending::{self, Ending};
 
 use super::ReachedSessions;
-use crate::operations::{Call, Error, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 const MAX_REASON_BYTES: usize = 4_096;
 

@@ -1,12 +1,9 @@
 //! Reads the presence of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::session::overview;
 
 use super::Availability;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get a user's presence
 ///

@@ -1,14 +1,10 @@
 //! Lists the sessions.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::session::overview::{self, Selection, SessionEntry};
 
 use super::Availability;
 use crate::control::status::ClusterStatus;
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the sessions on all nodes
 ///

@@ -5,10 +5,7 @@ mod end;
 mod get_presence;
 mod list;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use super::Entry;
+use crate::operations::prelude::*;
 
 pub use announce::Announce;
 pub use end::EndSessions;

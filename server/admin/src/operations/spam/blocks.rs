@@ -1,14 +1,11 @@
 //! Blocks remote servers on all nodes. The stored blocks are added to `federation.block`.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::feature::Feature;
 use althing_services::domains::reload_everywhere;
 use althing_storage::{ListServerBlocks, SetServerBlock};
 
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec, parse_address};
+use crate::operations::parse_address;
+use crate::operations::prelude::*;
 
 /// Maximum number of stored blocks.
 const MAX_BLOCKS: usize = 1_000;

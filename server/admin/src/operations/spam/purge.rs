@@ -1,13 +1,10 @@
 //! Removes what an address or a domain has sent.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::spam::{self, Position, Removed};
 
 use crate::operations::addresses::parse_sender;
+use crate::operations::prelude::*;
 use crate::operations::values::{decode_cursor, encode_cursor};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Remove everything that an address or a domain has sent
 ///

@@ -4,13 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::task::{CountServerTraffic, TaskReply};
 
-use crate::operations::values::Limit;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// How long a node may take to respond.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::push::{self, Device, RegisterError};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::StanzaCondition;
 use althing_storage::GetAccountStatus;
 
 use super::no_account;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Register a device for push notifications
 ///

@@ -1,14 +1,11 @@
 //! Checks a password.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::check_password;
 use althing_engine::auth::slowdown::Attempt;
 use althing_proto::stream::PasswordVerdict;
 
+use crate::operations::prelude::*;
 use crate::operations::values::Password;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 /// Check a password
 ///

@@ -2,17 +2,13 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::CreateError;
 use althing_engine::auth::sources::source_of;
 use althing_modules::invitations::{InvitationError, create_reset_link};
 use althing_storage::GetAccountStatus;
 
 use super::no_account;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// The time for which a link is valid by default, in seconds.
 const DEFAULT_VALID_S: u64 = 24 * 60 * 60;

@@ -2,17 +2,13 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_cluster::feature::Feature;
 use althing_engine::auth::login_tokens;
 use althing_engine::core::rights::{Access, Rights};
 use althing_storage::GetAccess;
 
 use super::no_account;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 const DEFAULT_LIFETIME_S: u64 = 300;
 const MAX_LIFETIME_S: u64 = 86_400;

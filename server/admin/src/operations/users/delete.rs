@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::Instrument;
 
 use althing_modules::remove_account;
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
+use crate::operations::Role;
+use crate::operations::prelude::*;
 
 /// How long a request of the API waits for the end of the deletion. Other callers wait until then.
 const API_WAIT: Duration = Duration::from_secs(10);

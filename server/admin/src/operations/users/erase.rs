@@ -1,12 +1,9 @@
 //! Deletes an account, and removes what its user has written elsewhere.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::erasure::{self, Position, Removed};
 
+use crate::operations::prelude::*;
 use crate::operations::values::{decode_cursor, encode_cursor};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
 
 /// Erase a user
 ///

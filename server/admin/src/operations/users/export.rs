@@ -1,12 +1,9 @@
 //! Exports the personal data of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::StorageError;
 use althing_transfer::{InvalidCursor, PersonalPage, personal_page};
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Export a user's data
 ///

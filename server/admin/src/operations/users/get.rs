@@ -1,16 +1,12 @@
 //! Describes an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::rules::own_xml;
 use althing_proto::ns;
 use althing_storage::{GetLogout, SummarizeAccounts};
 
 use super::no_account;
 use crate::operations::groups::names_of;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get a user
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -1,13 +1,9 @@
 //! Shows what waits for an account, and the state of its push notifications.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::push::{self, PushState};
 use althing_storage::{GetApiKey, GetInboxSummary, InboxEntry, ListInbox};
 
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Maximum number of messages that are described.
 const MAX_MESSAGES: u32 = 100;

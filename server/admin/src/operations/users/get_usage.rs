@@ -1,12 +1,9 @@
 //! Measures the data of an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{MeasureAccount, Usage};
 
 use super::no_account;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Get a user's storage usage
 ///

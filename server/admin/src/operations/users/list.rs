@@ -2,14 +2,10 @@
 
 use std::collections::HashSet;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_proto::jid::{self, BareJid};
 use althing_storage::{GetAccountStatus, ListAccounts, ListDisabled};
 
-use crate::operations::values::{Limit, Page};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the users
 ///

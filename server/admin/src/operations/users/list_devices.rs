@@ -1,14 +1,10 @@
 //! Lists the devices of an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::devices::{self, DeviceState, ListedDevice};
 use althing_proto::time::Timestamp;
 
 use super::no_account;
-use crate::operations::values::Time;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a user's devices
 ///

@@ -1,15 +1,12 @@
 //! Lists and transfers the rooms and pubsub nodes that have no other owner than one user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::pubsub::{OwnedNode, owned_nodes, transfer_node};
 use althing_modules::rooms::operator::{self, Change, Update};
 use althing_modules::rooms::ownership::{OwnedRoom, owned_rooms};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List a user's own rooms and pubsub nodes
 ///

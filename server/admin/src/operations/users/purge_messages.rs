@@ -1,13 +1,10 @@
 //! Removes the pending messages and subscription requests of a sender.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::spam::remove_requests;
 use althing_storage::PurgedSender;
 
 use crate::operations::addresses::parse_sender;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a sender's pending messages to all users of a domain
 ///

@@ -1,7 +1,5 @@
 //! Creates or changes an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use althing_cluster::feature::Feature;
@@ -16,8 +14,9 @@ use althing_proto::stream::PasswordVerdict;
 use althing_storage::{Account, CreateAccount, GetAccountStatus, ListDeletions};
 
 use super::no_account;
+use crate::operations::Role;
+use crate::operations::prelude::*;
 use crate::operations::values::Password;
-use crate::operations::{Call, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 /// Create or change a user
 ///

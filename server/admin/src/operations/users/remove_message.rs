@@ -1,15 +1,11 @@
 //! Removes a message from the archive of a user.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::rules::removed_messages::tombstone;
 use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, ReadArchive, RetractMessage};
 
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a message from a user's archive
 ///

@@ -1,11 +1,8 @@
 //! Removes push registrations of an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{PushSelection, PushServiceId};
 
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove one or all of a user's push registrations
 ///

@@ -1,12 +1,9 @@
 //! Revokes devices of an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_engine::auth::devices::{self, Revoked};
 use althing_proto::sasl::DeviceId;
 
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Revoke one or all of a user's devices
 ///

@@ -1,12 +1,9 @@
 //! Sends a test notification to the devices of an account.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_modules::push::{self, Delivery, PushState};
 
 use super::add_push::need_push;
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Send a test notification to each of a user's devices
 ///

@@ -1,8 +1,6 @@
 //! Adds a webhook.
 
 use hyper::Uri;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use althing_services::events;
 use althing_services::webhooks::reload_everywhere;
@@ -10,8 +8,8 @@ use althing_storage::{EventKinds, MAX_WEBHOOKS, SwitchEvents, Webhook, WebhookPr
 
 use super::{NewWebhookSecret, all, random};
 use crate::operations::events::{is_too_new, parse_kinds};
+use crate::operations::prelude::*;
 use crate::operations::values::{MAX_NAME_BYTES, check_name};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
 
 const MAX_URL_BYTES: usize = 2_000;
 

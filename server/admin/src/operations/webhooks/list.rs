@@ -1,13 +1,9 @@
 //! Lists the webhooks.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{EventKinds, GetEventSwitch, Webhook};
 
 use super::{all, waiting};
-use crate::operations::values::{Limit, Page, Time};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// List the webhooks
 ///

@@ -10,15 +10,12 @@ mod test;
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_base::runtime::standard_webhooks::secret_text;
 use althing_services::events::{self, Batch, Filter, ReadError};
 use althing_services::webhooks::reload_everywhere;
 use althing_storage::{ChangeWebhook, ListWebhooks as ListRows, Webhook, WebhookChange, WebhookSecret};
 
-use super::{Call, Entry, Error};
+use crate::operations::prelude::*;
 
 pub use add::AddWebhook;
 pub use list::{ListWebhooks, WebhookStatus};

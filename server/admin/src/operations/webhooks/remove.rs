@@ -1,13 +1,9 @@
 //! Removes a webhook.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::webhooks::reload_everywhere;
 
 use super::find;
-use crate::operations::values::Changed;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Remove a webhook
 ///

@@ -1,13 +1,10 @@
 //! Sends events to a webhook again.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::events::ReadError;
 use althing_storage::{EventCursor, GetEventLog, WebhookChange};
 
 use super::{WebhookPosition, change, find};
-use crate::operations::{Call, Error, ErrorKind, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Replay events to a webhook
 ///

@@ -1,12 +1,9 @@
 //! Gives a webhook a new secret.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_storage::{WebhookChange, WebhookSecret};
 
 use super::{NewWebhookSecret, change, find, random};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Rotate a webhook's secret
 ///

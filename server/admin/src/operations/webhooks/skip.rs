@@ -1,14 +1,10 @@
 //! Skips events that wait for a webhook.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_services::events;
 use althing_storage::WebhookChange;
 
 use super::{WebhookPosition, change, find, waiting};
-use crate::operations::values::Limit;
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Skip a webhook's pending events
 ///

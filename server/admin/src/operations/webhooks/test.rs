@@ -1,13 +1,11 @@
 //! Posts an event to a webhook as a test.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use althing_services::webhooks::endpoint::{Endpoint, own_event};
 
 use super::{find, random};
-use crate::operations::{Call, Error, Operation, Scope, Spec};
+use crate::operations::prelude::*;
 
 /// Test a webhook
 ///

@@ -1,14 +1,12 @@
 //! The identity of an account, and the check that every credential has to pass.
 
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::PasswordStamp;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{ACCOUNTS, Account, DISABLED};
-use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
-use crate::{LifeCycle, MAX_PAGE, StorageError};
+use crate::{LifeCycle, MAX_PAGE};
 
 /// `'` user: the [`Identity`]. An account of an earlier release has no row until its first revocation.
 pub(super) const IDENTITIES: Keyspace = Keyspace::of_users(b'\'', Holds::Data);

@@ -3,14 +3,10 @@
 //! Whatever can be large is deleted first, in steps that are changes of their own, so that other changes run between
 //! them. The account exists and is disabled until the last step, and its rows are consistent after each one.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::documents;
 use crate::concerns::events::{self, Fact};
 use crate::concerns::groups;

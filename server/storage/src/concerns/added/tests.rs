@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::concern::{Apply, Lookup, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::conformance::messages::JULIET;
 use crate::conformance::{jid, with_users};
 use crate::format::LADDER;

@@ -2,15 +2,14 @@
 //!
 //! The name is a value of the task that calls the store, because the calls of an operation are spread over all layers.
 
-use althing_cluster::disk::SpaceLevel;
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::ser::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserializer, Serializer};
 
-use crate::concern::{Apply, Refusal, Tx};
+use crate::Command;
+use crate::concern::prelude::*;
 use crate::reply::{Outcome, Reply};
-use crate::{Command, StorageError};
 
 tokio::task_local! {
     static CAUSE: Option<String>;

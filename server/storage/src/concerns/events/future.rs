@@ -1,15 +1,12 @@
 //! Repairs chunks with a future time. Lanes expire in order, so one such chunk would keep all later events.
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::LOG;
 use super::log::{Chunk, EventLog, HEAD_KEY, WATCH_LANE};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 
 /// The number of chunks that one query examines, or one change lowers.
 const PAGE_CHUNKS: usize = 128;

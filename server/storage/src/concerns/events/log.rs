@@ -4,23 +4,20 @@
 use std::ops::Bound::Excluded;
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
-use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::waiting::WATCH;
 use super::{
     EVENT_QUEUE, EVENT_QUEUE_KEY, EVENT_SWITCH_KEY, Entry, EventCursor, EventKind, EventKinds, Fact, LOG,
 };
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::{Tree, within};
 use crate::concerns::messages::{PageFill, text_of};
 use crate::concerns::rooms;
 use crate::keyspace::number_in;
-use crate::{MAX_PAGE, MAX_PAGE_BYTES, StorageError};
+use crate::{MAX_PAGE, MAX_PAGE_BYTES};
 
 pub(crate) const HEAD_KEY: &[u8] = &[LOG.kind()];
 

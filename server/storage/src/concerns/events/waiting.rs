@@ -4,15 +4,12 @@
 use std::ops::Bound::Included;
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::log::{CHUNK_ENTRIES, Chunk, EventLog, HEAD_KEY, WATCH_LANE, chunk_key, lane_prefix};
 use super::{EventKind, Fact, enqueue, is_on, record};
-use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::inbox::InboxRow;
 use crate::concerns::messages::INBOXES;

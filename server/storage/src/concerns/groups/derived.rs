@@ -10,18 +10,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
-use serde::{Deserialize, Serialize};
 
 use super::{
     GROUPS, Grant, Group, GroupMember, MAX_GROUP_MEMBERS, MAX_GROUPS_OF_USER, MEMBERS_PER_STEP, MEMBERSHIPS,
     add_name, grant_key, group_key, member_key, members_prefix, membership_key, remove_member, remove_name,
     update_item,
 };
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::concerns::rosters::{self, ROSTERS, item_key};
 use crate::keyspace::ACCOUNTS;
 use crate::outcomes::{GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated};

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use althing_proto::jid::BareJid;
 use althing_proto::roster::{RosterItem, Subscription};
-use serde::{Deserialize, Serialize};
 
 use super::Grant;
 use super::derived::grants_prefix;
-use crate::concern::{Fault, Lookup, Rows, decode};
+use crate::concern::prelude::*;
 use crate::concerns::rosters::stored_roster;
 
 /// The part of a roster that no group has added.

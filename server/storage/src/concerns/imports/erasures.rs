@@ -1,13 +1,8 @@
 //! The time of a user's last erasure, so that the restore of one user or room does not undo it unnoticed. The row has a hash of the
 //! address.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::owner_key;
-use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 
 /// Records that the erasure of a user has begun.
 #[doc(hidden)]

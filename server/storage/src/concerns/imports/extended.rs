@@ -1,18 +1,15 @@
 //! Import steps that need protocol version 6: account identities, directory links, and the nodes of a pubsub service.
 
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::{ImportData, UpdateImport, add_item, added, new_node, node_with, updates};
-use crate::concern::{Apply, ReadRows, Refusal, Tx, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::concerns::accounts::{DISABLED, create_identity};
 use crate::concerns::directories::LINKS;
 use crate::concerns::pubsub;
 use crate::outcomes::Imported;
 use crate::{
     AccountId, ChangeDirectory, ConfigureNode, DirectoryChange, EntryLink, MAX_ENTRY_ID_BYTES, PubsubItem,
-    PubsubNode, PutPubsubNode, RetractItems, StorageError,
+    PubsubNode, PutPubsubNode, RetractItems,
 };
 
 /// An [`UpdateImport`] that may contain [`ExtendedAction`]s.

@@ -1,11 +1,8 @@
 //! Imported accounts that have keys for only some of the SCRAM mechanisms.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, Hash};
-use serde::{Deserialize, Serialize};
 
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::accounts::{ACCOUNTS, Account, SetCredentials};
 use crate::keyspace::{Holds, Keyspace};
 

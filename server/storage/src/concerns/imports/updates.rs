@@ -3,24 +3,24 @@
 //! The mark of each piece has a digest of what the source had. If the source still has that, the piece stays as users have left it here.
 
 use althing_cluster::wire;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::privacy::PrivacyChange;
 use althing_proto::sasl::{Credentials, Hash};
 use althing_proto::stanza_id::StanzaId;
-use serde::{Deserialize, Serialize};
 
 use super::{
     ExtendedAction, ImportData, ImportEntry, MARKS, MAX_IMPORT_ENTRIES, RoomData, added, change_lists,
     new_node, no_session, put_parts, rooms,
 };
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 use crate::concerns::accounts::{ACCOUNTS, Account};
 use crate::concerns::{documents, private, pubsub, rosters};
 use crate::outcomes::Imported;
 use crate::{
     AcknowledgeMessages, ChangeSubscriptions, ConfigureNode, DeletePubsubNode, InboxAck, PubsubNode,
     PutPubsubNode, RecordUpload, RetractItems, RoomChange, SealDocument, SetArchivePreferences,
-    SetCredentials, SetDisabled, StorageError, Upload, UploadId,
+    SetCredentials, SetDisabled, Upload, UploadId,
 };
 
 /// Maximum number of marks in a page.

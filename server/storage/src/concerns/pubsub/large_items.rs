@@ -1,13 +1,10 @@
 //! Items whose payload is too large for one change. Its parts are written first. The change that publishes the item adds the last
 //! part and makes the payload valid, or leaves the old item as it was.
 
-use althing_proto::jid::BareJid;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{PubsubItem, SpaceLevel, check_sizes, need_owner};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Refusal, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::documents::{PART_BYTES, SealDocument, cancel_upload, put_part, seal};
 
 /// The parts of a payload that are stored already.

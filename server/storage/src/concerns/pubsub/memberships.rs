@@ -3,12 +3,11 @@
 
 use std::ops::Bound::Excluded;
 
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::pubsub::Affiliation;
-use serde::{Deserialize, Serialize};
 
 use super::{NODES, NODES_PER_PAGE, NodeName, PubsubNode, Used, delete_node, node_key, write_node};
-use crate::concern::{Fault, Lookup, Page, Paginate, ReadRows, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Holds, Keyspace, push_user};
 

@@ -3,16 +3,11 @@
 //! An engine keeps a mark for each deleted row until its next compaction, and a search walks over these marks. A node that replaces its
 //! items again and again has thousands of them before its oldest item. So a row records where the items begin.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::{
     ITEMS, PubsubItem, PubsubNode, Used, delete_payload, item_key, node_key, number_key, options, within,
     write_node,
 };
-use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{Holds, Keyspace, number_in};
 
 /// `1` owner length(node, u16) node: no item has a lower number than this one. Only changes of protocol version 4 write it.

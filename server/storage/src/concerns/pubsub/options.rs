@@ -1,14 +1,10 @@
 //! The [options](NodeOptions) of nodes, and the search for items that have expired.
 
-use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::oldest::{self, Step};
 use super::{PubsubItem, PubsubNode, PutPubsubNode, item_key, node_key, within};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::keyspace::{self, Holds, Keyspace};
 
 /// `2` owner length(node, u16) node: the [`NodeOptions`], unless they are the default ones.

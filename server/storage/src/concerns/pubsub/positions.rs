@@ -3,14 +3,9 @@
 //!
 //! Only positions of the same owner are comparable. They keep increasing when a node or its owner is deleted and created again.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::oldest::{self, Step};
 use super::{DeletePubsubNode, PublishItem, PubsubNode, RetractItems, node_key};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::counters::Counter;
 use crate::keyspace::{Holds, Keyspace, left_out};
 use crate::outcomes::ItemsChanged;

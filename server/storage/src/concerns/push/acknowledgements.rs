@@ -1,11 +1,7 @@
 //! A device that acknowledges a message needs no notification of it.
 
-use althing_cluster::disk::SpaceLevel;
-use serde::{Deserialize, Serialize};
-
 use super::{LEDGERS, LedgerRow, PUSH_REGISTRATIONS, PushRegistration, PushServiceId};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::inbox::{AcknowledgeEarlyMessages, InboxAck, check_ids};
 use crate::concerns::messages::number_of;
 use crate::concerns::private::namespace_key;

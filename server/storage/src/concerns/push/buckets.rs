@@ -2,11 +2,8 @@
 
 use std::ops::Bound::Excluded;
 
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::PushMark;
-use crate::concern::{Fault, Lookup, Page, Rows, decode};
+use crate::concern::prelude::*;
 use crate::concerns::messages::{MAX_PAGE, MessageName};
 use crate::keyspace::{self, Holds, Keyspace, LockScope};
 

@@ -2,17 +2,14 @@
 
 use althing_cluster::feature::Feature;
 use althing_cluster::wire::{self, WireError};
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
-use althing_proto::time::Timestamp;
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 
 use super::{LedgerRow, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePushes};
-use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::private::namespace_key;
-use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Storage, StorageError};
+use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Storage};
 
 /// The credentials of the session that made a registration. Revoking either ends the registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,19 +5,16 @@
 
 use std::ops::Range;
 
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
-use crate::concern::{Fault, Lookup, ReadRows, Rows, Tree, Tx};
+use crate::concern::Tree;
+use crate::concern::prelude::*;
 use crate::concerns::events::{self, Fact};
 use crate::concerns::imports::find_imported_message;
-use crate::{
-    ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, StorageError, UnknownStanzaId, check_query,
-};
+use crate::{ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, UnknownStanzaId, check_query};
 
 /// Maximum number of messages that one query examines.
 const MAX_EXAMINED: usize = 2_000;

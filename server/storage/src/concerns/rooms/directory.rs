@@ -2,12 +2,10 @@
 
 use std::ops::Bound::Excluded;
 
-use althing_proto::jid::BareJid;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{DIRECTORY, HEADS, MAX_PAGE_BYTES, MAX_PAGE_ROOMS, RoomHead, SETTINGS, end_of, unlocked};
-use crate::concern::{Fault, Lookup, Page, Rows};
+use crate::concern::prelude::*;
 
 /// A public room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

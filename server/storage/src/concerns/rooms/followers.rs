@@ -2,12 +2,8 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use serde::{Deserialize, Serialize};
-
 use super::{FOLLOWERS, pair_key};
-use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 
 /// Maximum number of followers in a page.
 const MAX_PAGE_FOLLOWERS: usize = 250;

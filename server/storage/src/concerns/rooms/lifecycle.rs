@@ -4,14 +4,8 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::{CREATED, CREATORS, CommitRoom, RoomChange, TOMBSTONE_ORDER, TOMBSTONES, pair_key};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 
 /// Maximum number of tombstones, and of those for the rooms of one creator. A further one replaces the oldest. The numbers never
 /// change, because all replicas have to decide alike.

@@ -2,15 +2,12 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::stream::server::Pair;
-use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{CreateOrEndRoom, OVERFLOWS};
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
+use crate::concern::prelude::*;
 use crate::concerns::outbox::{self, OutboundRow, OutboxLimits};
 use crate::outcomes::RoomCopiesStored;
 

@@ -3,15 +3,11 @@
 //! A record has the stamp of the password with which the device got its first token. Its tokens are only valid while the account
 //! has this password. So whatever replaces the credentials revokes all tokens, also one that is being issued at that moment.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::{DeviceId, PasswordStamp, UserAgent};
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{DropTokens, IssueToken, MAX_TOKEN_DEVICES, Token, Tokens, UseToken, device_key};
 use crate::LifeCycle;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::prelude::*;
 use crate::concerns::accounts::{ACCOUNTS, Account, DISABLED};
 use crate::keyspace::{Holds, Keyspace};
 

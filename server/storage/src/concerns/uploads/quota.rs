@@ -3,13 +3,9 @@
 //! One row has the sums, so a new file costs the same however many the owner has. The first [`RecordUpload`](super::RecordUpload)
 //! of an owner creates this row. Files that exist by then are counted in steps, one with each further file.
 
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::slots::{UploadSlot, slot_key};
 use super::{IN_BUCKET, MAX_UPLOADS, TOTALS, UPLOADS, Upload, UploadId, id_in, upload_key};
-use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx, decode};
+use crate::concern::prelude::*;
 
 /// The size that a smaller file counts as. This also limits the number of files of an account.
 pub const MIN_UPLOAD_BYTES: u64 = 65_536;

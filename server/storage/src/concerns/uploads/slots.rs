@@ -3,15 +3,10 @@
 //! The server does not see these uploads, so a file is recorded with its slot. It is treated as uploaded until the bucket says
 //! otherwise: a bucket that does not answer costs quota, but no file.
 
-use althing_cluster::disk::SpaceLevel;
-use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
-use serde::{Deserialize, Serialize};
-
 use super::quota::write_upload;
 use super::{MAX_UPLOADS, SLOTS, Upload, UploadId, id_in, owner_key, upload_key};
-use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::prelude::*;
+use crate::concern::within;
 
 /// An open slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

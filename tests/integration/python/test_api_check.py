@@ -62,6 +62,7 @@ def test_the_caller_needs_the_scope_all_and_chooses_no_target(node):
     assert api.request("POST", CHECK, {"part": "health"}).error == "invalid"
 
 
+@pytest.mark.gate
 def test_an_abandoned_check_excludes_others_and_deletes_its_account(node):
     with socket.create_server((node.address, 0)) as proxy:
         proxy.settimeout(TIMEOUT_S)

@@ -79,8 +79,12 @@ test-all: ## run every test that this machine can, with a fresh SEED, and name t
 	@ALTHING_TEST_SIZE=full tests/make/all $(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)) $(ALL_TESTS)
 
 test-full: build $(VENV)/.installed ## run the unit and integration tests of all levels, at full size
+ifdef ONLY
+	ALTHING_TEST_SIZE=full $(MAKE) test
+else
 	@ALTHING_TEST_SIZE=full $(WITH_RELEASES) tests/steps --beside doctests='$(DOCTESTS)' \
 		$(BESIDE) python='$(call python)' rust='$(call rust,--tests)' programs='$(call rust,$(GATE_PROGRAMS))'
+endif
 
 test-interface: $(ALTHING) ## check that programs which use the released Rust interfaces still compile
 	$(PYTHON) tests/releases/interface.py check $(or $(CARGO_TARGET_DIR),target)/debug/deps tests/releases/interface-*.txt

@@ -211,7 +211,7 @@ def test_a_stopped_server_recovers_from_an_interrupted_restore(node, tmp_path):
     node._ask("restore_begin.1", id=1, head=node.rows("restore", "--check", tmp_path / "backup")[0])
     until_condition(node, "restore", "critical")
     node.end(signal.SIGTERM)
-    node.run("restore", tmp_path / "backup")
+    assert "panicked" not in node.execute("restore", tmp_path / "backup", code=0).stderr
     node.start()
     available(node, *ADMIN)
 

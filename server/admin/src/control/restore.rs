@@ -116,7 +116,8 @@ pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<bool> 
     if althing_services::domains::is_supported(node) {
         althing_services::domains::reload_everywhere(node).await;
     }
-    if node.storage.engine.supports(Feature::Plugins) {
+    // A stopped server has neither operations nor plug-ins.
+    if crate::operations::Operations::of(node).is_ok() && node.storage.engine.supports(Feature::Plugins) {
         althing_plugins::reload_everywhere(node).await;
     }
     althing_services::webhooks::reload_everywhere(node).await;

@@ -31,7 +31,7 @@ pub enum Verdict {
 /// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What was tested.
+    /// The name of the step.
     pub step: &'static str,
     /// How it has ended.
     pub verdict: Verdict,

@@ -85,7 +85,7 @@ pub struct DomainSetup {
     pub sha256: Option<String>,
 }
 
-/// What is necessary to test the file upload of a domain.
+/// The parameters for testing the file upload of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadCheck {
     /// The domain.

@@ -54,7 +54,7 @@ const ACCOUNTS_PER_PAGE: usize = 500;
 /// The size from which a page of the API is full.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What is exported. The default is all accounts and groups; a domain, a user, rooms or groups replace it.
+/// The scope of an export. The default is all accounts and groups; a domain, a user, rooms or groups replace it.
 #[derive(Debug, Default)]
 pub struct Selection {
     /// One whole domain.

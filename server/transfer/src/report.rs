@@ -164,7 +164,7 @@ pub struct Report {
 
 /// The end of an import or a restore. What was stored before an error stays, so there is a report in any case.
 pub struct Finished {
-    /// What was imported and skipped.
+    /// The summary of imported and skipped data.
     pub report: Report,
     /// Why it is incomplete, if it is.
     pub outcome: anyhow::Result<()>,

@@ -33,7 +33,7 @@ use crate::store::Store;
 /// The temporary store leaves this much space free beyond `storage.reserve_mib`, since the server may use the same disk.
 const MARGIN_BYTES: u64 = 256 << 20;
 
-/// What is restored, and how.
+/// The target and options of a restore.
 pub struct RestoreOptions {
     /// The deleted account.
     pub user: Option<BareJid>,

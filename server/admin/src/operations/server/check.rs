@@ -61,7 +61,7 @@ pub struct CheckFinding {
     pub domain: String,
     /// The part that the step belongs to.
     pub part: Part,
-    /// What was tested.
+    /// The name of the step.
     pub step: String,
     /// How the step has ended.
     pub verdict: Verdict,

@@ -149,6 +149,21 @@ impl Credentials {
         Ok(Credentials { sha1: keys(Hash::Sha1), sha256: keys(Hash::Sha256), sha512: keys(Hash::Sha512) })
     }
 
+    /// Derives the keys of another password for `hashes`, with the same salts and iteration counts. `None` if these or the password
+    /// cannot be used. Like [`Credentials::derive`], it must not run on an event loop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_password(&self, password: &str, hashes: &[Hash]) -> Option<Credentials> {
+        let (prepared, mut derived) = (prepare_password(password).ok()?, Credentials::default());
+        for &hash in hashes {
+            let keys = self.keys(hash);
+            let iterations =
+                NonZeroU32::new(keys.iterations).filter(|count| count.get() <= MAX_ITERATIONS)?;
+            *derived.keys_mut(hash) = ScramKeys::derive(hash, &prepared, iterations, &keys.salt);
+        }
+        Some(derived)
+    }
+
     /// The keys for one hash function.
     #[must_use]
     pub fn keys(&self, hash: Hash) -> &ScramKeys {

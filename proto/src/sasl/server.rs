@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq;
 use super::binding::{ChannelBinding, TlsInfo};
 use super::downgrade::offer_hash;
 use super::failure::{SaslCondition, SaslFailure};
-use super::keys::{ScramKeys, prepare};
+use super::keys::{Credentials, ScramKeys, prepare};
 use super::mechanism::{Hash, Mechanism};
 use super::scram::{self, BindingFlag, Malformed};
 
@@ -146,17 +146,27 @@ impl ScramChallenge {
     /// `malformed-request` if the message violates the grammar; `not-authorized` if the nonce, the channel binding or
     /// the proof is wrong. The client does not learn which of them.
     pub fn finish(self, message: &[u8]) -> Result<Vec<u8>, SaslFailure> {
+        self.verify(&self.stored_key, &self.server_key, message)
+    }
+
+    /// As [`finish`](Self::finish), for another password with the same salt.
+    pub(crate) fn finish_with(&self, other: &Credentials, message: &[u8]) -> Result<Vec<u8>, SaslFailure> {
+        let keys = other.keys(self.hash);
+        self.verify(&keys.stored_key, &keys.server_key, message)
+    }
+
+    fn verify(&self, stored_key: &[u8], server_key: &[u8], message: &[u8]) -> Result<Vec<u8>, SaslFailure> {
         let last = scram::client_final(message)?;
         let auth_message = format!("{},{}", self.signed_so_far, last.without_proof);
-        let client_signature = self.hash.hmac(&self.stored_key, auth_message.as_bytes());
+        let client_signature = self.hash.hmac(stored_key, auth_message.as_bytes());
         // `zip` would shorten a proof of a different length, so the length is compared too.
         let length = last.proof.len().ct_eq(&client_signature.len());
         let client_key: Vec<u8> = last.proof.iter().zip(&client_signature).map(|(a, b)| a ^ b).collect();
-        let proof = self.hash.digest(&client_key).ct_eq(&self.stored_key);
+        let proof = self.hash.digest(&client_key).ct_eq(stored_key);
         let nonce = last.nonce.as_bytes().ct_eq(self.nonce.as_bytes());
         let binding = last.binding.ct_eq(&self.binding);
         if bool::from(length & proof & nonce & binding) {
-            let signature = self.hash.hmac(&self.server_key, auth_message.as_bytes());
+            let signature = self.hash.hmac(server_key, auth_message.as_bytes());
             Ok(format!("v={}", scram::encode(&signature)).into_bytes())
         } else {
             Err(SaslCondition::NotAuthorized.into())

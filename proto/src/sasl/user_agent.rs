@@ -9,6 +9,9 @@ use super::mechanism::Hash;
 /// Maximum length of the name of a program or a device, in characters. Longer names are cut.
 pub const MAX_NAME_CHARS: usize = 64;
 
+/// The first bytes of the id of a device password.
+const PASSWORD_PREFIX: [u8; 4] = [0xd0, 0, 0, 0];
+
 /// Identifies a device among those of an account. It is a hash of the id of the user agent, which is not shown to others
 /// (XEP-0388 §2.3). As text, it is 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,6 +23,20 @@ impl DeviceId {
     pub fn of_user_agent(id: &str) -> Self {
         let hash = Hash::Sha256.digest(&[b"device\0", id.as_bytes()].concat());
         DeviceId(hash.first_chunk().copied().unwrap_or_default())
+    }
+
+    /// The id of a device password. Its prefix tells on every node that a session has used one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_password(random: [u8; 4]) -> Self {
+        DeviceId([PASSWORD_PREFIX, random].as_flattened().try_into().unwrap_or_default())
+    }
+
+    /// Whether this is the id of a device password.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_password(self) -> bool {
+        self.0.starts_with(&PASSWORD_PREFIX)
     }
 
     /// Reads the text that `Display` writes.

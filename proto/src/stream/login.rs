@@ -14,7 +14,10 @@ use super::{features, sasl2};
 use crate::jid::{BareJid, NodePart};
 use crate::ns;
 use crate::sasl::server::ScramStart;
-use crate::sasl::{Hash, Mechanism, SaslCondition, SaslFailure, anonymous, decoy, plain};
+use crate::sasl::{
+    Credentials, DeviceId, Hash, Mechanism, SaslCondition, SaslFailure, ScramChallenge, anonymous, decoy,
+    plain,
+};
 use crate::xml::build::ElementExt as _;
 
 /// Number of random octets in the server's nonce.
@@ -71,9 +74,10 @@ impl StreamMachine {
             ("response", State::SaslFirst { mechanism }) => {
                 response().and_then(|message| self.first_message(mechanism, &message, out))
             }
-            ("response", State::ScramProof { challenge, user, known, bar }) => {
-                response().map(|message| self.hold_result(user, known, bar, challenge.finish(&message), out))
-            }
+            ("response", State::ScramProof { challenge, user, known, bar }) => response().map(|message| {
+                let checked = self.check_proof(*challenge, &message);
+                self.hold_result(user, known, bar, checked, out);
+            }),
             ("response", State::BearerRefused(condition)) => Err(condition.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
             ("auth", _) if !is_sasl2 => Err(malformed("a login is already in progress")),
@@ -252,6 +256,37 @@ impl StreamMachine {
             return self.refuse_bearer(condition, out);
         }
         self.login_failed(&condition.into(), out);
+    }
+
+    /// Sets the device passwords that the next SCRAM proof may match, beside the credentials in the next reply. All have the same salts.
+    #[doc(hidden)]
+    pub fn accept_device_passwords(&mut self, keys: Vec<(DeviceId, Credentials)>) {
+        self.device_keys = keys;
+    }
+
+    /// The device password that has matched the last SCRAM proof.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn proven_device(&self) -> Option<DeviceId> {
+        self.proven_device
+    }
+
+    /// Whether the login succeeds once its SCRAM proof is released.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_proof_accepted(&self) -> bool {
+        matches!(self.state, State::ScramResult { result: Ok(_), .. })
+    }
+
+    fn check_proof(&mut self, challenge: ScramChallenge, message: &[u8]) -> Result<Vec<u8>, SaslFailure> {
+        self.proven_device = None;
+        for (device, keys) in std::mem::take(&mut self.device_keys) {
+            if let Ok(server_final) = challenge.finish_with(&keys, message) {
+                self.proven_device = Some(device);
+                return Ok(server_final);
+            }
+        }
+        challenge.finish(message)
     }
 
     /// Keeps the result of a proof until the connection releases it. No proof can match fake keys. `known` is checked

@@ -60,6 +60,10 @@ pub struct StreamMachine {
     pub(super) from: Option<BareJid>,
     /// The hash functions whose mechanisms this stream does not offer.
     pub(super) withheld: Vec<crate::sasl::Hash>,
+    /// The device passwords of the current SCRAM exchange.
+    pub(super) device_keys: Vec<(crate::sasl::DeviceId, crate::sasl::Credentials)>,
+    /// The one that has matched the last proof.
+    pub(super) proven_device: Option<crate::sasl::DeviceId>,
     /// Number of IQs before the login and of failed binds. It is limited, because each costs time.
     pub(super) requests: u32,
     pub(super) reader: StreamReader,
@@ -98,6 +102,8 @@ impl StreamMachine {
             sasl2: None,
             from: None,
             withheld: Vec::new(),
+            device_keys: Vec::new(),
+            proven_device: None,
             requests: 0,
             reader: reader(framing, config.limits_before),
             framing,

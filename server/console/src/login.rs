@@ -121,7 +121,7 @@ async fn by_password(
     let login = ConsoleLogin {
         name: user.to_string(),
         user: Some(user.clone()),
-        stamp: check.stamp,
+        stamp: grant.stamp,
         key: None,
         is_link: false,
         is_read_only: false,

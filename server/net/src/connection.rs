@@ -392,10 +392,12 @@ impl Connection {
                     self.start_tls(&mut more).await?;
                 }
                 Action::FetchCredentials { user } => {
-                    let (reply, grant) = auth::fetch_credentials(&self.node, &user).await;
+                    let (mut reply, grant) = auth::fetch_credentials(&self.node, &user).await;
+                    let device_keys = auth::fetch_device_passwords(&self.node, &user, &mut reply).await;
+                    self.machine.accept_device_passwords(device_keys);
                     let is_known = matches!(reply, CredentialsReply::Found { .. });
                     self.claimant = LoginUser::new(user, is_known);
-                    (self.token.stamp, self.token.grant) = (grant.and_then(|grant| grant.stamp), grant);
+                    self.token = ConnectionToken::new(grant.and_then(|grant| grant.stamp), grant);
                     self.machine.handle(Input::Credentials(reply), self.node.now(), &mut more);
                 }
                 Action::CheckPassword { user, password } => {
@@ -405,12 +407,21 @@ impl Connection {
                 Action::ProofChecked { user, is_wrong } => {
                     let attempt = Attempt::new(&self.node, &user, self.peer, self.time_left());
                     let is_released = Box::pin(attempt.release(is_wrong)).await;
-                    let input = if is_released { Input::ProofReleased } else { Input::Throttled };
+                    if let Some(device) = self.machine.proven_device() {
+                        self.token.use_device_password(device);
+                    }
+                    let input = match is_released {
+                        true if self.machine.is_proof_accepted() => {
+                            self.unless_suspended(Input::ProofReleased).await
+                        }
+                        true => Input::ProofReleased,
+                        false => Input::Throttled,
+                    };
                     self.machine.handle(input, self.node.now(), &mut more);
                 }
                 Action::AdmitAnonymous { user } => {
                     // The header may have named an account, which has not logged in.
-                    (self.claimant, self.token.grant) = (LoginUser::Nobody, None);
+                    (self.claimant, self.token) = (LoginUser::Nobody, ConnectionToken::default());
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
                     self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
                 }
@@ -418,7 +429,11 @@ impl Connection {
                 Action::CheckToken(attempt) => {
                     let (claimant, verdict) = Box::pin(self.token.check(&self.node, *attempt)).await;
                     self.claimant = claimant;
-                    self.machine.handle(Input::TokenChecked(verdict), self.node.now(), &mut more);
+                    let input = match verdict {
+                        Ok(_) => self.unless_suspended(Input::TokenChecked(verdict)).await,
+                        Err(_) => Input::TokenChecked(verdict),
+                    };
+                    self.machine.handle(input, self.node.now(), &mut more);
                 }
                 Action::IssueToken { user, agent, mechanism } => {
                     let token = Box::pin(self.token.issue(&self.node, &user, &agent, mechanism)).await;
@@ -528,12 +543,24 @@ impl Connection {
         }
         let check = auth::check_login(&self.node, user, password).await;
         self.claimant = LoginUser::new(user.clone(), check.is_known);
-        (self.token.stamp, self.token.grant) = (check.stamp, check.grant);
+        self.token = ConnectionToken::new(check.stamp, check.grant);
         if check.verdict == PasswordVerdict::Right {
             self.rights = check.rights;
         }
         let is_released = attempt.release(check.verdict == PasswordVerdict::Wrong).await;
-        if is_released { Input::PasswordChecked(check.verdict) } else { Input::Throttled }
+        match check.verdict {
+            _ if !is_released => Input::Throttled,
+            PasswordVerdict::Right => self.unless_suspended(Input::PasswordChecked(check.verdict)).await,
+            verdict => Input::PasswordChecked(verdict),
+        }
+    }
+
+    /// Replaces the input that completes a login with a stream error, if single sign-on has suspended the account.
+    async fn unless_suspended(&self, success: Input<'static>) -> Input<'static> {
+        let LoginUser::Account(user) = &self.claimant else { return success };
+        let Some(error) = auth::sign_on::login_refusal(&self.node, user).await else { return success };
+        tracing::info!(jid = %user, peer = %self.peer, reason = "suspended by single sign-on", "login deferred");
+        Input::Fail(error)
     }
 
     /// The rest of the time for the login.

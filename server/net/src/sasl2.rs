@@ -17,7 +17,7 @@ use althing_proto::sasl::{PasswordStamp, SaslCondition};
 use althing_proto::stream::{
     BindError, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant,
 };
-use althing_storage::AccessGrant;
+use althing_storage::{AccessGrant, TokenBasis};
 
 use super::login::LoginUser;
 
@@ -26,13 +26,24 @@ use super::login::LoginUser;
 pub(super) struct ConnectionToken {
     /// Identifies the password that the login is checked against. No token is issued if the password has changed since.
     pub(super) stamp: Option<PasswordStamp>,
-    /// The device, if it has used or received a token. Its session ends when the token is revoked.
+    /// The device, if it has a token or a device password. Its session ends when these are revoked.
     pub(super) device: Option<DeviceId>,
     /// The state of the account at the last authentication attempt.
     pub(super) grant: Option<AccessGrant>,
 }
 
 impl ConnectionToken {
+    /// The state after the check of a password or a ticket.
+    pub(super) fn new(stamp: Option<PasswordStamp>, grant: Option<AccessGrant>) -> Self {
+        ConnectionToken { stamp, device: stamp.and_then(|stamp| TokenBasis::of(stamp).device()), grant }
+    }
+
+    /// Records that a SCRAM proof has matched a device password, and not the account's own.
+    pub(super) fn use_device_password(&mut self, device: DeviceId) {
+        let grant = self.grant.map(|grant| AccessGrant { stamp: None, ..grant });
+        *self = Self::new(Some(TokenBasis::DevicePassword(device).stamp()), grant);
+    }
+
     /// Checks a token. Returns the user for the log, and the answer for the machine.
     pub(super) async fn check(
         &mut self,
@@ -40,9 +51,8 @@ impl ConnectionToken {
         attempt: TokenAttempt,
     ) -> (LoginUser, Result<TokenGrant, SaslCondition>) {
         let TokenAttempt { user, agent, proof, fast: FastRequest { count, invalidate, request } } = attempt;
-        let device = agent.id;
         let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request };
-        let check = tokens::check(node, login).await;
+        let (check, device) = tokens::check_device(node, login).await;
         self.grant = check.grant;
         self.device = check.verdict.is_ok().then_some(device);
         let verdict = check.verdict.map(|TokenAccepted { responder, token }| TokenGrant { responder, token });
@@ -58,7 +68,7 @@ impl ConnectionToken {
         mechanism: TokenMechanism,
     ) -> Option<IssuedToken> {
         let token = tokens::issue(node, user, agent, mechanism, self.stamp.take()?).await?;
-        self.device = Some(agent.id);
+        self.device.get_or_insert(agent.id);
         Some(token)
     }
 }

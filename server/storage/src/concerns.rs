@@ -57,6 +57,7 @@ pub(crate) mod rosters;
 pub(crate) mod sends;
 pub(crate) mod server_blocks;
 pub(crate) mod shares;
+pub(crate) mod sign_on;
 pub(crate) mod streams;
 pub(crate) mod subscriptions;
 pub(crate) mod together;
@@ -351,6 +352,7 @@ concerns! {
     approvals since Plugins { 920 CreateDisabledAccount, 921 RegisterDisabledInvitee } {}
     presence since Plugins { 930 ReportPresence } { 930 GetReportedPresence, 931 ListReportedOnline }
     web_push since DirectPush { 940 CreateWebPushKey } { 940 GetWebPushKey }
+    sign_on since SignOn {} {}
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
     unused since UnusedAccounts { 133 DiscardUnusedAccounts } { 133 FindAccountUse, 134 WasRestored since AwaitedRestore }
 }

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use althing_proto::jid::BareJid;
 
-use super::Config;
 use super::section::{Described, Kind, section};
 use super::validate::{Finding, finding};
 use super::warnings::host_and_port;
+use super::{Config, OidcSource};
 
 section! {
     /// External authentication (`docs/operators/directories.md`). A domain can have a directory or a web service, a token issuer, or both.
@@ -45,6 +45,14 @@ section! {
         timeout_s: u64 = 10, in 1..=25;
         /// Maximum number of concurrent login checks per node against one directory or web service. Additional logins wait.
         logins_at_once: usize = 32, in 1..=1024;
+    }
+    added {
+        /// OpenID providers for single sign-on, each in a table `[[sources.oidc]]`. `docs/operators/single-sign-on.md` explains the
+        /// settings. A domain can have one, alone or beside other sources. It does not change the SASL mechanisms.
+        oidc: Vec<OidcSource> = Vec::new();
+        /// Issuers in `sources.jwt` whose `sub` differs between the tokens of one person. Their accounts are not bound to a person,
+        /// so anyone who gets a user's name at the issuer gets the account.
+        unbound_issuers: Vec<String> = Vec::new();
     }
 }
 
@@ -186,6 +194,7 @@ impl Described for Vec<HttpSource> {
 
 const LDAP: &str = "sources.ldap";
 const JWT: &str = "sources.jwt";
+const OIDC: &str = "sources.oidc";
 const HTTP: &str = "sources.http";
 
 impl Sources {
@@ -235,11 +244,6 @@ impl Sources {
 
     /// Warns of connections without TLS that leave the machine.
     pub(super) fn warn(&self, found: &mut Vec<Finding>) {
-        let is_exposed = |url: &str| {
-            let (host, _) = host_and_port(url);
-            let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-            (url.starts_with("ldap://") || url.starts_with("http://")) && !is_local
-        };
         let passwords = |domain: &str| format!("\"{domain}\": passwords cross the network without TLS");
         for source in &self.ldap {
             if !source.starttls && source.servers.iter().any(|url| is_exposed(url)) {
@@ -257,8 +261,15 @@ impl Sources {
     }
 }
 
+/// Whether a URL leads to another machine without TLS.
+pub(super) fn is_exposed(url: &str) -> bool {
+    let (host, _) = host_and_port(url);
+    let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    (url.starts_with("ldap://") || url.starts_with("http://")) && !is_local
+}
+
 /// A mistake in a table, with the allowed values.
-type InvalidSetting = (&'static str, &'static str);
+pub(super) type InvalidSetting = (&'static str, &'static str);
 
 pub(super) const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
 
@@ -276,14 +287,14 @@ pub(super) fn is_web_url(url: &str) -> bool {
     parse_url(url, ["http", "https"]).is_some()
 }
 
-fn mistakes<const N: usize>(rules: [(bool, InvalidSetting); N]) -> Vec<InvalidSetting> {
+pub(super) fn mistakes<const N: usize>(rules: [(bool, InvalidSetting); N]) -> Vec<InvalidSetting> {
     rules.into_iter().filter_map(|(is_wrong, mistake)| is_wrong.then_some(mistake)).collect()
 }
 
-const INVALID_PATTERN: InvalidSetting =
+pub(super) const INVALID_PATTERN: InvalidSetting =
     ("name_pattern is invalid", "\"{user}@\" and a domain, such as \"{user}@corp.example\"");
 
-fn is_pattern(pattern: &str) -> bool {
+pub(super) fn is_pattern(pattern: &str) -> bool {
     let is_domain = |domain: &str| {
         !domain.is_empty() && domain.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
@@ -302,11 +313,6 @@ fn is_filter(filter: &str) -> bool {
 impl LdapSync {
     fn mistakes(&self, config: &Config) -> Vec<InvalidSetting> {
         let mut names = self.group_base.iter().chain(&self.admin_group).chain(self.rooms.values());
-        let is_room = |text: &String| {
-            BareJid::new(text).is_ok_and(|room| {
-                room.node().is_some() && config.rooms_host(room.domain().as_str()).is_some()
-            })
-        };
         mistakes([
             (
                 !(1..=86_400).contains(&self.interval_s),
@@ -324,7 +330,7 @@ impl LdapSync {
                 ("sync.roster_groups is invalid", "a filter in parentheses, such as \"(cn=*)\""),
             ),
             (
-                !self.rooms.keys().all(is_room),
+                !self.rooms.keys().all(|room| config.is_own_room(room)),
                 (
                     "sync.rooms has a key that is not a room on this server",
                     "the address of a room, in quotes",
@@ -416,17 +422,27 @@ impl JwtSource {
 }
 
 impl Config {
+    pub(super) fn is_own_room(&self, address: &str) -> bool {
+        BareJid::new(address)
+            .is_ok_and(|room| room.node().is_some() && self.rooms_host(room.domain().as_str()).is_some())
+    }
+
     pub(super) fn check_sources(&self, found: &mut Vec<Finding>) {
         let sources = &self.sources;
         let mut refuse = |key: &str, domain: &str, (what, allowed): InvalidSetting| {
             found.push(finding(key, format!("\"{domain}\": {what}"), allowed));
         };
         let mut seen = BTreeSet::new();
-        for (key, domain) in sources.domains() {
+        let added = &self.extensions().sources;
+        for (key, domain) in sources.domains().chain(added.oidc.iter().map(|source| (OIDC, &source.domain))) {
             if !self.xmpp.domains.contains(domain) {
                 refuse(key, domain, ("this server does not serve the domain", "a domain from xmpp.domains"));
-            } else if !seen.insert((domain, key == JWT)) {
-                let allowed = "one directory or web service, and one token issuer";
+            } else if !seen.insert((domain, if key == HTTP { LDAP } else { key })) {
+                let allowed = if key == OIDC {
+                    "one provider"
+                } else {
+                    "one directory or web service, and one token issuer"
+                };
                 refuse(key, domain, ("the domain has two sources", allowed));
             }
         }
@@ -438,11 +454,23 @@ impl Config {
         }
         for account in &sources.local_accounts {
             let is_beside_source =
-                |user: BareJid| user.node().is_some() && sources.has(user.domain().as_str());
+                |user: BareJid| user.node().is_some() && self.has_external_accounts(user.domain().as_str());
             if !BareJid::new(account).is_ok_and(is_beside_source) {
                 let mistake = ("it is not an account in a domain with an account source", "NAME@DOMAIN");
                 refuse("sources.local_accounts", account, mistake);
             }
+        }
+        for source in &added.oidc {
+            source.mistakes(self).into_iter().for_each(|mistake| refuse(OIDC, &source.domain, mistake));
+        }
+        for issuer in
+            added.unbound_issuers.iter().filter(|it| !sources.jwt.iter().any(|jwt| jwt.issuer == **it))
+        {
+            refuse(
+                "sources.unbound_issuers",
+                issuer,
+                ("no source has this issuer", "an issuer from sources.jwt"),
+            );
         }
         for source in &sources.jwt {
             source.mistakes().into_iter().for_each(|mistake| refuse(JWT, &source.domain, mistake));

@@ -171,6 +171,7 @@ impl Config {
                 .insert(domain.clone(), RegistrationOffer::new(settings.registration, settings.invitations));
             effective.insert(domain.clone(), settings);
         }
+        offers.extend(self.offers_of_providers());
         self.added.overrides = Overrides { stored, effective, registration: Arc::new(offers) };
         self
     }
@@ -244,7 +245,17 @@ impl Config {
     /// What streams offer before login, for the domains that have values of their own.
     #[must_use]
     pub fn registration_offers(&self) -> Arc<RegistrationOffers> {
-        Arc::clone(&self.added.overrides.registration)
+        let stored = &self.added.overrides.registration;
+        if stored.is_empty() && self.offers_of_providers().next().is_some() {
+            return Arc::new(self.offers_of_providers().collect());
+        }
+        Arc::clone(stored)
+    }
+
+    /// A domain with single sign-on has neither registration nor invitations.
+    fn offers_of_providers(&self) -> impl Iterator<Item = (String, RegistrationOffer)> {
+        let providers = self.extensions().sources.oidc.iter();
+        providers.map(|source| (source.domain.clone(), RegistrationOffer::new(false, false)))
     }
 }
 

@@ -33,6 +33,7 @@ mod messages;
 mod moderation;
 mod network;
 mod node;
+mod oidc;
 #[doc(hidden)]
 pub mod origin;
 mod proxy65;
@@ -81,6 +82,8 @@ pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Off
 pub use moderation::{BlockListAddress, Moderation};
 pub use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
+#[doc(hidden)]
+pub use oidc::OidcSource;
 pub use proxy65::Proxy65;
 pub use pubsub::{Creators, Pubsub};
 #[doc(hidden)]
@@ -328,7 +331,10 @@ impl Config {
         let components = self.components.external.iter_mut().flat_map(|component| {
             std::iter::once(&mut component.domain).chain(&mut component.privileges.domains)
         });
-        for address in xmpp.chain(hosts).chain(components).chain(self.sources.addresses_mut()) {
+        let providers = self.added.extensions.sources.oidc.iter_mut().map(|source| &mut source.domain);
+        for address in
+            xmpp.chain(hosts).chain(components).chain(providers).chain(self.sources.addresses_mut())
+        {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();
             }
@@ -339,6 +345,11 @@ impl Config {
         self.node.data_dir = base.join(&self.node.data_dir);
         for path in self.sources.paths_mut().chain(self.filters.paths_mut()).chain(self.backup.paths_mut()) {
             *path = base.join(&*path);
+        }
+        for source in &mut self.extensions_mut().sources.oidc {
+            for path in source.ca.iter_mut().chain([&mut source.client_secret_file]) {
+                *path = base.join(&*path);
+            }
         }
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);
         for path in tls.certificates.iter_mut().flat_map(|files| [&mut files.certificate, &mut files.key]) {

@@ -20,7 +20,7 @@ use althing_cluster::task::{
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
-use althing_storage::{LifeCycle, ListTokenDevices, RevokeDevices, StorageError, TokenDevice};
+use althing_storage::{LifeCycle, ListTokenDevices, RevokeDevices, StorageError, TokenBasis, TokenDevice};
 
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
@@ -56,7 +56,7 @@ impl DeviceState {
     }
 }
 
-/// A device that has a valid token or a session. Times have the format of XEP-0082.
+/// A device that has a valid token, a device password or a session. Times have the format of XEP-0082.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedDevice {
     /// The id by which it is revoked.
@@ -148,13 +148,28 @@ pub fn list_stored(stored: &[TokenDevice], now: Timestamp) -> DeviceList {
     combine(stored, &[], now)
 }
 
+/// A device password and the tokens obtained with it are one device.
+fn listed_id(device: &TokenDevice) -> DeviceId {
+    TokenBasis::of(device.record.stamp).device().unwrap_or(device.record.agent.id)
+}
+
 fn combine(stored: &[TokenDevice], sessions: &[AccountSession], now: Timestamp) -> DeviceList {
     let with_sessions = sessions.iter().filter_map(|session| session.device);
-    let ids: BTreeSet<DeviceId> = stored.iter().map(|it| it.record.agent.id).chain(with_sessions).collect();
+    let ids: BTreeSet<DeviceId> = stored.iter().map(listed_id).chain(with_sessions).collect();
     let mut devices: Vec<ListedDevice> = ids
         .into_iter()
-        .map(|id| describe(id, stored.iter().find(|it| it.record.agent.id == id), sessions, now))
-        .filter(|device| device.expires.is_some() || device.state != DeviceState::Offline)
+        .filter_map(|id| {
+            let latest = stored.iter().filter(|it| listed_id(it) == id).max_by_key(|it| it.record.last_login);
+            let mut device = describe(id, latest, sessions, now);
+            if let Some(password) = stored.iter().find(|it| id.is_password() && it.record.agent.id == id) {
+                device.device = Some(password.record.agent.device.clone());
+                device.first_login = Some(password.record.first_login.to_xep0082());
+                // Only logins with a token are recorded, and the password outlives its tokens.
+                device.last_login.take_if(|_| latest == Some(password));
+                return Some(ListedDevice { expires: None, ..device });
+            }
+            (device.expires.is_some() || device.state != DeviceState::Offline).then_some(device)
+        })
         .collect();
     devices.sort_by(|one, other| other.last_login.cmp(&one.last_login));
     let others = sessions.iter().filter(|session| session.device.is_none());

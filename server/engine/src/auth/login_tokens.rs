@@ -116,8 +116,7 @@ async fn check_api_key(node: &NodeContext, id: u64) -> PasswordVerdict {
 }
 
 fn key(node: &NodeContext) -> Option<hmac::Key> {
-    let shared = hmac::Key::new(hmac::HMAC_SHA256, node.stream_secret.get()?);
-    Some(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&shared, b"login tokens").as_ref()))
+    super::signing_key(node, "login tokens")
 }
 
 /// The parts cannot run into each other: two have a fixed length, and an address has no NUL.

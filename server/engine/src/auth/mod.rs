@@ -5,25 +5,30 @@ pub mod devices;
 pub mod key_sessions;
 pub mod life_cycle;
 pub mod login_tokens;
+#[doc(hidden)]
+pub mod sign_on;
 pub mod slowdown;
 pub mod sources;
 pub mod tokens;
 
 use std::sync::Arc;
 
+use ring::hmac;
+
 use althing_cluster::boxed;
 use althing_proto::jid::{BareJid, FullJid};
-use althing_proto::sasl::{Credentials, Hash, PasswordError, PasswordStamp, Secret, decoy};
+use althing_proto::sasl::{Credentials, DeviceId, Hash, PasswordError, PasswordStamp, Secret, decoy};
 use althing_proto::stream::{AccountRestriction, CredentialsReply, PasswordVerdict};
 use althing_storage::{
     Access, AccessGrant, Account, CompleteKeys, CreateAccount, Denial, GetAccess, GetAccount, LifeCycle,
-    SetCredentials, SetDisabled, StorageError,
+    ListDevicePasswords, SetCredentials, SetDisabled, StorageError,
 };
 
 use crate::core::context::NodeContext;
 use crate::core::module::AccountChange;
 use crate::core::rights::Rights;
 use crate::session::handle::SessionHandle;
+use sign_on::{device_passwords, tickets};
 
 /// The number of its own password changes that a session remembers.
 const MAX_OWN_PASSWORDS: usize = 16;
@@ -57,7 +62,7 @@ pub async fn create_account(
     user: &BareJid,
     password: Secret,
 ) -> Result<(), CreateError> {
-    if sources::source_of(node, user).is_some() {
+    if sources::source_of(node, user).is_some() || sign_on::refuses_passwords(node, user) {
         return Err(CreateError::HasSource);
     }
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_some() {
@@ -86,7 +91,7 @@ pub async fn set_password(
     password: Secret,
     by: Option<&FullJid>,
 ) -> Result<bool, CreateError> {
-    if sources::source_of(node, user).is_some() {
+    if sources::source_of(node, user).is_some() || sign_on::forbids_new_password(node, user).await? {
         return Err(CreateError::HasSource);
     }
     let by = by.filter(|jid| jid.to_bare() == *user);
@@ -209,6 +214,44 @@ pub async fn fetch_credentials(
     }
 }
 
+/// Adds single sign-on to the `reply` of [`fetch_credentials`]. Returns the keys of the account's device passwords.
+#[doc(hidden)]
+pub async fn fetch_device_passwords(
+    node: &NodeContext,
+    user: &BareJid,
+    reply: &mut CredentialsReply,
+) -> Vec<(DeviceId, Credentials)> {
+    let CredentialsReply::Found { credentials, .. } = reply else { return Vec::new() };
+    if sign_on::refuses_passwords(node, user) {
+        **credentials = Credentials::default();
+    }
+    if !sign_on::applies_to(node, user) {
+        return Vec::new();
+    }
+    match Box::pin(node.storage.ask(ListDevicePasswords { user: user.clone() })).await {
+        Ok(passwords) => {
+            // The reply supplies the salt.
+            if let Some(first) = passwords.first().filter(|_| credentials.is_empty()) {
+                **credentials = first.credentials.clone();
+            }
+            passwords.into_iter().map(|password| (password.agent.id, password.credentials)).collect()
+        }
+        Err(error) => {
+            tracing::warn!(%error, "storage request failed: the client cannot log in");
+            *reply = CredentialsReply::Unavailable;
+            Vec::new()
+        }
+    }
+}
+
+/// A key that all nodes share, and that differs for each `purpose`. Returns `None` until the node has read the shared secret.
+#[doc(hidden)]
+#[must_use]
+pub fn signing_key(node: &NodeContext, purpose: &str) -> Option<hmac::Key> {
+    let shared = hmac::Key::new(hmac::HMAC_SHA256, node.stream_secret.get()?);
+    Some(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&shared, purpose.as_bytes()).as_ref()))
+}
+
 /// The result of a password check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PasswordCheck {
@@ -216,7 +259,7 @@ pub struct PasswordCheck {
     pub verdict: PasswordVerdict,
     /// Whether the account exists. For the log only.
     pub is_known: bool,
-    /// The stamp of the keys that the password was checked against, if the server has keys.
+    /// Identifies the credential, if the device may get a token for it.
     pub stamp: Option<PasswordStamp>,
     /// The rights that the login gives, if it succeeds.
     pub rights: Rights,
@@ -231,8 +274,19 @@ impl PasswordCheck {
     }
 }
 
-/// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], or else a password.
+/// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], a credential of single sign-on, or else a password.
 pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret) -> PasswordCheck {
+    let is_ticket = tickets::has_form(&secret);
+    if (is_ticket || device_passwords::has_form(&secret)) && sign_on::applies_to(node, user) {
+        let check = match is_ticket {
+            true => boxed::future(tickets::check(node, user, secret)),
+            false => boxed::future(device_passwords::check(node, user, secret)),
+        };
+        return check.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "storage request failed: the client cannot log in");
+            PasswordCheck::new(PasswordVerdict::Unavailable, false)
+        });
+    }
     match boxed::future(login_tokens::check(node, user, &secret)).await {
         Some(check) => check,
         None => check_password(node, user, secret).await,
@@ -241,7 +295,14 @@ pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
-    if let Some(source) = sources::source_of(node, user) {
+    let source = sources::source_of(node, user);
+    let has_ended = sign_on::refuses_passwords(node, user)
+        && !source.as_ref().is_some_and(|source| source.takes_as_token(&password));
+    if has_ended || (device_passwords::has_form(&password) && node.config().oidc_of(user).is_some()) {
+        let is_known = matches!(node.storage.ask(GetAccount { user: user.clone() }).await, Ok(Some(_)));
+        return PasswordCheck::new(PasswordVerdict::Wrong, is_known);
+    }
+    if let Some(source) = source {
         return boxed::future(source.log_in(node, user, &password)).await;
     }
     let standing = match node.storage.ask(GetAccess { user: user.clone() }).await {
@@ -288,6 +349,10 @@ async fn complete_keys(
     before: Box<Credentials>,
     password: Secret,
 ) -> Result<(), CreateError> {
+    // New salts would differ from those of the account's device passwords.
+    if sign_on::state_of(node, user).await?.is_some() {
+        return Ok(());
+    }
     let mut after = Box::new(derive(node, password).await?);
     for hash in Hash::ALL.into_iter().filter(|hash| before.has(*hash)) {
         after.keys_mut(hash).clone_from(before.keys(hash));

@@ -12,13 +12,14 @@ use tracing::warn;
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
-use althing_proto::sasl::{PasswordStamp, SaslCondition, UserAgent};
+use althing_proto::sasl::{DeviceId, PasswordStamp, SaslCondition, UserAgent};
 use althing_proto::time::Timestamp;
 use althing_storage::{
     Access, AccessGrant, DeviceStatus, GetAccess, GetTokenDevice, GrantToken, PushSelection,
-    RecordTokenLogin, Token, TokenDevice,
+    RecordTokenLogin, Token, TokenBasis, TokenDevice,
 };
 
+use super::{sign_on, sources};
 use crate::core::context::NodeContext;
 
 /// The age at which a token is replaced, unless half of its lifetime is less.
@@ -30,11 +31,14 @@ const LAST_LOGIN_PRECISION: Duration = Duration::from_secs(60 * 60);
 /// The answer to every token that is not valid (§4.2). Clients then use the password, and strangers learn nothing.
 const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
 
-/// Whether users of `domain` get tokens. A source of accounts does not report a new password or a locked user, so it has to
+/// Whether users of `domain` get tokens. A web service or a token issuer does not show that a password has changed, so it has to
 /// decide each login.
 #[must_use]
 pub fn is_offered(config: &Config, domain: &str) -> bool {
-    config.auth.token_lifetime_s > 0 && !config.sources.has(domain) && config.serves(domain)
+    let has_basis = !config.sources.has(domain)
+        || config.oidc(domain).is_some()
+        || config.sources.ldap.iter().any(|directory| directory.domain == domain);
+    config.auth.token_lifetime_s > 0 && has_basis && config.serves(domain)
 }
 
 /// A login with a token.
@@ -98,13 +102,30 @@ pub async fn issue(
 
 /// Checks a login with a token. Also rotates or invalidates the token, and issues one that the client requests.
 pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
-    let unknown = |condition| TokenCheck { verdict: Err(condition), is_known: false, grant: None };
+    check_device(node, login).await.0
+}
+
+/// As [`check`]. Also returns the device that the session belongs to, which is the device password if the token stands in for one.
+#[doc(hidden)]
+pub async fn check_device(node: &NodeContext, login: TokenLogin) -> (TokenCheck, DeviceId) {
+    let agent = login.agent.id;
+    let unknown = |condition| (TokenCheck { verdict: Err(condition), is_known: false, grant: None }, agent);
     let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };
     let device = GetTokenDevice { user: login.user.clone(), device: login.agent.id };
     match node.storage.ask((GetAccess { user: login.user.clone() }, device)).await {
         Ok((Some(access), Some(standing))) => {
             let verdict = Box::pin(admit(node, login, &access, &standing, lifetime)).await;
-            TokenCheck { verdict, is_known: true, grant: Some(access.grant()) }
+            let basis = standing.device.as_ref().map(|device| TokenBasis::of(device.record.stamp));
+            let grant = match basis {
+                Some(TokenBasis::Ticket(_) | TokenBasis::DevicePassword(_)) => {
+                    AccessGrant { identity: access.identity, stamp: None }
+                }
+                _ => access.grant(),
+            };
+            (
+                TokenCheck { verdict, is_known: true, grant: Some(grant) },
+                basis.and_then(TokenBasis::device).unwrap_or(agent),
+            )
         }
         Ok(_) => unknown(REFUSED),
         Err(error) => {
@@ -122,8 +143,10 @@ async fn admit(
     lifetime: Duration,
 ) -> Result<TokenAccepted, SaslCondition> {
     let now = node.now();
-    let plan = standing.device.as_ref().and_then(|device| Plan::new(&login, device, lifetime, now));
-    let plan = plan.ok_or(REFUSED)?;
+    let device = standing.device.as_ref().ok_or(REFUSED)?;
+    let plan = Plan::new(&login, device, lifetime, now).ok_or(REFUSED)?;
+    let basis = TokenBasis::of(device.record.stamp);
+    check_basis(node, &login.user, basis).await?;
     // A revocation deletes the tokens of a device, so those that exist belong to the current generation.
     if access.check(&access.grant()).is_err() {
         return Err(SaslCondition::AccountDisabled);
@@ -137,8 +160,10 @@ async fn admit(
         // The device is logging out. If this fails, it keeps its token and can try again.
         if invalidate
             && next.is_none()
-            && let Err(error) =
-                node.storage.remove_push_registrations(&user, PushSelection::OfDevice(agent.id)).await
+            && let Err(error) = node
+                .storage
+                .remove_push_registrations(&user, PushSelection::OfDevice(basis.device().unwrap_or(agent.id)))
+                .await
         {
             warn!(%error, "a logout has failed, because the device's push registrations cannot be removed");
             return Err(SaslCondition::TemporaryAuthFailure);
@@ -157,6 +182,21 @@ async fn admit(
         }
     }
     Ok(TokenAccepted { responder, token })
+}
+
+/// Checks that the credential for which a token stands in would log in now. The sources of a domain can change.
+async fn check_basis(node: &NodeContext, user: &BareJid, basis: TokenBasis) -> Result<(), SaslCondition> {
+    let is_valid = match (basis, sources::source_of(node, user)) {
+        (TokenBasis::Ticket(_) | TokenBasis::DevicePassword(_), _) => sign_on::applies_to(node, user),
+        _ if sign_on::refuses_passwords(node, user) => false,
+        (TokenBasis::Password(_), source) => source.is_none(),
+        (TokenBasis::Directory(version), Some(source)) => {
+            let current = Box::pin(source.password_version(node, user)).await;
+            current.map_err(|_| SaslCondition::TemporaryAuthFailure)? == Some(version)
+        }
+        (TokenBasis::Directory(_), None) => false,
+    };
+    if is_valid { Ok(()) } else { Err(REFUSED) }
 }
 
 /// The lifetime of new tokens; `None` if `user` has no tokens.

@@ -189,8 +189,26 @@ impl NodeContext {
     #[must_use]
     pub fn is_admin(&self, jid: &Jid) -> bool {
         let account = account_of(jid);
-        self.config().xmpp.admins.iter().any(|admin| admin == account)
-            || self.state::<DirectoryAdmins>().has(account)
+        let is_listed = self.config().xmpp.admins.iter().any(|admin| admin == account)
+            || self.state::<DirectoryAdmins>().has(account);
+        is_listed && !self.may_use_device_password(jid)
+    }
+
+    /// A device password administers nothing, because it has no second factor. Only a session's own node knows its credential.
+    fn may_use_device_password(&self, jid: &Jid) -> bool {
+        let Ok(client) = jid.try_as_full() else { return false };
+        let session = || self.sessions.get(self.routes.locate(client)?.index);
+        self.config().oidc_of(&jid.to_bare()).is_some()
+            && session().is_none_or(|session| session.device.is_some_and(|device| device.is_password()))
+    }
+
+    /// Whether `jid` has an owner's rights in all rooms or nodes of the service `address`. These run on any node, where they cannot
+    /// rule out a device password.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_service_admin(&self, jid: &Jid, address: &str) -> bool {
+        self.is_admin_of(jid, address)
+            && (jid.resource().is_none() || self.config().oidc_of(&jid.to_bare()).is_none())
     }
 
     /// Whether `jid` administers `address`, which is a domain or one of its services: as an administrator of the server, or of that
@@ -200,13 +218,15 @@ impl NodeContext {
         let config = self.config();
         self.is_admin(jid)
             || (config.is_domain_admin(account_of(jid))
-                && config.domain_of(address) == Some(jid.domain().as_str()))
+                && config.domain_of(address) == Some(jid.domain().as_str())
+                && !self.may_use_device_password(jid))
     }
 
     /// Whether `jid` administers the server or its own domain. Nobody with fewer rights may get control of such an address.
     #[must_use]
     pub fn is_any_admin(&self, jid: &Jid) -> bool {
-        self.is_admin(jid) || self.config().is_domain_admin(account_of(jid))
+        self.is_admin(jid)
+            || (self.config().is_domain_admin(account_of(jid)) && !self.may_use_device_password(jid))
     }
 
     /// The limits for rosters.

@@ -12,13 +12,16 @@ use tracing::info;
 
 use althing_cluster::boxed;
 use althing_proto::jid::BareJid;
-use althing_proto::stream::error::StreamCondition;
+use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{
     Access, GetAccess, GetApiKey, GetTokenDevice, IsStreamClosed, StorageError, StreamKey,
 };
 
+use crate::auth::sign_on;
+use crate::auth::sources::source_of;
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
+use crate::session::ending;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 
 /// The delay between two passes over all sessions.
@@ -73,6 +76,25 @@ fn may_continue(session: &SessionHandle, access: &Access) -> bool {
     access.check(&grant).is_ok()
 }
 
+/// Why single sign-on ends a session: its old password has expired, its device password is revoked, or the account is suspended.
+async fn sign_on_refusal(
+    node: &NodeContext,
+    session: &SessionHandle,
+) -> Result<Option<StreamError>, StorageError> {
+    let user = session.jid.to_bare();
+    let has_password = session.client().and_then(|connection| connection.grant?.stamp).is_some()
+        && !session.rights.is_of_token();
+    let is_revoked = match session.device.filter(|device| device.is_password()) {
+        Some(device) => node
+            .storage
+            .ask(GetTokenDevice { user: user.clone(), device })
+            .await?
+            .is_none_or(|status| status.device.is_none()),
+        None => has_password && sign_on::refuses_passwords(node, &user) && source_of(node, &user).is_none(),
+    };
+    if is_revoked { Ok(Some(ending::revoked())) } else { sign_on::suspension(node, &user).await }
+}
+
 async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
     let indexes = Vec::from_iter(node.sessions.all().iter().map(|session| session.index));
     for batch in indexes.chunks(BATCH_SESSIONS) {
@@ -81,9 +103,13 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
             Vec::from_iter(sessions.iter().map(|session| GetAccess { user: session.jid.to_bare() }));
         let accounts = node.storage.ask(queries).await?;
         for (session, access) in sessions.into_iter().zip(accounts) {
-            if !access.is_some_and(|access| may_continue(&session, &access)) {
+            let error = match access.is_some_and(|access| may_continue(&session, &access)) {
+                true => sign_on_refusal(node, &session).await?,
+                false => Some(StreamCondition::NotAuthorized.into()),
+            };
+            if let Some(error) = error {
                 info!(jid = %session.jid, "ending a session whose access was revoked");
-                let reason = EndReason::Error(StreamCondition::NotAuthorized.into());
+                let reason = EndReason::Error(error);
                 boxed::spawn(async move {
                     sleep(GRACE_PERIOD).await;
                     session.end(reason).await;
@@ -95,7 +121,7 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Periodically ends this node's sessions of disabled and deleted accounts, and of revoked login tokens. Never returns.
+/// Periodically ends this node's sessions of disabled, suspended and deleted accounts, and of revoked login tokens. Never returns.
 pub async fn run(node: Arc<NodeContext>) {
     let round = async || Ok(check_sessions(&node).await.map(|()| Next::Interval)?);
     Job::cleanup("session_access", PASS_INTERVAL, Scope::EveryNode).run(&node, round).await;

@@ -143,7 +143,7 @@ pub fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> boo
 /// The name is taken, the creator has reached the limit, or the store does not answer.
 pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, InvitationError> {
     let Draft { mut purpose, domain, creator, contact, user, groups, valid_for } = draft;
-    if node.config().sources.has(domain.as_str()) {
+    if node.config().has_external_accounts(domain.as_str()) {
         if purpose == InvitationPurpose::Account {
             return Err(InvitationError::HasSource);
         }
@@ -189,7 +189,7 @@ async fn find_open(
         *found.filter(|found| is_usable(found.domain.as_str())).ok_or(InvitationRefusal::Unknown)?;
     invitation.check_open(now)?;
     if !may_create_accounts(node, invitation.creator.as_ref())
-        || node.config().sources.has(invitation.domain.as_str())
+        || node.config().has_external_accounts(invitation.domain.as_str())
     {
         if invitation.purpose == InvitationPurpose::Account {
             return Err(InvitationRefusal::Unknown.into());

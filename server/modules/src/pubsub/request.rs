@@ -180,7 +180,7 @@ impl Request {
             && !is_anonymous(&self.node, &self.from);
         match config.pubsub.creators {
             Creators::Users => has_account,
-            Creators::Admins => self.node.is_admin_of(&self.from, self.owner.domain().as_str()),
+            Creators::Admins => self.node.is_admin_of(&self.from.to_bare(), self.owner.domain().as_str()),
         }
     }
 
@@ -393,7 +393,7 @@ pub(super) fn peer_with(
     let requester = Requester::new(from.to_bare());
     if owner.node().is_none() {
         // A service has no presence, and hides no node. The administrators can remove what users have created there.
-        let is_owner = node.is_admin_of(from, owner.domain().as_str());
+        let is_owner = node.is_service_admin(from, owner.domain().as_str());
         return Requester { is_owner, sees_presence: true, ..requester };
     }
     if is_of_account(from, owner) {

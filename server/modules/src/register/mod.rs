@@ -144,7 +144,7 @@ async fn answer(
     let (Some(query), Some(domain)) = (stanza.payload(), domain) else {
         return stanza.error(StanzaCondition::NotAuthorized);
     };
-    if node.config().sources.has(domain.as_str()) {
+    if node.config().has_external_accounts(domain.as_str()) {
         node.metrics.registration(Registration::Refused);
         return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }

@@ -66,7 +66,7 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
     if packet.stanza.kind() != Kind::Iq(IqType::Set) {
         return Outcome::reply(packet.stanza.result(Some(registration(account))));
     }
-    if node.config().sources.manages(account) {
+    if node.config().sources.manages(account) || node.config().oidc_of(account).is_some() {
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }
     let settings = &node.config().registration;

@@ -539,7 +539,7 @@ impl Actor<'_> {
 
     fn sender(&self, room: &Room, jid: &Jid, session: Option<BindIndex>) -> Sender {
         let (config, user) = (self.node.config(), jid.to_bare());
-        let is_operator = self.node.is_admin_of(jid, self.jid.domain().as_str());
+        let is_operator = self.node.is_service_admin(jid, self.jid.domain().as_str());
         let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
         let creators = config.settings_of(self.jid.domain().as_str()).room_creators;
         let is_reserved = room.is_absent() && is_reserved_address(self.node, self.jid);
@@ -547,7 +547,7 @@ impl Actor<'_> {
         let is_privileged = config.privileges_of(jid.domain().as_str()).is_some_and(|privileges| {
             config.rooms_host(self.jid.domain().as_str()).is_some_and(|host| privileges.has_domain(host))
         });
-        let may_create = may_create || is_operator || is_privileged;
+        let may_create = may_create || is_privileged || self.node.is_admin_of(&user, self.jid.domain().as_str());
         Sender { jid: jid.clone(), user, session, is_operator, may_create }
     }
 

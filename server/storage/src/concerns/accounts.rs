@@ -12,7 +12,7 @@ pub(crate) use crate::keyspace::ACCOUNTS;
 use crate::keyspace::{Holds, Keyspace};
 
 pub use access::{Access, AccessGrant, AccountId, Denial, GetAccess, GetAccountIds, Identity};
-pub(crate) use access::{create_identity, update_generation};
+pub(crate) use access::{create_identity, identity_of, update_generation};
 #[cfg(test)]
 pub(crate) use deletion::DELETIONS_PER_BATCH;
 pub use deletion::{BeginDeletion, ContinueDeletion, DeleteAccount, ListDeletions};

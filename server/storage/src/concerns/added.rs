@@ -56,15 +56,14 @@ macro_rules! added {
                 match *self { $($(#[cfg($change_cfg)])? Self::$change(ref change) => crate::Change::needed_space(change),)* }
             }
 
-            #[allow(clippy::ptr_arg, reason = "the table can be empty")]
-            pub(crate) fn wants(&self, _keys: &mut Vec<Vec<u8>>) {
-                match *self { $($(#[cfg($change_cfg)])? Self::$change(ref change) => crate::Change::wants(change, _keys),)* }
+            pub(crate) fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+                match *self { $($(#[cfg($change_cfg)])? Self::$change(ref change) => crate::Change::wants(change, keys),)* }
             }
 
-            pub(crate) fn apply_to(self, _rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
+            pub(crate) fn apply_to(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
                 match self {$(
                     $(#[cfg($change_cfg)])?
-                    Self::$change(change) => crate::Change::apply(change, _rows).map(crate::Outcome::into_reply),
+                    Self::$change(change) => crate::Change::apply(change, rows).map(crate::Outcome::into_reply),
                 )*}
             }
         }
@@ -74,10 +73,10 @@ macro_rules! added {
                 match *self { $($(#[cfg($question_cfg)])? Self::$question(ref question) => crate::Question::check(question),)* }
             }
 
-            pub(crate) fn read(&self, _rows: &Rows) -> Result<AddedAnswer, Fault> {
+            pub(crate) fn read(&self, rows: &Rows) -> Result<AddedAnswer, Fault> {
                 match *self {$(
                     $(#[cfg($question_cfg)])?
-                    Self::$question(ref question) => crate::Question::read(question, _rows).map(AddedAnswer::$question),
+                    Self::$question(ref question) => crate::Question::read(question, rows).map(AddedAnswer::$question),
                 )*}
             }
         }
@@ -115,9 +114,21 @@ macro_rules! added {
 
 added! {
     changes {
+        1100 BindAccount since SignOn;
+        1101 SwapSignOn since SignOn;
+        1102 SetPersonActive since SignOn;
+        1103 SetTokenHolder since SignOn;
+        1104 AddDevicePassword since SignOn;
+        1105 AddLoginTicket since SignOn;
+        1106 UseLoginTicket since SignOn;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
+        1100 GetSignOn since SignOn;
+        1101 FindPerson since SignOn;
+        1102 ListSignOns since SignOn;
+        1103 GetTokenHolder since SignOn;
+        1104 ListDevicePasswords since SignOn;
         65000 GetSample since LargeMessages, if test;
     }
 }

@@ -19,7 +19,7 @@ pub use devices::{
 const TOKENS: Keyspace = Keyspace::of_users(b'o', Holds::AccessUntil(ends_device_tokens)).with_private_keys();
 pub(crate) const ROWS: &[Keyspace] = &[TOKENS, devices::DEVICES];
 
-fn ends_device_tokens(change: LifeCycle) -> bool {
+pub(super) fn ends_device_tokens(change: LifeCycle) -> bool {
     match change {
         LifeCycle::PasswordChanged
         | LifeCycle::PasswordReset

@@ -12,6 +12,7 @@ use super::remote::{MAX_FETCHED_BYTES, Remote};
 use super::store::Shared;
 use super::tables::{self, Wanted};
 use super::writers::Writing;
+use crate::concerns::added::AddedQuery;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
 use crate::embedded::tree::RemoteTree as _;
@@ -48,6 +49,7 @@ impl Read {
 fn is_shallow(query: &Query) -> bool {
     match query {
         Query::Together(together) => together.queries.iter().all(is_shallow),
+        _ if matches!(query.added(), Some(AddedQuery::GetSignOn(_) | AddedQuery::GetTokenHolder(_))) => true,
         Query::CheckPeer(_)
         | Query::FindNewEvents(_)
         | Query::GetAccess(_)

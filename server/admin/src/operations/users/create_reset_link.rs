@@ -57,7 +57,7 @@ impl Operation for CreateResetLink {
         if !(1..=MAX_VALID_S).contains(&valid_s) {
             return Err(Error::invalid("a link can be valid for 1s to 7d"));
         }
-        if source_of(node, &user).is_some() {
+        if source_of(node, &user).is_some() || node.config().oidc_of(&user).is_some() {
             return Err(CreateError::HasSource.into());
         }
         if !node.storage.has_reset_links() {

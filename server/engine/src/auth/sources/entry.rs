@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ldap3::SearchEntry;
+use ring::digest::{SHA256, digest};
 
 use althing_base::config::LdapSource;
 use althing_proto::jid::BareJid;
@@ -16,6 +17,10 @@ const ACCOUNT_CONTROL: &str = "userAccountControl";
 const ACCOUNT_EXPIRES: &str = "accountExpires";
 const ACCOUNT_LOCK: &str = "nsAccountLock";
 const LOCKED_TIME: &str = "pwdAccountLockedTime";
+
+/// The attributes that change with the password, the most exact first. `entryCSN` also shows two changes within one second.
+pub(super) const PASSWORD_VERSIONS: [&str; 4] =
+    ["pwdChangedTime", "pwdLastSet", "entryCSN", "modifyTimestamp"];
 
 /// The flag `ACCOUNTDISABLE` of `userAccountControl`.
 const DISABLED_FLAG: i64 = 2;
@@ -81,6 +86,15 @@ impl Entry {
     pub fn id(&self, config: &LdapSource) -> Vec<u8> {
         let id = config.id_attributes.iter().find_map(|attribute| self.values(attribute).first());
         id.into_iter().flatten().copied().take(MAX_ENTRY_ID_BYTES).collect()
+    }
+
+    /// A digest that changes with the password, and differs for another entry. `None` if the directory shows no such attribute.
+    pub(super) fn password_version(&self, config: &LdapSource) -> Option<[u8; 8]> {
+        let version = PASSWORD_VERSIONS.iter().find_map(|attribute| self.values(attribute).first())?;
+        digest(&SHA256, &[version.as_slice(), &[0], &self.id(config)].concat())
+            .as_ref()
+            .first_chunk()
+            .copied()
     }
 
     /// The attribute by which the entry is disabled or has expired, if any.

@@ -20,7 +20,8 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::x509;
 
-use super::entry::{Entry, user_attributes};
+use super::Found;
+use super::entry::{Entry, PASSWORD_VERSIONS, user_attributes};
 use super::name::{is_name_of, names_of};
 use super::reader::{Reader, guarded};
 use super::steps::{Step, StepResult, quote};
@@ -59,14 +60,14 @@ impl Directory {
         })
     }
 
-    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the id of the entry.
+    /// Asks whether `password` is that of `user`; without a password, whether the user exists.
     pub(super) async fn ask(
         &self,
         user: &BareJid,
         password: Option<&Secret>,
         time_limit: Duration,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<u8>, Step> {
+    ) -> Result<Found, Step> {
         let mut last_failure = None;
         for (index, url) in self.servers() {
             steps.extend(last_failure.take());
@@ -133,7 +134,7 @@ impl Directory {
         user: &BareJid,
         password: Option<&Secret>,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<u8>, Step> {
+    ) -> Result<Found, Step> {
         let (connection, mut ldap) = self.connect(url).await?;
         let security = match (url.starts_with("ldaps:"), self.config.starttls) {
             (true, _) => "with TLS",
@@ -169,9 +170,10 @@ impl Directory {
         user: &BareJid,
         password: Option<&Secret>,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<u8>, Step> {
+    ) -> Result<Found, Step> {
         self.bind_service(ldap, steps).await?;
-        let attributes: Vec<String> = user_attributes(&self.config).into_iter().map(str::to_owned).collect();
+        let attributes: Vec<String> =
+            user_attributes(&self.config).into_iter().chain(PASSWORD_VERSIONS).map(str::to_owned).collect();
         let filter = self.filter(user);
         ldap.with_search_options(SearchOptions::new().sizelimit(2));
         // This call skips the references to other servers that Active Directory adds to its results.
@@ -194,7 +196,7 @@ impl Directory {
             }
             steps.push(Step::passed("password", "the directory accepts it"));
         }
-        Ok(entry.id(&self.config))
+        Ok(Found { entry: entry.id(&self.config), password_version: entry.password_version(&self.config) })
     }
 
     /// The filter for the entry of `user` (RFC 4515 §3).

@@ -10,6 +10,7 @@
 //! | `entry`    | their entries                                          |
 //! | `reader`   | searches for many of them                              |
 //! | `jwt`      | JSON Web Tokens                                        |
+//! | `holder`   | the person to whom such tokens bind an account         |
 //! | `keys`     | the keys of their issuers                              |
 //! | `pem`      | such keys in PEM                                       |
 //! | `callback` | web services                                           |
@@ -19,6 +20,7 @@
 
 mod callback;
 mod entry;
+mod holder;
 mod jwt;
 mod keys;
 mod ldap;
@@ -41,21 +43,24 @@ use tracing::{info, warn};
 use althing_base::config::Config;
 use althing_base::metrics::{SourceAnswer, SourceKind};
 use althing_cluster::boxed;
+use althing_cluster::feature::Feature;
 use althing_cluster::incidents::Incident;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::oauth::unverified_claims;
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
 use althing_storage::{
-    Account, CreateAccount, GetAccess, GetAccount, GetEntryLink, LifeCycle, LinkAccount, StorageError,
+    Account, CreateAccount, GetAccess, GetAccount, GetEntryLink, LifeCycle, LinkAccount, SetTokenHolder,
+    StorageError, TokenBasis,
 };
 
 use super::anonymous::is_anonymous;
-use super::{PasswordCheck, life_cycle, login_bar};
+use super::{PasswordCheck, life_cycle, login_bar, sign_on};
 use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
 use callback::Callback;
 pub use entry::{Entry, user_attributes};
+use holder::Holder;
 use jwt::Issuer;
 use ldap::Directory;
 pub use reader::Reader;
@@ -81,6 +86,14 @@ pub const OTHER_ENTRY_CURE: &str = "For a new person, run `althing user delete U
 enum Backend {
     Ldap(Arc<Directory>),
     Http(Box<Callback>),
+}
+
+/// What a source knows about a user whom it accepts.
+#[derive(Default)]
+struct Found {
+    /// The id of the user's entry; empty if the source shows none.
+    entry: Vec<u8>,
+    password_version: Option<[u8; 8]>,
 }
 
 /// The source of one domain.
@@ -180,7 +193,24 @@ impl Source {
     /// # Errors
     /// The step at which the source has refused the user, or has failed.
     pub async fn find_entry(&self, node: &NodeContext, user: &BareJid) -> Result<Vec<u8>, Step> {
-        boxed::future(self.ask_and_count(node, user, None)).await
+        Ok(boxed::future(self.ask_and_count(node, user, None, &self.lookups)).await?.entry)
+    }
+
+    /// The version of the password of `user`, for a login with a device token. `None` if the user has left or is locked.
+    pub(super) async fn password_version(
+        &self,
+        node: &NodeContext,
+        user: &BareJid,
+    ) -> Result<Option<[u8; 8]>, Step> {
+        match boxed::future(self.ask_and_count(node, user, None, &self.logins)).await {
+            Err(step) if step.result == StepResult::Refused => Ok(None),
+            found => Ok(found?.password_version),
+        }
+    }
+
+    /// Whether the issuer of tokens checks `secret`.
+    pub(super) fn takes_as_token(&self, secret: &Secret) -> bool {
+        self.issuer_for(Some(secret)).is_some()
     }
 
     /// The issuer, if it has to check `secret`. Beside another source it gets what has the form of a token, so that a token
@@ -198,17 +228,20 @@ impl Source {
         }
     }
 
-    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the id of the user's
+    /// Asks whether `password` is that of `user`; without a password, whether the user exists. Returns the user's
     /// entry or the step that has ended the request, within `sources.timeout_s`. Adds all steps to `steps`.
     async fn ask(
         &self,
         user: &BareJid,
         password: Option<&Secret>,
+        permits: &Semaphore,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<u8>, Step> {
-        let answer =
-            timeout(self.time_limit + TIMEOUT_MARGIN, boxed::future(self.ask_backend(user, password, steps)))
-                .await;
+    ) -> Result<Found, Step> {
+        let answer = timeout(
+            self.time_limit + TIMEOUT_MARGIN,
+            boxed::future(self.ask_backend(user, password, permits, steps)),
+        )
+        .await;
         answer.unwrap_or_else(|_| Err(self.overloaded())).inspect_err(|failure| steps.push(failure.clone()))
     }
 
@@ -221,8 +254,9 @@ impl Source {
         &self,
         user: &BareJid,
         mut password: Option<&Secret>,
+        permits: &Semaphore,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<u8>, Step> {
+    ) -> Result<Found, Step> {
         // A directory takes a bind without a password as anonymous, and reports success (RFC 4513 §5.1.2).
         if password.is_some_and(|password| password.expose().is_empty()) {
             return Err(Step::refused("input", "the password is empty", "Enter a password."));
@@ -230,18 +264,17 @@ impl Source {
         if is_anonymous(user) {
             return Err(Step::refused("name", "it is reserved for anonymous logins", "Use another name."));
         }
-        let permits = if password.is_some() { &self.logins } else { &self.lookups };
         // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
         if let Some(issuer) = self.issuer_for(password) {
             issuer.check(user, password.take().map_or("", Secret::expose), self.time_limit, steps).await?;
         }
         // The user of a valid token must still exist.
-        let Some(backend) = &self.backend else { return Ok(Vec::new()) };
+        let Some(backend) = &self.backend else { return Ok(Found::default()) };
         let _permit = permits.acquire().await;
         match backend {
             Backend::Ldap(directory) => directory.ask(user, password, self.time_limit, steps).await,
             Backend::Http(callback) => {
-                callback.ask(user, password, self.time_limit, steps).await.map(|()| Vec::new())
+                callback.ask(user, password, self.time_limit, steps).await.map(|()| Found::default())
             }
         }
     }
@@ -252,9 +285,10 @@ impl Source {
         node: &NodeContext,
         user: &BareJid,
         password: Option<&Secret>,
-    ) -> Result<Vec<u8>, Step> {
+        permits: &Semaphore,
+    ) -> Result<Found, Step> {
         let (began, kind, mut steps) = (Instant::now(), self.kind(password), Vec::new());
-        let result = self.ask(user, password, &mut steps).await;
+        let result = self.ask(user, password, permits, &mut steps).await;
         for step in steps.iter().filter(|step| step.result == StepResult::Unavailable) {
             node.metrics.sources.failure(kind);
             let (domain, reason, error) = (self.domain.as_str(), step.name.as_str(), step.text.as_str());
@@ -278,8 +312,8 @@ impl Source {
         user: &BareJid,
         password: &Secret,
     ) -> PasswordCheck {
-        match self.ask_and_count(node, user, Some(password)).await {
-            Ok(entry) => match boxed::future(self.admit(node, user, entry)).await {
+        match self.ask_and_count(node, user, Some(password), &self.logins).await {
+            Ok(found) => match boxed::future(self.admit_login(node, user, password, found)).await {
                 Ok(check) => check,
                 Err(error) => {
                     warn!(%error, "storage request failed: the client cannot log in");
@@ -301,6 +335,36 @@ impl Source {
             }
             Err(_) => PasswordCheck::new(PasswordVerdict::Unavailable, false),
         }
+    }
+
+    /// As [`Source::admit`]. A token must also be from the account's holder, and a directory's password earns a device token.
+    async fn admit_login(
+        &self,
+        node: &Arc<NodeContext>,
+        user: &BareJid,
+        secret: &Secret,
+        found: Found,
+    ) -> Result<PasswordCheck, StorageError> {
+        let check = self.admit(node, user, found.entry).await?;
+        if check.verdict != PasswordVerdict::Right || !node.storage.engine.supports(Feature::SignOn) {
+            return Ok(check);
+        }
+        if !self.takes_as_token(secret) {
+            let stamp = found.password_version.map(|version| TokenBasis::Directory(version).stamp());
+            return Ok(PasswordCheck { stamp, ..check });
+        }
+        let is_holder = match holder::compare(node, user, secret).await? {
+            Holder::Same => true,
+            Holder::First(person) => {
+                node.storage.run(SetTokenHolder { user: user.clone(), person: Some(person) }).await?
+            }
+            Holder::Other => false,
+        };
+        if is_holder {
+            return Ok(check);
+        }
+        warn!(jid = %user, "account bound to another person, login refused: run `althing check login USER`");
+        Ok(PasswordCheck::new(PasswordVerdict::Barred(AccountRestriction::Disabled), true))
     }
 
     /// Whether accounts are linked to entries.
@@ -396,10 +460,32 @@ pub async fn explain_login(
     user: &BareJid,
     password: Secret,
 ) -> Result<Vec<Step>, StorageError> {
-    let source = source_of(node, user);
+    let is_of_device = sign_on::applies_to(node, user) && sign_on::device_passwords::has_form(&password);
+    let source = source_of(node, user).filter(|_| !is_of_device);
+    let is_token = source.as_ref().is_some_and(|source| source.takes_as_token(&password));
+    if sign_on::refuses_passwords(node, user) && !is_of_device && !is_token {
+        let cure = "The user creates a device password on the account page.";
+        return Ok(vec![Step::refused("password", "passwords_until in sources.oidc has been reached", cure)]);
+    }
     let (mut steps, mut left) = (Vec::new(), None);
     if let Some(source) = &source {
-        let Ok(entry) = source.ask(user, Some(&password), &mut steps).await else { return Ok(steps) };
+        let Ok(Found { entry, .. }) = source.ask(user, Some(&password), &source.logins, &mut steps).await
+        else {
+            return Ok(steps);
+        };
+        if source.takes_as_token(&password)
+            && matches!(holder::compare(node, user, &password).await?, Holder::Other)
+        {
+            let cure = format!(
+                "{OTHER_ENTRY_CURE} If `sub` changes with each token, add the issuer to sources.unbound_issuers."
+            );
+            steps.push(Step::refused(
+                "account",
+                "it belongs to a person with another `sub` or issuer",
+                &cure,
+            ));
+            return Ok(steps);
+        }
         if source.has_links(node)
             && let Some(link) = node.storage.ask(GetEntryLink { user: user.clone() }).await?
         {
@@ -413,7 +499,15 @@ pub async fn explain_login(
     }
     let standing = node.storage.ask(GetAccess { user: user.clone() }).await?;
     if source.is_none() && standing.is_some() {
-        match super::check_password(node, user, password).await.verdict {
+        let check = match is_of_device {
+            true => sign_on::device_passwords::check(node, user, password).await?,
+            false => super::check_password(node, user, password).await,
+        };
+        match check.verdict {
+            PasswordVerdict::Wrong if sign_on::state_of(node, user).await?.is_some() => {
+                let cure = "The user creates a device password on the account page.";
+                return Ok(vec![Step::refused("password", "it is wrong, or has been revoked", cure)]);
+            }
             PasswordVerdict::Right | PasswordVerdict::Barred(_) => {
                 steps.push(Step::passed("password", "it is correct"))
             }
@@ -436,6 +530,9 @@ pub async fn explain_login(
         ),
         Some(standing) if standing.disabled.is_some() => {
             Step::refused("account", "it is disabled", "`althing user enable` enables it.")
+        }
+        Some(_) if sign_on::suspension(node, user).await?.is_some() => {
+            Step::refused("account", "it is suspended", "The user must log in with single sign-on.")
         }
         Some(_) => Step::passed("account", "it exists"),
         None if source.is_some() => Step::passed("account", "the first login creates it"),

@@ -172,7 +172,8 @@ impl Session {
             let refusal = match access.map(|access| access.check(&grant.unwrap_or_else(|| access.grant()))) {
                 None | Some(Err(Denial::Disabled)) => Some(StreamError::from(StreamCondition::NotAuthorized)),
                 Some(Err(Denial::Revoked)) => Some(ending::revoked()),
-                Some(Ok(())) => is_revoked.then(ending::revoked),
+                Some(Ok(())) if is_revoked => Some(ending::revoked()),
+                Some(Ok(())) => crate::auth::sign_on::suspension(&node, &account).await?,
             };
             Ok::<_, StorageError>((login, shared, last, refusal))
         };

@@ -85,6 +85,11 @@ impl Access {
     }
 }
 
+/// The identity of `user`.
+pub(crate) fn identity_of(rows: &impl ReadRows, user: &BareJid) -> Result<Identity, Fault> {
+    Ok(rows.read(&IDENTITIES.of(user))?.unwrap_or_default())
+}
+
 /// Gives a new account its identity. The generation starts at the time, so an account that is deleted and then imported with the
 /// same id does not accept its earlier credentials.
 pub(crate) fn create_identity(

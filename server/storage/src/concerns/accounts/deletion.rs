@@ -190,6 +190,7 @@ pub(crate) fn end_relation(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) ->
     }
     Ok(end_invitation(rows, key)?
         || end_reset_link(rows, key)?
+        || crate::concerns::sign_on::end_binding(rows, user, key)?
         || groups::end_with(rows, user, key)?
         || memberships::end_with(rows, user, key)?
         || rooms::end_membership(rows, user, key)?)

@@ -2,13 +2,15 @@
 //!
 //! A record has the stamp of the password with which the device got its first token. Its tokens are only valid while the account
 //! has this password. So whatever replaces the credentials revokes all tokens, also one that is being issued at that moment.
+//! Other credentials have a [`TokenBasis`] in place of the stamp. A device password counts as a device of its own, without tokens.
 
 use althing_proto::sasl::{DeviceId, PasswordStamp, UserAgent};
 
 use super::{DropTokens, IssueToken, MAX_TOKEN_DEVICES, Token, Tokens, UseToken, device_key};
 use crate::LifeCycle;
 use crate::concern::prelude::*;
-use crate::concerns::accounts::{ACCOUNTS, Account, DISABLED};
+use crate::concerns::accounts::{ACCOUNTS, Account, DISABLED, identity_of};
+use crate::concerns::sign_on::{DevicePassword, TokenBasis, device_password_key, read_device_passwords};
 use crate::keyspace::{Holds, Keyspace};
 
 /// `/` user device: a [`DeviceRecord`]. Backups leave it out, like the tokens.
@@ -41,6 +43,20 @@ fn record_key(user: &BareJid, device: DeviceId) -> Vec<u8> {
     [DEVICES.of(user), device.0.to_vec()].concat()
 }
 
+/// Whether the credential with this stamp still exists. The node that checks a login also asks the directory.
+fn has_credential(
+    rows: &impl ReadRows,
+    user: &BareJid,
+    account: &Account,
+    stamp: PasswordStamp,
+) -> Result<bool, Fault> {
+    Ok(match TokenBasis::of(stamp) {
+        TokenBasis::Password(stamp) => account.credentials.has_stamp(stamp),
+        TokenBasis::DevicePassword(device) => rows.get(&device_password_key(user, device))?.is_some(),
+        TokenBasis::Ticket(_) | TokenBasis::Directory(_) => true,
+    })
+}
+
 /// Adds the tokens to a record. Returns `None` if the password has changed.
 fn with_tokens(
     rows: &impl ReadRows,
@@ -48,7 +64,7 @@ fn with_tokens(
     account: &Account,
     record: DeviceRecord,
 ) -> Result<Option<TokenDevice>, Fault> {
-    if !account.credentials.has_stamp(record.stamp) {
+    if !has_credential(rows, user, account, record.stamp)? {
         return Ok(None);
     }
     let tokens = rows.read(&device_key(user, &record.agent.id.to_string()))?.unwrap_or_default();
@@ -61,6 +77,11 @@ fn read_device(
     account: &Account,
     device: DeviceId,
 ) -> Result<Option<TokenDevice>, Fault> {
+    if device.is_password()
+        && let Some(password) = rows.read::<DevicePassword>(&device_password_key(user, device))?
+    {
+        return Ok(Some(password.into()));
+    }
     let Some(record) = rows.read(&record_key(user, device))? else { return Ok(None) };
     with_tokens(rows, user, account, record)
 }
@@ -116,14 +137,27 @@ impl Apply for GrantToken {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let account = rows.read::<Account>(&ACCOUNTS.of(&self.user))?;
-        let Some(account) = account.filter(|account| account.credentials.has_stamp(self.stamp)) else {
-            return Ok(false);
+        let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&self.user))? else { return Ok(false) };
+        let is_valid = match TokenBasis::of(self.stamp) {
+            TokenBasis::Ticket(generation) => identity_of(&*rows, &self.user)?.generation == generation,
+            _ => has_credential(&*rows, &self.user, &account, self.stamp)?,
         };
+        if !is_valid {
+            return Ok(false);
+        }
         self.evict_devices(rows, &account)?;
         let GrantToken { user, agent, stamp, token, now } = self;
         let (key, device) = (record_key(&user, agent.id), agent.id.to_string());
-        let first_login = rows.read::<DeviceRecord>(&key)?.map_or(now, |before| before.first_login);
+        let before = rows.read::<DeviceRecord>(&key)?;
+        // The tokens of one credential must not live on under another. Two stamps of a password can be the same password.
+        let is_password = |stamp| matches!(TokenBasis::of(stamp), TokenBasis::Password(_));
+        if before
+            .as_ref()
+            .is_some_and(|it| it.stamp != stamp && !(is_password(it.stamp) && is_password(stamp)))
+        {
+            rows.remove(device_key(&user, &device));
+        }
+        let first_login = before.map_or(now, |before| before.first_login);
         rows.put(key, &DeviceRecord { agent, stamp, first_login, last_login: now })?;
         IssueToken { user, device, token, now }.apply(rows)?;
         Ok(true)
@@ -196,6 +230,12 @@ impl Apply for RevokeDevices {
         rows.need_account(&user)?;
         let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&user))? else { return Ok(0) };
         let mut revoked = 0;
+        for DevicePassword { agent, .. } in read_device_passwords(&*rows, &user)? {
+            if device.is_none_or(|device| device == agent.id) {
+                rows.remove(device_password_key(&user, agent.id));
+                revoked += 1;
+            }
+        }
         for record in read_records(&*rows, &user)? {
             let id = record.agent.id;
             if device.is_none_or(|device| device == id) {
@@ -260,7 +300,8 @@ impl Lookup for ListTokenDevices {
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|rows| {
             let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
-            let mut devices = Vec::new();
+            let mut devices =
+                Vec::from_iter(read_device_passwords(rows, &self.user)?.into_iter().map(TokenDevice::from));
             for record in read_records(rows, &self.user)? {
                 devices.extend(with_tokens(rows, &self.user, &account, record)?);
             }

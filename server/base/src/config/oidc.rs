@@ -1,0 +1,160 @@
+//! The tables `[[sources.oidc]]`: single sign-on with OpenID Connect.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+
+use super::Config;
+use super::account_sources::{INVALID_PATTERN, InvalidSetting, is_exposed, is_pattern, is_web_url, mistakes};
+use super::section::{Described, Kind};
+
+/// The OpenID provider of a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct OidcSource {
+    /// The domain of the accounts.
+    pub domain: String,
+    /// The provider's URL, exactly as in its tokens.
+    pub issuer: String,
+    /// The server's id at the provider.
+    pub client_id: String,
+    /// A file with the server's secret.
+    pub client_secret_file: PathBuf,
+    /// Additional certificate authorities.
+    pub ca: Option<PathBuf>,
+    /// The claim with the user name or the JID, if it is not chosen automatically.
+    pub user_claim: Option<String>,
+    /// The form of names, if they are addresses of another domain.
+    pub name_pattern: Option<String>,
+    /// The scopes to request, if they are not chosen from the provider's metadata.
+    pub scopes: Option<Vec<String>>,
+    /// Claims that must have, or contain, a value.
+    #[serde(default)]
+    pub required_claims: BTreeMap<String, String>,
+    /// The claim with the person's groups.
+    #[serde(default = "default_groups_claim")]
+    pub groups_claim: String,
+    /// The provider's group, by the name of its shared roster group.
+    #[serde(default)]
+    pub roster_groups: BTreeMap<String, String>,
+    /// The provider's group, by the address of its room.
+    #[serde(default)]
+    pub rooms: BTreeMap<String, String>,
+    /// Whether a first login gets an existing account without its password.
+    #[serde(default)]
+    pub link_by_name: bool,
+    /// The day, in UTC, at whose start ordinary passwords stop working.
+    pub passwords_until: Option<String>,
+    /// Days after which a user must log in at the provider again; 0 for never.
+    #[serde(default = "default_login_days")]
+    pub login_days: u32,
+    /// Seconds between two confirmations of a person by the provider.
+    #[serde(default = "default_refresh_interval_s")]
+    pub refresh_interval_s: u64,
+}
+
+fn default_groups_claim() -> String {
+    "groups".to_owned()
+}
+
+fn default_login_days() -> u32 {
+    30
+}
+
+fn default_refresh_interval_s() -> u64 {
+    3_600
+}
+
+impl Described for Vec<OidcSource> {
+    const KIND: Kind = Kind::Tables(
+        "`domain`, `issuer`, `client_id` and `client_secret_file`; optionally `user_claim`, `name_pattern`, `scopes`, `required_claims`, `groups_claim`, `roster_groups`, `rooms`, `link_by_name`, `passwords_until`, `login_days`, `refresh_interval_s` and `ca`",
+    );
+}
+
+impl OidcSource {
+    fn end_of_passwords(&self) -> Option<Timestamp> {
+        Timestamp::from_xep0082(&format!("{}T00:00:00Z", self.passwords_until.as_ref()?))
+    }
+
+    /// Whether `passwords_until` has been reached.
+    #[must_use]
+    pub fn refuses_passwords(&self, now: Timestamp) -> bool {
+        self.end_of_passwords().is_some_and(|end| now >= end)
+    }
+
+    pub(super) fn mistakes(&self, config: &Config) -> Vec<InvalidSetting> {
+        let names = [&self.client_id, &self.groups_claim];
+        mistakes([
+            (
+                !is_web_url(&self.issuer) || is_exposed(&self.issuer) || self.issuer.contains(['?', '#']),
+                ("issuer is invalid", "an https:// URL without a query; http:// only on this machine"),
+            ),
+            (
+                self.issuer.contains("/.well-known/"),
+                ("issuer is the URL of the provider's metadata", "the value of \"issuer\" in that document"),
+            ),
+            (
+                names
+                    .into_iter()
+                    .chain(&self.user_claim)
+                    .chain(self.roster_groups.keys())
+                    .any(String::is_empty),
+                (
+                    "client_id, a claim's name or a roster group's name is empty",
+                    "the values that the provider uses",
+                ),
+            ),
+            (!self.name_pattern.as_deref().is_none_or(is_pattern), INVALID_PATTERN),
+            (
+                self.scopes.as_ref().is_some_and(|scopes| !scopes.iter().any(|scope| scope == "openid")),
+                ("scopes lacks \"openid\"", "a list such as [\"openid\", \"profile\", \"email\"]"),
+            ),
+            (
+                !self.rooms.keys().all(|room| config.is_own_room(room)),
+                ("rooms has a key that is not a room on this server", "the address of a room, in quotes"),
+            ),
+            (
+                self.link_by_name && self.user_claim.is_none(),
+                ("link_by_name needs user_claim", "a claim that users cannot edit at the provider"),
+            ),
+            (
+                self.passwords_until.is_some() && self.end_of_passwords().is_none(),
+                ("passwords_until is not a date", "a date in quotes, such as \"2030-01-31\""),
+            ),
+            (self.login_days > 3_650, ("login_days is out of range", "a whole number from 0 to 3650")),
+            (
+                !(1..=86_400).contains(&self.refresh_interval_s),
+                ("refresh_interval_s is out of range", "a whole number from 1 to 86400"),
+            ),
+        ])
+    }
+}
+
+impl Config {
+    /// The OpenID provider of `domain`, if it has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oidc(&self, domain: &str) -> Option<&OidcSource> {
+        self.extensions().sources.oidc.iter().find(|source| source.domain == domain)
+    }
+
+    /// The OpenID provider of the domain of `user`, unless the user is in `sources.local_accounts`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oidc_of(&self, user: &BareJid) -> Option<&OidcSource> {
+        let is_local = || self.sources.local_accounts.iter().any(|local| local == user.as_str());
+        self.oidc(user.domain().as_str()).filter(|_| !is_local())
+    }
+
+    /// Whether another system decides who gets an account in `domain`, so that users can neither register nor invite.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_external_accounts(&self, domain: &str) -> bool {
+        self.sources.has(domain) || self.oidc(domain).is_some()
+    }
+}

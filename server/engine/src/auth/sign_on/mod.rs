@@ -1,0 +1,109 @@
+//! Single sign-on as streams see it: which credentials an account accepts, and whether it is suspended.
+//!
+//! Nothing here calls the provider, so chats and phones keep working while it is down. Other domains pay one look at the
+//! configuration.
+
+pub mod device_passwords;
+pub mod tickets;
+
+use althing_base::config::Config;
+use althing_cluster::feature::Feature;
+use althing_proto::jid::BareJid;
+use althing_proto::stream::PasswordVerdict;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_storage::{Access, AccessGrant, GetSignOn, SignOn, StorageError, SwapSignOn, TokenBasis};
+
+use super::{PasswordCheck, devices, login_bar};
+use crate::core::context::NodeContext;
+use crate::session::ending::{self, Ended, Ending};
+
+/// How often a change is tried while others keep changing the same account.
+const MAX_SWAPS: usize = 8;
+
+/// Whether `user` can have a binding: its domain has a provider, and all nodes are upgraded.
+#[must_use]
+pub fn applies_to(node: &NodeContext, user: &BareJid) -> bool {
+    node.config().oidc_of(user).is_some() && node.storage.engine.supports(Feature::SignOn)
+}
+
+/// Whether ordinary passwords, and the device tokens obtained with them, have ended for `user`.
+#[must_use]
+pub fn refuses_passwords(node: &NodeContext, user: &BareJid) -> bool {
+    node.config().oidc_of(user).is_some_and(|source| source.refuses_passwords(node.now()))
+}
+
+/// The state of `user`, if the account is bound to a person.
+pub async fn state_of(node: &NodeContext, user: &BareJid) -> Result<Option<Box<SignOn>>, StorageError> {
+    if !applies_to(node, user) {
+        return Ok(None);
+    }
+    Box::pin(node.storage.ask(GetSignOn { user: user.clone() })).await
+}
+
+/// Whether `user` must not get a new password, which would bypass the provider.
+pub async fn forbids_new_password(node: &NodeContext, user: &BareJid) -> Result<bool, StorageError> {
+    Ok(refuses_passwords(node, user) || state_of(node, user).await?.is_some())
+}
+
+/// Changes the state of a bound account atomically. `change` may run several times, and returns `false` to leave the state as it is.
+/// Returns whether the change was stored.
+pub async fn update(
+    node: &NodeContext,
+    user: &BareJid,
+    change: &mut (dyn FnMut(&mut SignOn) -> bool + Send),
+) -> Result<bool, StorageError> {
+    for _ in 0..MAX_SWAPS {
+        let Some(mut state) = state_of(node, user).await? else { return Ok(false) };
+        if !change(&mut state) {
+            return Ok(false);
+        }
+        if node.storage.run(SwapSignOn { user: user.clone(), state }).await? {
+            return Ok(true);
+        }
+    }
+    Err(StorageError::Unknown)
+}
+
+/// Tells a user where to log in at the provider.
+#[must_use]
+pub fn login_advice(config: &Config, user: &BareJid) -> String {
+    match config.invitation_url(user.domain().as_str()) {
+        Some(url) => format!("log in with single sign-on at {url}/account"),
+        None => "log in with single sign-on on your account page".to_owned(),
+    }
+}
+
+fn suspension_text(node: &NodeContext, user: &BareJid) -> String {
+    format!("your access is suspended: {}", login_advice(&node.config(), user))
+}
+
+/// The error for the streams of `user`, if the account is suspended. Apps retry after a stream error, and keep their credentials.
+/// After a SASL failure they would give up.
+pub async fn suspension(node: &NodeContext, user: &BareJid) -> Result<Option<StreamError>, StorageError> {
+    let suspension = state_of(node, user).await?.and_then(|state| state.binding.suspension);
+    Ok(suspension.map(|_| ending::with_reason(suspension_text(node, user))))
+}
+
+/// Why a client that has shown a valid credential cannot log in now.
+pub async fn login_refusal(node: &NodeContext, user: &BareJid) -> Option<StreamError> {
+    suspension(node, user).await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "storage request failed: the client cannot log in");
+        Some(StreamCondition::InternalServerError.into())
+    })
+}
+
+/// Ends the sessions of an account on all nodes, after its suspension has been stored.
+pub async fn end_suspended_sessions(node: &NodeContext, user: &BareJid) -> Ended {
+    devices::update_routes(node).await;
+    ending::end_account(node, user, Ending::Administrator, Some(&suspension_text(node, user))).await
+}
+
+/// The result for a ticket or a device password. `basis` is `None` if it is wrong.
+fn checked(access: Option<&Access>, basis: Option<TokenBasis>) -> PasswordCheck {
+    let Some((access, basis)) = access.zip(basis) else {
+        return PasswordCheck::new(PasswordVerdict::Wrong, access.is_some());
+    };
+    let grant = AccessGrant { identity: access.identity, stamp: None };
+    let verdict = login_bar(access, &grant).map_or(PasswordVerdict::Right, PasswordVerdict::Barred);
+    PasswordCheck { stamp: Some(basis.stamp()), grant: Some(grant), ..PasswordCheck::new(verdict, true) }
+}

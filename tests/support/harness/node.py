@@ -56,15 +56,17 @@ def _merged(base: Table, overlay: Table) -> Table:
     return base | overlay | nested
 
 
-def _inline(value: object) -> str:
+def inline(value: object) -> str:
+    """A value as TOML."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{key} = {_inline(item)}" for key, item in value.items()) + "}"
-    return f"[{', '.join(map(_inline, value))}]" if isinstance(value, list) else json.dumps(value, ensure_ascii=False)
+        quoted = lambda key: key if key.isidentifier() or key.startswith('"') else inline(key)
+        return "{" + ", ".join(f"{quoted(key)} = {inline(item)}" for key, item in value.items()) + "}"
+    return f"[{', '.join(map(inline, value))}]" if isinstance(value, list) else json.dumps(value, ensure_ascii=False)
 
 
 def to_toml(sections: Table) -> str:
     return "".join(
-        f"[{name}]\n" + "".join(f"{key} = {_inline(value)}\n" for key, value in section.items())
+        f"[{name}]\n" + "".join(f"{key} = {inline(value)}\n" for key, value in section.items())
         for name, section in sections.items()
     )
 

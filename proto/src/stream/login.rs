@@ -13,10 +13,9 @@ use super::state::State;
 use super::{features, sasl2};
 use crate::jid::{BareJid, NodePart};
 use crate::ns;
-use crate::sasl::server::ScramStart;
+use crate::sasl::server::{ScramChallenge, ScramStart};
 use crate::sasl::{
-    Credentials, DeviceId, Hash, Mechanism, SaslCondition, SaslFailure, ScramChallenge, anonymous, decoy,
-    plain,
+    Credentials, DeviceId, Hash, Mechanism, SaslCondition, SaslFailure, anonymous, decoy, plain,
 };
 use crate::xml::build::ElementExt as _;
 

@@ -104,6 +104,7 @@ sections! {
     }
     added {
         restore: Restore,
+        console: Console,
     }
 }
 

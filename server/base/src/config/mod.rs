@@ -12,6 +12,7 @@ mod backup;
 mod change;
 mod cluster;
 mod components;
+mod console;
 mod contact;
 mod database;
 mod domain_settings;
@@ -63,6 +64,8 @@ pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
 pub use components::{Components, External, LEAST_SECRET, Privileges};
+#[doc(hidden)]
+pub use console::{Console, ConsoleRole, HeldRole, RoleGrant};
 pub use contact::Contact;
 pub use domain_settings::{EffectiveSettings, OwnSettings, SettingError};
 pub use error::{ConfigError, Problem};
@@ -203,6 +206,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Acme>(),
     info::<Web>(),
     info::<Api>(),
+    info::<Console>(),
     info::<Events>(),
     info::<Upload>(),
     info::<Proxy65>(),
@@ -332,8 +336,13 @@ impl Config {
             std::iter::once(&mut component.domain).chain(&mut component.privileges.domains)
         });
         let providers = self.added.extensions.sources.oidc.iter_mut().map(|source| &mut source.domain);
-        for address in
-            xmpp.chain(hosts).chain(components).chain(providers).chain(self.sources.addresses_mut())
+        let roles = self.added.extensions.console.roles.iter_mut().flat_map(RoleGrant::addresses_mut);
+        for address in xmpp
+            .chain(hosts)
+            .chain(components)
+            .chain(providers)
+            .chain(roles)
+            .chain(self.sources.addresses_mut())
         {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();

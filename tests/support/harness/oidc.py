@@ -364,14 +364,14 @@ class Browser:
 
     def ticket(self) -> str:
         """The ticket of the login to the chat that has just finished."""
-        fields = dict(parse_qsl(urlsplit(self.url).fragment))
-        assert "ticket" in fields, f"the login has ended at {self.url}"
-        return fields["ticket"]
+        page = self.request("/sso/ticket", "")
+        assert page.status == 200, page.text
+        return json.loads(page.text)["ticket"]
 
     def device_password(self, name: str = "Phone") -> str:
         """Logs the last person in to the account page, and creates a password there."""
         assert self.person, "nobody has logged in"
         page = self.submit(self.log_in(self.person, "account").form(name=""), name=name)
-        found = re.search(r'id="device-password"[^>]*>([^<]+)<', page.text)
+        found = re.search(r"chat(-\w{4}){5}", page.text)
         assert found, page.text
-        return found[1]
+        return found[0]

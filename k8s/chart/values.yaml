@@ -164,7 +164,7 @@ proxyProtocol:
 # Serve the web chat and its library at /chat/: docs/operators/web-chat.md.
 webChat: false
 
-# WebSocket, BOSH, host-meta, uploads, invitations, plug-in routes and the web chat on port 443.
+# WebSocket, BOSH, host-meta, uploads, invitations, plug-in routes, single sign-on and the web chat on port 443.
 ingress:
   enabled: false
   className: ""

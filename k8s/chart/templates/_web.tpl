@@ -25,7 +25,9 @@
 {{/* What the Ingress and the HTTPRoutes forward, as JSON: the `name` and number of a `port` of the web Service, a `host` and `paths`. */}}
 {{- define "althing.webRoutes" -}}
 {{- $paths := list "/xmpp-websocket" "/http-bind" "/bosh" "/upload" "/file_share" "/invite" "/plugins" "/.well-known/host-meta" "/.well-known/host-meta.json" -}}
-{{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = append $paths "/chat" }}{{ end -}}
+{{- /* Only where they are needed, because a website on the same host may use these paths. */ -}}
+{{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = concat $paths (list "/chat" "/account") }}{{ end -}}
+{{- if (.Values.config.sources).oidc }}{{ $paths = concat $paths (list "/sso" "/account") | uniq }}{{ end -}}
 {{- $routes := list (dict "name" "web" "port" 5282 "host" (include "althing.webHost" .) "paths" $paths) -}}
 {{- with include "althing.consoleHost" . -}}
 {{- /* The rest of the API stays inside the cluster. */ -}}

@@ -594,10 +594,26 @@ def test_the_web_chat_is_opt_in(default, everything):
     def paths(objects):
         return {path["path"] for path in objects["Ingress", NAME]["spec"]["rules"][0]["http"]["paths"]}
 
-    assert "web" not in configuration(default) and "/chat" not in paths(everything)
+    assert "web" not in configuration(default) and not {"/chat", "/account", "/sso"} & paths(everything)
     assert configuration(render({"webChat": True}))["web"] == {"chat": True}
     with_ingress = render({"webChat": True, "ingress": {"enabled": True}})
-    assert configuration(with_ingress)["web"]["chat"] and "/chat" in paths(with_ingress)
+    assert configuration(with_ingress)["web"]["chat"] and {"/chat", "/account"} <= paths(with_ingress)
+
+
+@pytest.mark.parametrize("has_chat", [False, True])
+def test_the_manuals_values_set_up_single_sign_on(has_chat):
+    block = re.search(r"    extraSecrets: \[sso\]\n(    .*\n)+", (ROOT / "k8s/README.md").read_text())[0]
+    values = yaml.safe_load(block) | {"webChat": has_chat, "federation": {"enabled": False}}
+    objects = render(values | {"ingress": {"enabled": True}})
+    assert values["config"].items() <= configuration(objects).items()
+    paths = [path["path"] for path in objects["Ingress", NAME]["spec"]["rules"][0]["http"]["paths"]]
+    assert [paths.count(path) for path in ("/sso", "/account", "/plugins")] == [1, 1, 1]
+    assert open_ports(objects["NetworkPolicy", NAME]) == {53, 443}
+    folder = os.path.dirname(values["config"]["sources"]["oidc"][0]["client_secret_file"])
+    for pod in [objects["StatefulSet", NAME]["spec"]["template"], *job_pods(objects).values()]:
+        mounts = {mount["mountPath"]: mount["name"] for mount in pod["spec"]["containers"][0]["volumeMounts"]}
+        volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
+        assert volumes[mounts[folder]]["secret"]["secretName"] == "sso"
 
 
 def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default, everything):

@@ -204,7 +204,8 @@ impl Lookup for GetPushStatus {
             let key = GetApiKey { id }.read(rows)?;
             revoked_keys.extend(key.is_none().then_some(id));
         }
-        let is_disabled = rows.get(&DISABLED.of(&self.user))?.is_some() || is_suspended(&**rows, &self.user)?;
+        let is_disabled = rows.get(&DISABLED.of(&self.user))?.is_some()
+            || rows.between_batches(|rows| is_suspended(rows, &self.user))?;
         Ok(PushStatus { ledger: LedgerRow::query(rows, &self.user)?, is_disabled, revoked_keys })
     }
 }

@@ -132,7 +132,7 @@ impl Lookup for ListDevicePasswords {
     type Answer = Vec<DevicePassword>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        read_device_passwords(&**rows, &self.user)
+        rows.between_batches(|rows| read_device_passwords(rows, &self.user))
     }
 }
 

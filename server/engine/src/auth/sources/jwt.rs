@@ -18,14 +18,14 @@ use super::name::is_name_of;
 use super::steps::{Step, quote};
 
 /// The tolerated difference between the clocks of issuer and node, in seconds.
-const LEEWAY_S: u64 = 60;
+pub(super) const LEEWAY_S: u64 = 60;
 /// Maximum number of keys that are tried for one token.
 const MAX_KEYS_TRIED: usize = 8;
 
 /// The step that refuses a token of which only the time is wrong.
 pub(super) const EXPIRY: &str = "expiry";
 
-type Claims = Map<String, Value>;
+pub(super) type Claims = Map<String, Value>;
 
 /// The header of a token (RFC 7515 §4.1). Keys and URLs in it are never used.
 #[derive(Deserialize)]
@@ -43,26 +43,21 @@ impl Header {
     }
 }
 
-/// Checks the tokens of one issuer.
-pub(super) struct Issuer {
-    config: JwtSource,
+/// Checks that tokens are from one issuer, and for this server.
+pub(super) struct Verifier {
+    pub(super) issuer: String,
+    pub(super) audience: String,
     pub(super) keys: KeySet,
 }
 
-impl Issuer {
-    /// Reads the files of the source.
-    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
-        Ok(Issuer { config: config.clone(), keys: KeySet::load(config)? })
-    }
-
-    /// Checks that `token` is valid now, and is for `user`.
+impl Verifier {
+    /// Returns the claims of a token with a valid signature, issuer and audience.
     pub(super) async fn check(
         &self,
-        user: &BareJid,
         token: &str,
         time_limit: Duration,
         steps: &mut Vec<Step>,
-    ) -> Result<(), Step> {
+    ) -> Result<Claims, Step> {
         let header = Header::read(token).ok_or_else(malformed)?;
         let id = header.kid.as_deref();
         let Some(keys) = self.keys.find(id, time_limit, steps).await? else {
@@ -85,17 +80,15 @@ impl Issuer {
             return Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure));
         };
         steps.push(Step::passed("token", "signature, issuer and audience are valid"));
-        self.check_user(&claims, user)?;
-        steps.push(Step::passed("name", format!("{} names {user}", self.config.user_claim)));
-        check_time(&claims, jsonwebtoken::get_current_timestamp())
+        Ok(claims)
     }
 
     /// Checks all but the time and the user. Returns `None` if no key verifies the signature.
     fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Option<Claims>, Step> {
         let mut validation = Validation::new(header.alg);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.set_issuer(&[&self.config.issuer]);
-        validation.set_audience(&[&self.config.audience]);
+        validation.set_issuer(&[&self.issuer]);
+        validation.set_audience(&[&self.audience]);
         validation.validate_exp = false;
         let fitting = keys
             .iter()
@@ -109,6 +102,38 @@ impl Issuer {
         }
         Ok(None)
     }
+}
+
+/// Checks the tokens of one `sources.jwt`.
+pub(super) struct Issuer {
+    config: JwtSource,
+    pub(super) verifier: Verifier,
+}
+
+impl Issuer {
+    /// Reads the files of the source.
+    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
+        let verifier = Verifier {
+            issuer: config.issuer.clone(),
+            audience: config.audience.clone(),
+            keys: KeySet::load(config)?,
+        };
+        Ok(Issuer { config: config.clone(), verifier })
+    }
+
+    /// Checks that `token` is valid now, and is for `user`.
+    pub(super) async fn check(
+        &self,
+        user: &BareJid,
+        token: &str,
+        time_limit: Duration,
+        steps: &mut Vec<Step>,
+    ) -> Result<(), Step> {
+        let claims = self.verifier.check(token, time_limit, steps).await?;
+        self.check_user(&claims, user)?;
+        steps.push(Step::passed("name", format!("{} names {user}", self.config.user_claim)));
+        check_time(&claims, jsonwebtoken::get_current_timestamp())
+    }
 
     fn check_user(&self, claims: &Claims, user: &BareJid) -> Result<(), Step> {
         let claim = &self.config.user_claim;
@@ -117,9 +142,7 @@ impl Issuer {
             let cure = "Set user_claim in sources.jwt to a claim with the user name or the JID.";
             return Err(Step::refused("name", describe(claims, claim), cure));
         }
-        // OpenID Connect Core §5.1: otherwise users may have entered any address.
-        let is_true = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
-        if claim == "email" && !claims.get("email_verified").is_none_or(is_true) {
+        if claim == "email" && is_email_unverified(claims) {
             let cure = "The user must confirm the address at the issuer.";
             return Err(Step::refused("name", describe(claims, "email_verified"), cure));
         }
@@ -127,8 +150,15 @@ impl Issuer {
     }
 }
 
+/// Whether the user may have entered any address (OpenID Connect Core §5.1). Entra ID omits the claim.
+pub(super) fn is_email_unverified(claims: &Claims) -> bool {
+    claims
+        .get("email_verified")
+        .is_some_and(|value| value.as_bool() != Some(true) && value.as_str() != Some("true"))
+}
+
 /// RFC 7519 §4.1.4, §4.1.5. `now` is in seconds since 1970.
-fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
+pub(super) fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
     let (earliest, latest) = (now.saturating_sub(LEEWAY_S) as f64, now.saturating_add(LEEWAY_S) as f64);
     if claims.get("exp").and_then(Value::as_f64).is_none_or(|end| end < earliest) {
         let cure = "The token has expired. Get a new one, and check the clocks.";
@@ -144,7 +174,7 @@ fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
     Ok(())
 }
 
-fn describe(claims: &Claims, name: &str) -> String {
+pub(super) fn describe(claims: &Claims, name: &str) -> String {
     match claims.get(name) {
         Some(value) => format!("{name} is {}", quote(&value.to_string())),
         None => format!("the token has no {name}"),

@@ -210,6 +210,12 @@ impl KeySet {
         Ok(KeySet { location, cache: Mutex::new(cache), reading: tokio::sync::Mutex::new(()) })
     }
 
+    /// The keys that the OpenID configuration at `url` names.
+    pub(super) fn discovered(url: Uri, issuer: String, client: HttpClient) -> Self {
+        let location = KeyLocation::Url(KeyUrl::Discovery { url, issuer }, client);
+        KeySet { location, cache: Mutex::default(), reading: tokio::sync::Mutex::new(()) }
+    }
+
     /// Takes over the keys from the same URL, so that logins go on if a reload happens while the issuer is down.
     pub(super) fn inherit(&self, old: &KeySet) {
         if matches!((&self.location, &old.location), (KeyLocation::Url(new, _), KeyLocation::Url(old, _)) if new == old)

@@ -13,6 +13,7 @@
 //! | `holder`   | the person to whom such tokens bind an account         |
 //! | `keys`     | the keys of their issuers                              |
 //! | `pem`      | such keys in PEM                                       |
+//! | `oidc`     | OpenID providers, for single sign-on                   |
 //! | `callback` | web services                                           |
 //! | `name`     | whether a name from a source is that of an account     |
 //! | `steps`    | the steps of a request, for the log and the operator   |
@@ -25,6 +26,8 @@ mod jwt;
 mod keys;
 mod ldap;
 mod name;
+#[doc(hidden)]
+pub mod oidc;
 mod pem;
 mod reader;
 mod steps;
@@ -107,7 +110,11 @@ pub struct Source {
 }
 
 /// The sources of a node.
-pub struct AccountSources(ArcSwap<Vec<Arc<Source>>>);
+pub struct AccountSources {
+    sources: ArcSwap<Vec<Arc<Source>>>,
+    /// A provider is no [`Source`], because logins of streams never depend on it.
+    providers: ArcSwap<Vec<Arc<oidc::Provider>>>,
+}
 
 impl AccountSources {
     /// Reads the files of all sources. No source is contacted.
@@ -133,26 +140,35 @@ impl AccountSources {
                 lookups: Semaphore::new(LOOKUPS_AT_ONCE),
             }));
         }
-        Ok(AccountSources(ArcSwap::from_pointee(all)))
+        let mut providers = Vec::new();
+        for source in &config.extensions().sources.oidc {
+            let key = || format!("sources.oidc: \"{}\"", source.domain);
+            providers.push(Arc::new(oidc::Provider::load(source, config).with_context(key)?));
+        }
+        Ok(AccountSources {
+            sources: ArcSwap::from_pointee(all),
+            providers: ArcSwap::from_pointee(providers),
+        })
     }
 
     /// Uses the sources of `new` from now on.
     pub fn replace(&self, new: &AccountSources) {
-        let sources = new.0.load_full();
+        let sources = new.sources.load_full();
         for source in sources.iter() {
             if let Some(old) = self.find(&source.domain)
                 && let (Some(issuer), Some(before)) = (&source.issuer, &old.issuer)
             {
-                issuer.keys.inherit(&before.keys);
+                issuer.verifier.keys.inherit(&before.verifier.keys);
             }
         }
-        self.0.store(sources);
+        self.sources.store(sources);
+        self.providers.store(new.providers.load_full());
     }
 
     /// The source of `domain`, if it has one.
     #[must_use]
     pub fn find(&self, domain: &str) -> Option<Arc<Source>> {
-        self.0.load().iter().find(|source| source.domain == domain).cloned()
+        self.sources.load().iter().find(|source| source.domain == domain).cloned()
     }
 }
 

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use hyper::header::{ACCEPT, HeaderValue};
-use hyper::{Request, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Builder;
+use hyper::{Request, Response, StatusCode};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use althing_base::config::{Hidden, read_pem};
-use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody};
+use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, full};
 
 /// Maximum size of an answer. Sets of keys with their certificates are the largest.
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
@@ -42,4 +44,20 @@ pub(super) async fn fetch(
     let response = client.fetch(request, time_limit, MAX_ANSWER_BYTES).await?;
     ensure!(response.status() == StatusCode::OK, HttpError::Status(response.status()));
     Ok(response.into_body())
+}
+
+/// Sends a form at most once, and returns the response with any status.
+pub(super) async fn submit_once(
+    client: &HttpClient,
+    request: Builder,
+    form: String,
+    time_limit: Duration,
+) -> Result<Response<Bytes>, HttpError> {
+    let request = request
+        .header(ACCEPT, "application/json")
+        .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+        .header(CONTENT_LENGTH, form.len());
+    // The mapping hides the length from the client, which then uses a new connection and never resends.
+    let body = full(form.into()).map_frame(|frame| frame).boxed();
+    client.fetch(request.body(body)?, time_limit, MAX_ANSWER_BYTES).await
 }

@@ -18,6 +18,7 @@ use super::client::{Client, Target, limited};
 use super::finding::{Finding, Verdict};
 use super::login::{Account, exchange};
 use super::port::reachable;
+use super::setup::has_own_passwords;
 
 /// A chat test. All its attempts use the same account.
 pub struct Chat<'a> {
@@ -30,8 +31,9 @@ pub struct Chat<'a> {
 impl<'a> Chat<'a> {
     /// Fails for mistakes in the configuration, which no later attempt would mend.
     pub fn new(config: &'a Config) -> anyhow::Result<Self> {
-        let is_local =
-            |domain: &&String| !config.auth.anonymous_hosts.contains(domain) && !config.sources.has(domain);
+        let is_local = |domain: &&String| {
+            !config.auth.anonymous_hosts.contains(domain) && has_own_passwords(config, domain)
+        };
         let none = "xmpp.domains has no domain with local accounts; for a domain in [sources], run `althing check \
              login USER`";
         let domain = config.xmpp.domains.iter().find(is_local).context(none)?;

@@ -5,11 +5,18 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use althing_base::config::Config;
+use althing_base::runtime::clock;
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
 use althing_engine::core::context::NodeContext;
 use althing_net::servers::targets::is_public;
 use althing_net::web::host_meta::{bosh_url, websocket_url};
+
+/// Whether a temporary account in `domain` could log in with a password.
+pub(crate) fn has_own_passwords(config: &Config, domain: &str) -> bool {
+    !config.sources.has(domain) && !config.oidc(domain).is_some_and(|it| it.refuses_passwords(clock::now()))
+}
 
 /// The settings of a running node. They contain no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +130,7 @@ pub fn describe(node: &NodeContext) -> Setup {
         DomainSetup {
             name: name.clone(),
             is_anonymous: config.auth.anonymous_hosts.contains(name),
-            has_source: config.sources.has(name),
+            has_source: !has_own_passwords(&config, name),
             services: services.into_iter().flatten().filter(|service| federated.contains(service)).collect(),
             websocket_url: websocket_url(&config, name),
             bosh_url: bosh_url(&config, name),

@@ -22,6 +22,7 @@ use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
 use althing_storage::{LifeCycle, ListTokenDevices, RevokeDevices, StorageError, TokenBasis, TokenDevice};
 
+use super::sign_on;
 use crate::core::context::NodeContext;
 use crate::routing::deliver;
 use crate::session::ending::Ended;
@@ -208,7 +209,8 @@ fn describe(
     }
 }
 
-/// Revokes the tokens of one device of `user`, or of all, and ends their sessions.
+/// Revokes the tokens of one device of `user`, or of all, and ends their sessions. With single sign-on, revoking all also removes
+/// the old password and ends every session.
 ///
 /// # Errors
 /// The error of the store, such as [`StorageError::UnknownUser`]. The call can be repeated.
@@ -222,8 +224,14 @@ pub async fn revoke(
     }
     let devices = node.storage.run(RevokeDevices { user: user.clone(), device, now: node.now() }).await?;
     let change = device.map_or(LifeCycle::CredentialsRevoked, LifeCycle::DeviceRevoked);
+    let mut others = 0;
+    if device.is_none() && sign_on::state_of(node, user).await?.is_some() {
+        others = Box::pin(sign_on::remove_password(node, user)).await?.sessions;
+        // A session that began with a ticket may have no device.
+        others += end_other_sessions(node, user, None).await;
+    }
     let Ended { sessions, unanswered } = super::life_cycle::announce(node, user, change, None).await?;
-    Ok(Revoked { devices, sessions, unanswered })
+    Ok(Revoked { devices, sessions: sessions + others, unanswered })
 }
 
 /// Ends the sessions of one revoked device of `user`, or of all devices and login tokens. The session `except` continues.
@@ -264,8 +272,8 @@ pub(super) async fn end_sessions(
     ended
 }
 
-/// Ends the sessions of `user` on all nodes, whatever their credentials, except the one with the bind `own`.
-pub(super) async fn end_other_sessions(node: &NodeContext, user: &BareJid, own: Option<BindIndex>) {
+/// Ends the sessions of `user` on all nodes, whatever their credentials, except the one with the bind `own`. Returns their number.
+pub(super) async fn end_other_sessions(node: &NodeContext, user: &BareJid, own: Option<BindIndex>) -> usize {
     update_routes(node).await;
     let mut others = Vec::new();
     node.routes.visit_account(user, &mut |jid, route| {
@@ -274,13 +282,18 @@ pub(super) async fn end_other_sessions(node: &NodeContext, user: &BareJid, own: 
         }
     });
     let asked = others.into_iter().map(|(member, task)| node.links.ask(member, task.into(), ANSWER_TIMEOUT));
-    let unanswered = join_all(asked).await.iter().filter(|reply| reply.is_err()).count();
+    let replies = join_all(asked).await;
+    let unanswered = replies.iter().filter(|reply| reply.is_err()).count();
     if unanswered > 0 {
         warn!(
             jid = %user, sessions = unanswered,
             "sessions with the old password are not known to have ended: they may still be active"
         );
     }
+    replies
+        .iter()
+        .filter(|reply| matches!(reply, Ok(TaskReply::EndRevokedSession(SessionFound::Done))))
+        .count()
 }
 
 /// Waits for sessions that were bound on another node a moment ago. Without a response, the route table is used as it is.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use althing_base::config::Config;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
 use althing_proto::sasl::{DeviceId, PasswordStamp, SaslCondition, UserAgent};
@@ -202,7 +203,10 @@ async fn check_basis(node: &NodeContext, user: &BareJid, basis: TokenBasis) -> R
 /// The lifetime of new tokens; `None` if `user` has no tokens.
 fn lifetime(node: &NodeContext, user: &BareJid) -> Option<Duration> {
     let config = node.config();
-    let has_tokens = is_offered(&config, user.domain().as_str()) && node.storage.has_token_devices(user);
+    let domain = user.domain().as_str();
+    // Older nodes offer no tokens beside an account source, not even to local accounts.
+    let is_known = !config.sources.has(domain) || node.storage.engine.supports(Feature::SignOn);
+    let has_tokens = is_known && is_offered(&config, domain) && node.storage.has_token_devices(user);
     has_tokens.then(|| Duration::from_secs(config.auth.token_lifetime_s))
 }
 

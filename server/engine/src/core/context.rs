@@ -195,7 +195,9 @@ impl NodeContext {
     }
 
     /// A device password administers nothing, because it has no second factor. Only a session's own node knows its credential.
-    fn may_use_device_password(&self, jid: &Jid) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_use_device_password(&self, jid: &Jid) -> bool {
         let Ok(client) = jid.try_as_full() else { return false };
         let session = || self.sessions.get(self.routes.locate(client)?.index);
         self.config().oidc_of(&jid.to_bare()).is_some()

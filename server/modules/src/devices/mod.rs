@@ -55,6 +55,15 @@ impl Module for Devices {
             (Kind::Iq(IqType::Set), "revoke", Some(id)) => Some(id.to_owned()),
             _ => return Outcome::refuse(packet, StanzaCondition::BadRequest),
         };
+        // A stolen phone must not lock out its owner's other apps.
+        let own = view.session.and_then(|state| view.node.sessions.get(state.index())?.device);
+        if own
+            .zip(revoked.as_deref())
+            .is_some_and(|(own, id)| own.is_password() && DeviceId::parse(id) != Some(own))
+        {
+            let text = "a device password can only revoke itself: use the account page";
+            return Outcome::refuse(packet, StanzaError::new(StanzaCondition::Forbidden, text));
+        }
         let (node, user, packet) = (Arc::clone(view.node), user.clone(), packet.clone());
         Outcome::background(async move {
             let answered = answer(&node, &user, revoked.as_deref(), &packet).await;
@@ -79,6 +88,9 @@ async fn answer(
         Some(device) => {
             let revoked = revoke(node, user, Some(device)).await?;
             tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by their user");
+            if device.is_password() {
+                return Ok(vec![Effect::Route(packet.stanza.result(None))]);
+            }
             "the tokens of this client are revoked, but it may have stored the password"
         }
         None if id.strip_prefix(SESSION_ID_PREFIX).is_some_and(is_resource) => {

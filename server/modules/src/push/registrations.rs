@@ -4,18 +4,20 @@ use std::sync::Arc;
 
 use tracing::warn;
 
+use althing_base::config::OidcSource;
 use althing_base::rules::push::{Channel, is_in_use};
 use althing_cluster::routes::Route;
 use althing_cluster::task::added::{DeviceState, Reception};
+use althing_engine::auth::sign_on;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::reception;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetInboxSummary, GetPushLedger, GetPushStatus, ListPrivate, PushMark, PushOrigin, PushOutcome,
-    PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus, RecordPushResults,
-    SettlePushes, StorageError,
+    GetInboxSummary, GetPushLedger, GetPushStatus, GetSignOn, ListPrivate, ListTokenDevices, PushMark,
+    PushOrigin, PushOutcome, PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus,
+    RecordPushResults, SettlePushes, StorageError, TokenBasis, TokenDevice,
 };
 
 use super::direct::Device;
@@ -54,6 +56,16 @@ impl Registered {
     /// Whether it is for Web Push. Browsers revoke a subscription whose pushes show nothing, so they get only alerts.
     pub(super) fn is_browser(&self) -> bool {
         self.device.as_ref().is_some_and(|device| device.client_type() == ClientType::Browser)
+    }
+
+    /// Whether it was made with an ordinary password, or with a token for one. Only call this after `passwords_until`.
+    fn is_of_old_password(&self, source: &OidcSource, devices: &[TokenDevice]) -> bool {
+        let PushOrigin { device, key } = self.registration.origin;
+        let device = devices.iter().find(|it| Some(it.record.agent.id) == device);
+        match device.map(|it| TokenBasis::of(it.record.stamp)) {
+            Some(basis) => matches!(basis, TokenBasis::Password(_) | TokenBasis::Directory(_)),
+            None => key.is_none() && !self.created.is_some_and(|time| source.refuses_passwords(time)),
+        }
     }
 
     pub(super) fn channel(&self) -> Channel {
@@ -135,16 +147,19 @@ pub(super) struct Registrations {
     pub(super) services: Vec<Registered>,
     /// The services that the ledger has, but whose registrations are deleted, damaged, revoked or suspended.
     pub(super) lost: Vec<PushServiceId>,
-    /// The registrations, if the account is disabled or its domain is removed.
+    /// The registrations, if the account is disabled or suspended, or its domain is removed.
     suspended: Vec<Registered>,
     /// The number of pending messages.
     pub(super) pending: u32,
     /// Revoked API keys whose registrations are still stored.
     revoked_keys: Vec<u64>,
+    /// Registrations that have ended with `passwords_until`, and are still stored.
+    expired: Vec<PushServiceId>,
 }
 
 impl Registrations {
-    /// The registrations of `account` that may be notified. It costs one request, and another if they depend on API keys.
+    /// The registrations of `account` that may be notified. It costs one request, and another if they depend on API keys or on
+    /// single sign-on.
     pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
         let found = Self::read_each(node, &[account]).await?.pop();
         Ok(found.unwrap_or_else(|| Self::of_rows(account, Vec::new(), 0)))
@@ -194,7 +209,38 @@ impl Registrations {
                 all.push(found);
             }
         }
+        let of_providers = Vec::from_iter(all.iter_mut().filter(|it| sign_on::applies_to(node, &it.account)));
+        if !of_providers.is_empty() {
+            Box::pin(Self::apply_sign_on(node, of_providers)).await?;
+        }
         Ok(all)
+    }
+
+    /// Sets aside the registrations of suspended accounts and of expired passwords. Both depend on the configuration, which the store
+    /// does not know.
+    async fn apply_sign_on(node: &NodeContext, all: Vec<&mut Self>) -> Result<(), StorageError> {
+        let mut queries = Vec::new();
+        for found in &all {
+            let user = &found.account;
+            let devices =
+                sign_on::refuses_passwords(node, user).then(|| ListTokenDevices { user: user.clone() });
+            queries.push((GetSignOn { user: user.clone() }, Vec::from_iter(devices)));
+        }
+        let answers = node.storage.ask(queries).await?;
+        for (found, (state, mut devices)) in all.into_iter().zip(answers) {
+            if let Some((devices, source)) =
+                devices.pop().flatten().zip(node.config().oidc_of(&found.account))
+            {
+                let expired = found.services.extract_if(.., |it| it.is_of_old_password(source, &devices));
+                found.expired.extend(expired.map(|it| it.id));
+                found.lost.extend(&found.expired);
+            }
+            if state.is_some_and(|state| state.binding.suspension.is_some()) {
+                found.lost.extend(found.services.iter().map(|it| it.id));
+                found.suspended.append(&mut found.services);
+            }
+        }
+        Ok(())
     }
 
     /// Decodes registrations. They must not be notified before [`set_status`](Self::set_status) has checked their access.
@@ -220,8 +266,9 @@ impl Registrations {
                 is_user_elsewhere: false,
             });
         }
-        let (position, lost, suspended, revoked_keys) = Default::default();
-        Registrations { account: account.clone(), position, services, lost, suspended, pending, revoked_keys }
+        let (position, lost, suspended, revoked_keys, expired) = Default::default();
+        let account = account.clone();
+        Registrations { account, position, services, lost, suspended, pending, revoked_keys, expired }
     }
 
     fn set_status(
@@ -243,11 +290,14 @@ impl Registrations {
         (self.position, self.revoked_keys) = (position, revoked_keys);
     }
 
-    /// Deletes the rows that revoked API keys have left behind, which would count towards `push.registrations`.
+    /// Deletes the rows that revoked API keys and expired passwords have left behind, which would count towards `push.registrations`.
     pub(super) async fn delete_revoked(&self, node: &NodeContext) -> Result<(), StorageError> {
         if !self.revoked_keys.is_empty() {
             let selection = PushSelection::OfKeys(self.revoked_keys.clone());
             node.storage.remove_push_registrations(&self.account, selection).await?;
+        }
+        for &id in &self.expired {
+            node.storage.remove_push_registrations(&self.account, PushSelection::One(id)).await?;
         }
         Ok(())
     }

@@ -125,10 +125,6 @@ fn write_binding(rows: &mut Tx<'_, '_>, user: &BareJid, binding: Binding) -> Res
     rows.put(BINDINGS.of(user), &Binding { revision: binding.revision.wrapping_add(1), ..binding })
 }
 
-pub(crate) fn is_suspended(rows: &impl ReadRows, user: &BareJid) -> Result<bool, Fault> {
-    Ok(read_binding(rows, user)?.is_some_and(|binding| binding.suspension.is_some()))
-}
-
 /// Removes the index entry of a binding that is being deleted. Returns whether `key` is a binding.
 pub(crate) fn end_binding(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
     if BINDINGS.has(key)

@@ -73,6 +73,7 @@ impl Command for DeviceCommand {
         asker.node().is_some()
             && is_offered(&node.config(), asker.domain().as_str())
             && !is_anonymous(&asker.to_bare())
+            && (matches!(self.action, Action::List) || !node.may_use_device_password(asker))
     }
 
     fn next(&self, call: Call) -> NextStep {

@@ -1,7 +1,7 @@
 //! Checks a password.
 
-use althing_engine::auth::check_password;
 use althing_engine::auth::slowdown::Attempt;
+use althing_engine::auth::{check_password, sign_on};
 use althing_proto::stream::PasswordVerdict;
 
 use crate::operations::prelude::*;
@@ -49,7 +49,10 @@ impl Operation for CheckPassword {
         }
         match verdict {
             PasswordVerdict::Unavailable => Err(Error::unavailable("the password cannot be checked now")),
-            verdict => Ok(CheckedPassword { valid: verdict == PasswordVerdict::Right }),
+            PasswordVerdict::Right => {
+                Ok(CheckedPassword { valid: sign_on::suspension(call.node, &user).await?.is_none() })
+            }
+            _ => Ok(CheckedPassword { valid: false }),
         }
     }
 }

@@ -68,7 +68,8 @@ impl Operation for PutUser {
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
         let (user, password) = (call.account(&self.user)?, self.password.map(|Password(secret)| secret));
         let has_lookups = source_of(call.node, &user).map(|source| source.has_lookups());
-        if password.is_some() && has_lookups.is_some() {
+        if password.is_some() && (has_lookups.is_some() || auth::sign_on::refuses_passwords(call.node, &user))
+        {
             return Err(CreateError::HasSource.into());
         }
         call.provide(&user).await?;

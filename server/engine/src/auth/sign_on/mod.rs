@@ -6,14 +6,20 @@
 pub mod device_passwords;
 pub mod tickets;
 
+use std::sync::Arc;
+
 use althing_base::config::Config;
 use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
+use althing_proto::sasl::Credentials;
 use althing_proto::stream::PasswordVerdict;
 use althing_proto::stream::error::{StreamCondition, StreamError};
-use althing_storage::{Access, AccessGrant, GetSignOn, SignOn, StorageError, SwapSignOn, TokenBasis};
+use althing_storage::{
+    Access, AccessGrant, GetAccount, GetSignOn, LifeCycle, SetCredentials, SignOn, StorageError, SwapSignOn,
+    TokenBasis,
+};
 
-use super::{PasswordCheck, devices, login_bar};
+use super::{PasswordCheck, devices, life_cycle, login_bar, sources};
 use crate::core::context::NodeContext;
 use crate::session::ending::{self, Ended, Ending};
 
@@ -43,6 +49,23 @@ pub async fn state_of(node: &NodeContext, user: &BareJid) -> Result<Option<Box<S
 /// Whether `user` must not get a new password, which would bypass the provider.
 pub async fn forbids_new_password(node: &NodeContext, user: &BareJid) -> Result<bool, StorageError> {
     Ok(refuses_passwords(node, user) || state_of(node, user).await?.is_some())
+}
+
+/// Removes the password that a bound account has from before single sign-on, because it cannot be replaced. Like a password reset,
+/// this ends all sessions and credentials, and changes the account's identity.
+pub async fn remove_password(node: &Arc<NodeContext>, user: &BareJid) -> Result<Ended, StorageError> {
+    if sources::source_of(node, user).is_some()
+        || state_of(node, user).await?.is_none()
+        || node
+            .storage
+            .ask(GetAccount { user: user.clone() })
+            .await?
+            .is_none_or(|it| it.credentials.is_empty())
+    {
+        return Ok(Ended::default());
+    }
+    node.storage.run(SetCredentials { user: user.clone(), credentials: Credentials::default() }).await?;
+    life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await
 }
 
 /// Changes the state of a bound account atomically. `change` may run several times, and returns `false` to leave the state as it is.

@@ -9,7 +9,6 @@ use super::{LedgerRow, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePush
 use crate::concern::prelude::*;
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::private::namespace_key;
-use crate::concerns::sign_on::is_suspended;
 use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Storage};
 
 /// The credentials of the session that made a registration. Revoking either ends the registration.
@@ -204,8 +203,7 @@ impl Lookup for GetPushStatus {
             let key = GetApiKey { id }.read(rows)?;
             revoked_keys.extend(key.is_none().then_some(id));
         }
-        let is_disabled = rows.get(&DISABLED.of(&self.user))?.is_some()
-            || rows.between_batches(|rows| is_suspended(rows, &self.user))?;
+        let is_disabled = rows.get(&DISABLED.of(&self.user))?.is_some();
         Ok(PushStatus { ledger: LedgerRow::query(rows, &self.user)?, is_disabled, revoked_keys })
     }
 }

@@ -158,3 +158,64 @@ impl Config {
         self.sources.has(domain) || self.oidc(domain).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(settings: &str) -> Config {
+        let usual =
+            "domain = 'a.example'\nissuer = 'https://id.example'\nclient_id = 'c'\nclient_secret_file = 's'";
+        let mut table: toml::Table = toml::from_str(usual).unwrap();
+        table.extend(toml::from_str::<toml::Table>(settings).unwrap());
+        let mut config = Config::default();
+        config.xmpp.domains = vec!["a.example".to_owned()];
+        config.extensions_mut().sources.oidc = vec![toml::Value::Table(table).try_into().unwrap()];
+        config
+    }
+
+    fn problems(config: &Config) -> Vec<String> {
+        let mut found = Vec::new();
+        config.check_sources(&mut found);
+        found.iter().map(|finding| finding.what().to_owned()).collect()
+    }
+
+    #[test]
+    fn wrong_settings_are_named() {
+        for (settings, expected) in [
+            ("domain = 'b.example'", "does not serve"),
+            ("issuer = 'http://id.example'", "issuer is invalid"),
+            ("issuer = 'https://id.example/?tenant=1'", "issuer is invalid"),
+            ("issuer = 'https://id.example/.well-known/openid-configuration'", "metadata"),
+            ("client_id = ''", "is empty"),
+            ("name_pattern = 'corp.example'", "name_pattern"),
+            ("scopes = ['email']", "openid"),
+            ("rooms = { 'team@elsewhere.example' = 'team' }", "not a room"),
+            ("link_by_name = true", "needs user_claim"),
+            ("passwords_until = '31.1.2030'", "not a date"),
+            ("login_days = 3651", "login_days"),
+            ("refresh_interval_s = 0", "refresh_interval_s"),
+        ] {
+            let found = problems(&config(settings));
+            assert!(found.len() == 1 && found[0].contains(expected), "{settings}: {found:?}");
+        }
+        let mut config = config("");
+        let sources = &mut config.extensions_mut().sources;
+        sources.oidc.extend_from_within(..);
+        sources.unbound_issuers.push("https://id.example".to_owned());
+        let found = problems(&config).concat();
+        assert!(found.contains("two sources") && found.contains("no source has this issuer"), "{found}");
+    }
+
+    #[test]
+    fn passwords_end_at_midnight_except_for_local_accounts() {
+        let mut config = config("passwords_until = '1970-01-02'");
+        config.sources.local_accounts.push("bot@a.example".to_owned());
+        assert!(problems(&config).is_empty());
+        let source = |user: &str| config.oidc_of(&BareJid::new(user).unwrap());
+        assert_eq!(source("bot@a.example"), None);
+        let refuses =
+            |millis| source("ann@a.example").unwrap().refuses_passwords(Timestamp::from_millis(millis));
+        assert_eq!([86_399_999, 86_400_000].map(refuses), [false, true]);
+    }
+}

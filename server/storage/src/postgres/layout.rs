@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn the_tables_and_locks_of_kinds_stay_as_they_are() {
         assert_eq!(kinds(|kind| kind.is_cold), "Mcefn");
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}\u{c1}");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(
             kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users),

@@ -22,6 +22,7 @@ from harness.console import Visitor
 from harness.endpoint import DOMAIN, Account
 from harness.ldap import BASE, MockDirectory
 from harness.node import ROOT, SECRET, Cluster, Node
+from harness.oidc import Browser, Provider
 from harness.postgres import store_config
 from harness.released import needs_release, with_each_release
 from harness.wait import eventually, until
@@ -30,10 +31,11 @@ from harness.xmpp import bind2, outcome
 pytestmark = pytest.mark.gate
 
 MANUAL = ROOT / "docs/operators/access.md"
-STAFF, PUSH = "staff.test", f"gateway.{DOMAIN}"
+SCIM_TOKEN = "the-token-of-the-provider"
+STAFF, SSO, PUSH = "staff.test", "sso.test", f"gateway.{DOMAIN}"
 PASSWORD, NEW_PASSWORD = "the first password", "the second password"
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
-FAST_MECHANISM = "HT-SHA-256-NONE"
+FAST_MECHANISM, WITH_FAST = "HT-SHA-256-NONE", ("device", "browser")
 # These columns must be right as soon as the command returns. The others are polled.
 IMMEDIATE = ("logins", "reset link", "invitation")
 
@@ -55,6 +57,7 @@ CHANGES = {
     "user delete": [DELETE],
     "user erase": ["user erase {jid}"],
     "user delete, then add with the same password": [DELETE, ADD],
+    "password change in LDAP": ["change_in_directory"],
     "removed from LDAP": ["leave_directory"],
     "removed from LDAP, then restored": ["leave_directory", "return_to_directory"],
     "domain remove --keep-data": [f"{REMOVE} --keep-data"],
@@ -62,6 +65,18 @@ CHANGES = {
     "domain remove --purge, then the same domain, user and password": [f"{REMOVE} --purge", ADD],
     "restore on a new server": ["restore_elsewhere"],
     "export --domain, then import on another server": ["import_elsewhere"],
+}
+SSO_CHANGES = {
+    "no change": [],
+    "suspension": ["suspend"],
+    "suspension, then a login at the provider": ["suspend", "sign_on"],
+    "SCIM deactivation": ["deactivate"],
+    "SCIM deactivation, reactivation and a login": ["deactivate", "reactivate", "sign_on"],
+    "user disable, then a login at the provider": [DISABLE, "sign_on"],
+    "user revoke for the app": ["revoke_app"],
+    "user revoke --all": ["user revoke {jid} --all"],
+    "user delete": [DELETE],
+    "restore on a new server": ["restore_elsewhere"],
 }
 # Each row costs seconds of CPU time, so the gate runs these, and `make test-life-cycle` runs all.
 USUAL = (
@@ -74,13 +89,15 @@ USUAL = (
     "api-key revoke",
     "user delete, then add with the same password",
 )
-SELECTED = list(CHANGES if os.environ.get("ALTHING_TEST_LIFE_CYCLE") == "all" else USUAL)
+RUNS_ALL = os.environ.get("ALTHING_TEST_LIFE_CYCLE") == "all"
+SELECTED = list(CHANGES if RUNS_ALL else USUAL)
+SSO_SELECTED = list(SSO_CHANGES) if RUNS_ALL else ["suspension", "user revoke --all"]
 
 
-def read_manual():
-    """The cells of both tables, by change and column."""
+def read_manual(heading="change"):
+    """The cells of the tables with this first column, by change and column."""
     rows = {}
-    for table in re.findall(r"^\| change \|.*\n(?:\|.*\n)+", MANUAL.read_text().replace("`", ""), re.MULTILINE):
+    for table in re.findall(rf"^\| {heading} \|.*\n(?:\|.*\n)+", MANUAL.read_text().replace("`", ""), re.MULTILINE):
         (_, *columns), _, *lines = ([cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines())
         for change, *cells in lines:
             rows.setdefault(change, {}).update(zip(columns, cells, strict=True))
@@ -92,11 +109,18 @@ def address_for(change):
     return f"{name}@{STAFF if 'LDAP' in change else f'{name}.test' if 'domain' in change else DOMAIN}"
 
 
-def configuration(directory):
+def sso_address_for(change):
+    return f"person{list(SSO_CHANGES).index(change):02}@{SSO}"
+
+
+def configuration(directory, provider=None):
     # Only accounts in configured domains can log in to the console.
     admins = [jid for jid in map(address_for, CHANGES) if jid.endswith((DOMAIN, STAFF))]
+    admins += map(sso_address_for, SSO_CHANGES)
+    sign_on = f"web.chat = true\n{provider.config(refresh_interval_s=2)}" if provider else ""
     return f"""{API}
-        xmpp = {{ domains = ["{DOMAIN}", "{STAFF}"], admins = {json.dumps(admins)} }}
+        {sign_on}
+        xmpp = {{ domains = ["{DOMAIN}", "{STAFF}", "{SSO}"], admins = {json.dumps(admins)} }}
         push.body = true
         invitations.enabled = true
         search = {{ enabled = true, burst = 10000 }}
@@ -198,21 +222,24 @@ class Server:
 class User:
     """The account of one row. Servers that its change starts run until `stack` closes."""
 
+    kinds, changes, provider = ("password", "device", "token"), CHANGES, None
+    address_for = staticmethod(address_for)
+
     def __init__(self, server, change, stack):
         self.server, self.change, self.stack = server, change, stack
-        self.account = self.current = Account(address_for(change), PASSWORD)
+        self.account = self.current = Account(self.address_for(change), PASSWORD)
         self.jid, self.name, self.domain = self.account.jid, self.account.user, self.account.domain
         self.path, self.pubsub = f"/v1/users/{self.jid}", f"pubsub.{self.domain}"
         self.room, self.alerts = f"{self.name}@conference.{self.domain}", f"alerts-{self.name}@conference.{DOMAIN}"
-        self.kinds = ("password", "token") if self.domain == STAFF else ("password", "device", "token")
         self.create()
 
     def create(self):
         if self.domain == STAFF:
             self.server.directory.add_user(self.name, PASSWORD)
+            self.server.directory.change(self.server.directory.user_dn(self.name), pwdLastSet=["1"])
             self.server.first.run("directory", "sync")
             return
-        if self.domain != DOMAIN:
+        if self.domain not in (DOMAIN, SSO):
             self.server.api.put(f"/v1/domains/{self.domain}", {"admins": [self.jid]})
         self.server.api.put(self.path, {"password": PASSWORD})
 
@@ -241,14 +268,9 @@ class User:
 
     def acquire_access(self):
         node = self.server.second
-        self.server.add_absent_member(self.alerts, session(node, self.account, bind2()))
         application = Api(node, create_key(node, name=self.name))
         self.token = Account(self.jid, application.post(f"{self.path}/tokens", {"lifetime_s": 3600})["token"])
-        self.awake = {kind: self.open_session(kind, "awake") for kind in self.kinds}
-        self.asleep = {kind: self.open_session(kind, "asleep", xmpp.ENABLE) for kind in self.kinds}
-        for kind in self.kinds:
-            enable_push(self.asleep[kind], f"{self.name} {kind}")
-            self.asleep[kind].drop()
+        self.open_sessions()
         if self.domain != STAFF:
             self.reset_link = application.post(f"{self.path}/reset-link", {})["url"]
             command = "<command xmlns='http://jabber.org/protocol/commands' node='urn:xmpp:invite#invite'/>"
@@ -259,20 +281,30 @@ class User:
             self.browser.post("/console/login", user=self.jid, password=PASSWORD)
             assert self.probe_console() == "yes"
 
+    def open_sessions(self):
+        self.server.add_absent_member(self.alerts, session(self.server.second, self.account, bind2()))
+        self.awake = {kind: self.open_session(kind, "awake") for kind in self.kinds}
+        self.asleep = {kind: self.open_session(kind, "asleep", xmpp.ENABLE) for kind in self.kinds}
+        for kind in self.kinds:
+            enable_push(self.asleep[kind], f"{self.name} {kind}")
+            self.asleep[kind].drop()
+
     def open_session(self, kind, tag, *features):
-        device = (xmpp.agent(tag), xmpp.request_token(FAST_MECHANISM)) if kind == "device" else ()
-        account = self.token if kind == "token" else self.account
-        return session(self.server.second, account, *device, bind2(*features, tag=tag))
+        device = (xmpp.agent(tag), xmpp.request_token(FAST_MECHANISM)) if kind in WITH_FAST else ()
+        return session(self.server.second, self.credential(kind), *device, bind2(*features, tag=tag))
+
+    def credential(self, kind):
+        return self.token if kind == "token" else self.account
 
     # Changes
 
     def apply_change(self):
-        for step in CHANGES[self.change]:
+        for step in self.changes[self.change]:
             if step.isidentifier():
                 getattr(self, step)()
             else:
                 self.server.first.run(*step.format_map(vars(self)).split(), stdin=NEW_PASSWORD)
-            if step.startswith((PASSWD, "reset_password", "change_own_password")):
+            if step.startswith((PASSWD, "reset_password", "change_own_password", "change_in_directory")):
                 self.current = Account(self.jid, NEW_PASSWORD)
 
     def reset_password(self):
@@ -286,6 +318,10 @@ class User:
     def revoke_each_device(self):
         for device in self.server.first.rows("user", "devices", self.jid):
             self.server.first.run("user", "revoke", self.jid, device["id"])
+
+    def change_in_directory(self):
+        directory = self.server.directory
+        directory.change(directory.user_dn(self.name), userPassword=[NEW_PASSWORD], pwdLastSet=["2"])
 
     def leave_directory(self):
         self.entry = self.server.directory.entries.pop(self.server.directory.user_dn(self.name))
@@ -305,8 +341,8 @@ class User:
         old, directory = self.server.first, self.server.directory
         store = self.stack.enter_context(store_config())
         # A synchronization would create accounts before their data arrives.
-        config = configuration(directory).partition("[[sources.ldap]]")[0]
-        new = self.stack.enter_context(Node(old.directory.parent / load, store + config))
+        config = configuration(directory, self.provider).partition("[[sources.ldap]]")[0]
+        new = self.stack.enter_context(Node(old.directory.parent / self.name, store + config))
         old.run(*save, new.directory / "saved")
         new.run(load, new.directory / "saved")
         new.until_ready()
@@ -341,8 +377,8 @@ class User:
         return client if client.result() == "success" else None
 
     def send_old_credential(self, client, kind):
-        if kind != "device":
-            return send_password(client, self.token if kind == "token" else self.account)
+        if kind not in WITH_FAST:
+            return send_password(client, self.credential(kind))
         proof = xmpp.token_message(self.name, self.awake[kind].sasl_result.find("{*}token").get("token"))
         inline = (xmpp.agent("awake"), f"<fast xmlns='{xmpp.FAST}'/>")
         return client.begin(FAST_MECHANISM, proof, *inline, profile=xmpp.SASL2)
@@ -437,6 +473,68 @@ class User:
         return ", ".join(kinds[1:]) or "none"
 
 
+class Person(User):
+    """An account that was linked to single sign-on with its old password."""
+
+    kinds, changes = ("password", "app", "browser"), SSO_CHANGES
+    address_for = staticmethod(sso_address_for)
+
+    def acquire_access(self):
+        self.person, self.browser = self.provider.add(self.name), Browser(self.server.second, self.provider)
+        self.browser.submit(self.browser.log_in(self.person, "account").form(password=""), password=PASSWORD)
+        self.app = Account(self.jid, self.browser.device_password("App"))
+        self.open_sessions()
+        self.awake["app"].chat(self.server.sender.jid, "old chat")
+        until(lambda: self.probe_archive() == "yes", "the chat is stored")
+        self.browser.log_in(self.person, "console")
+        assert self.probe_console() == "yes"
+
+    def credential(self, kind):
+        if kind == "browser":
+            self.browser.log_in(self.person)
+            return Account(self.jid, self.browser.ticket())
+        return self.app if kind == "app" else self.account
+
+    def suspend(self):
+        self.person.disabled = True
+        until(lambda: self.jid not in str(self.server.api.items("/v1/sessions")), "the suspension")
+
+    def sign_on(self):
+        self.person.disabled = False
+        Browser(self.server.first, self.provider).log_in(self.person, "account")
+
+    def deactivate(self):
+        plugin = {"bundled": "scim", "domains": [SSO], "secrets": {"token": SCIM_TOKEN}}
+        self.server.api.put("/v1/plugins/scim", plugin)
+        self.set_active(False)
+
+    def reactivate(self):
+        self.set_active(True)
+
+    def set_active(self, is_active):
+        node, users = self.server.third, "/plugins/scim/Users"
+        headers = {"Authorization": f"Bearer {SCIM_TOKEN}", "Content-Type": "application/scim+json"}
+        query = urlencode({"filter": f'userName eq "{self.jid}"'})
+        find = lambda: Browser(node, self.provider).request(f"{users}?{query}", headers=headers)
+        found = json.loads(eventually(find, lambda page: page.status == 200, "the plug-in").text)["Resources"]
+        body = json.dumps({"userName": self.jid, "externalId": self.person.claims["sub"], "active": is_active})
+        method, path = ("PUT", f"{users}/{found[0]['id']}") if found else ("POST", users)
+        assert fetch(node, method, path, body, headers) in (200, 201)
+
+    def revoke_app(self):
+        (app,) = (row for row in self.server.first.rows("user", "devices", self.jid) if row["device"] == "App")
+        self.server.first.run("user", "revoke", self.jid, app["id"])
+
+    def probe_console(self):
+        return {200: "yes", 303: "no"}[self.browser.request("/console/users", node=self.server.third).status]
+
+
+@pytest.fixture(scope="module")
+def provider():
+    with Provider(SSO) as started:
+        yield started
+
+
 @pytest.fixture(scope="module")
 def directory():
     directory = MockDirectory()
@@ -448,8 +546,9 @@ def directory():
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, directory):
-    with store_config() as store, Cluster(tmp_path_factory.mktemp("life"), store + configuration(directory)) as started:
+def cluster(tmp_path_factory, directory, provider):
+    config = configuration(directory, provider)
+    with store_config() as store, Cluster(tmp_path_factory.mktemp("life"), store + config) as started:
         yield started
 
 
@@ -469,6 +568,7 @@ def stack():
 def test_the_manual_has_every_change_and_column():
     columns = {name.removeprefix("probe_").replace("_", " ") for name in vars(User) if name.startswith("probe_")}
     assert {change: set(cells) for change, cells in read_manual().items()} == dict.fromkeys(CHANGES, columns)
+    assert list(read_manual("change with single sign-on")) == list(SSO_CHANGES)
 
 
 @pytest.mark.parametrize("change", SELECTED)
@@ -478,6 +578,15 @@ def test_a_change_has_the_documented_effects(server, stack, change):
     user.acquire_access()
     user.apply_change()
     user.check(read_manual()[change])
+
+
+@pytest.mark.parametrize("change", SSO_SELECTED)
+def test_a_change_with_single_sign_on_has_the_documented_effects(server, stack, provider, change):
+    person = Person(server, change, stack)
+    person.provider = provider
+    person.acquire_access()
+    person.apply_change()
+    person.check(read_manual("change with single sign-on")[change])
 
 
 @needs_release

@@ -13,9 +13,9 @@ import uuid
 import pytest
 
 from harness.certificates import Authority
-from harness.endpoint import DOMAIN
+from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster
-from harness.sources import attempt, available, begin_plain, domains, failing_step, stream_to
+from harness.sources import attempt, attempt_token, available, begin_plain, domains, failing_step, get_token, stream_to
 from harness.wait import TIMEOUT_S
 from harness.xmpp import outcome
 
@@ -158,9 +158,11 @@ def cluster(tmp_path_factory):
 
 def test_users_log_in_on_any_node_and_chat(cluster):
     first, second, third = cluster.nodes
-    assert stream_to(first, STAFF).mechanisms() == {"PLAIN"}
+    assert {name for name in stream_to(first, STAFF).mechanisms() if not name.startswith("HT-")} == {"PLAIN"}
     at_once = [begin_plain(node, f"alice@{STAFF}", PASSWORD) for node in cluster.nodes]
     assert [login.result() for login in at_once] == ["success"] * 3
+    account = Account(f"alice@{STAFF}", PASSWORD)
+    assert attempt_token(third, account.jid, get_token(first, account)) == "success"
     alice, texts = available(first, f"Alice@{STAFF}", PASSWORD), [str(number) for number in range(20)]
     alice.chat(f"ubob@{STAFF}", *texts)
     alice.send(f"<presence type='subscribe' to='new@{STAFF}'/>")

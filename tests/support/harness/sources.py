@@ -24,6 +24,22 @@ def attempt(node: Node, jid: str, password: str) -> str:
         return client.result()
 
 
+def get_token(node: Node, account: Account, device: str = "phone") -> str | None:
+    """Logs in by PLAIN. Returns the device token, if the server issues one."""
+    client = session(node, account, xmpp.agent(device), xmpp.request_token("HT-SHA-256-NONE"))
+    client.drop()
+    token = client.sasl_result.find("{*}token")
+    return None if token is None else token.get("token")
+
+
+def attempt_token(node: Node, jid: str, token: str, device: str = "phone") -> str:
+    """The result of a login with a device token."""
+    user, domain = jid.split("@")
+    client, inline = stream_to(node, domain), (xmpp.agent(device), f"<fast xmlns='{xmpp.FAST}'/>")
+    with client.socket:
+        return client.begin("HT-SHA-256-NONE", xmpp.token_message(user, token), *inline, profile=xmpp.SASL2).result()
+
+
 def available(node: Node, jid: str, password: str, *children: str) -> Client:
     """An available session."""
     return session(node, Account(jid, password), xmpp.bind2(), *children, then=("<presence/>",))

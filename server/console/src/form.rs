@@ -3,8 +3,9 @@
 use maud::{Markup, html};
 
 use crate::visit::Visit;
+use crate::{permissions, ui};
 
-/// A form that changes something. The role that only reads does not see it.
+/// A form that changes something. Only the roles that may send it see it.
 #[derive(Default)]
 pub(crate) struct Form {
     action: &'static str,
@@ -52,10 +53,23 @@ impl Form {
         Form { back: Some(back.to_owned()), ..self }
     }
 
+    pub(crate) fn is_offered(&self, visit: &Visit) -> bool {
+        let hidden =
+            |name: &str| self.hidden.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str());
+        let permission = permissions::of_form(self.action, hidden("task").unwrap_or_default());
+        let subject = ["room", "domain", "user"].into_iter().find_map(hidden);
+        !visit.hides_forms && subject.map_or_else(|| visit.may(permission), |it| visit.may_at(permission, it))
+    }
+
+    /// The form in a card of its own.
+    pub(crate) fn card(&self, visit: &Visit, title: &str) -> Markup {
+        html! { @if self.is_offered(visit) { (ui::card(title, self.render(visit, false))) } }
+    }
+
     /// A button that opens the form.
     pub(crate) fn dialog(&self, visit: &Visit) -> Markup {
         html! {
-            @if visit.may_change() {
+            @if self.is_offered(visit) {
                 button.quiet.danger[self.question.is_some()] type="button" aria-haspopup="dialog" { (self.label) }
                 dialog aria-label=(self.label) { article { h2 { (self.label) } (self.render(visit, true)) } }
             }
@@ -64,12 +78,12 @@ impl Form {
 
     /// The form as a part of the page.
     pub(crate) fn inline(&self, visit: &Visit) -> Markup {
-        html! { @if visit.may_change() { (self.render(visit, false)) } }
+        html! { @if self.is_offered(visit) { (self.render(visit, false)) } }
     }
 
     /// A button that acts at once, unless there is a question.
     pub(crate) fn button(&self, visit: &Visit) -> Markup {
-        if self.question.is_some() || !visit.may_change() {
+        if self.question.is_some() || !self.is_offered(visit) {
             return self.dialog(visit);
         }
         let command = self.hidden.iter().fold(self.command.clone(), |command, (name, value)| {

@@ -2,6 +2,8 @@
 
 use maud::{DOCTYPE, Markup, html};
 
+use althing_base::config::ConsoleRole;
+
 use crate::assets::{ICON_PATH, SCRIPT_PATH, STYLE_PATH};
 use crate::login::LOGOUT_PATH;
 use crate::pages::SECTIONS;
@@ -23,6 +25,15 @@ fn document(title: &str, body: &Markup) -> Markup {
             }
             body { (body) }
         }
+    }
+}
+
+fn title_of(role: ConsoleRole) -> &'static str {
+    match role {
+        ConsoleRole::Administrator => "Administrator",
+        ConsoleRole::HelpDesk => "Help desk",
+        ConsoleRole::Moderator => "Moderator",
+        ConsoleRole::Auditor => "Auditor",
     }
 }
 
@@ -48,7 +59,7 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, 
             div id="menu" {
                 nav aria-label="Sections" {
                     @for section in SECTIONS {
-                        @if visit.may_change() || !section.needs_all {
+                        @if visit.may(section.needs) {
                             a href=(section.path) aria-current=[(section.path == current).then_some("page")] {
                                 (section.title)
                             }
@@ -56,8 +67,11 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, 
                     }
                 }
                 div.account {
-                    strong { (visit.caller.name) }
-                    span.muted { "on " (name) @if !visit.may_change() { ", read only" } }
+                    strong { (visit.session.login.name) }
+                    @for held in visit.session.roles.held() {
+                        span.muted { (title_of(held.role)) @if let Some(domain) = &held.domain { " of " (domain) } }
+                    }
+                    span.muted { "on " (name) @if visit.session.login.is_read_only { ", read only" } }
                     form.actions method="post" action=(LOGOUT_PATH) {
                         input type="hidden" name="token" value=(visit.session.token());
                         button.quiet type="submit" { "Log out" }

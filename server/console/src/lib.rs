@@ -9,6 +9,7 @@ mod form;
 mod layout;
 mod login;
 mod pages;
+mod permissions;
 mod router;
 mod session;
 mod syntax;
@@ -26,6 +27,7 @@ mod prelude {
     pub(crate) use maud::{Markup, html};
 
     pub(crate) use crate::form::Form;
+    pub(crate) use crate::permissions::{ALL, READ_SERVER};
     pub(crate) use crate::router::{Section, get, post};
     pub(crate) use crate::syntax::url;
     pub(crate) use crate::ui::{self, Tone};

@@ -1,4 +1,4 @@
-//! The login, by the password of an administrator or by a link of `althing console`, and the logout.
+//! The login, by a password, by single sign-on or by a link of `althing console`, and the logout.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use tokio::time::timeout;
 use tracing::{debug, info};
 
 use althing_admin::operations::console::{hash_of, new_secret};
-use althing_admin::operations::{Error, ErrorKind};
-use althing_engine::auth::check_password;
+use althing_admin::operations::{Error, ErrorKind, Roles};
 use althing_engine::auth::slowdown::{Attempt, record_login};
+use althing_engine::auth::{check_password, sign_on};
 use althing_engine::core::context::NodeContext;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::stream::PasswordVerdict;
-use althing_storage::{ConsoleLogin, GetConsoleLogin, PutConsoleLogin, RemoveConsoleLogins};
+use althing_storage::{ConsoleLogin, GetConsoleLogin, Identity, PutConsoleLogin, RemoveConsoleLogins};
 
-use crate::session::{LIFETIME, STORE_TIMEOUT, with_identity};
-use crate::syntax::Fields;
+use crate::session::{LIFETIME, STORE_TIMEOUT, mark_of, with_identity};
+use crate::syntax::{Fields, url};
 use crate::visit::Visit;
 use crate::{layout, ui};
 
@@ -30,16 +30,23 @@ pub(crate) const LOGOUT_PATH: &str = "/console/logout";
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The page. A link needs a click, so that a program that fetches a preview does not use it up.
-pub(crate) fn page(link: &str, error: Option<&Error>) -> Markup {
+pub(crate) fn page(node: &NodeContext, link: &str, error: Option<&Error>) -> Markup {
+    let config = node.config();
+    let providers = &config.extensions().sources.oidc;
     let form = html! {
         form method="post" action=(PATH) {
             @if let Some(error) = error { (ui::failure(error)) }
             @if link.is_empty() {
+                @for provider in providers {
+                    p { a href=(url("/console/sso/login", &[("domain", &provider.domain)])) {
+                        "Log in with single sign-on" @if providers.len() > 1 { " (" (provider.domain) ")" }
+                    } }
+                }
                 label { "Address" input name="user" required autofocus autocomplete="username" autocapitalize="none"
                     inputmode="email" placeholder="admin@example.org"; }
                 label { "Password" input name="password" type="password" required autocomplete="current-password"; }
                 button type="submit" { "Log in" }
-                p.muted { "For the accounts in " code { "xmpp.admins" } ". On the server, " code { "althing console" }
+                p.muted { "For administrators and accounts with a role. On the server, " code { "althing console" }
                     " prints a link that needs no password." }
             } @else {
                 p { "This link can be used once, in one browser." }
@@ -63,13 +70,7 @@ pub(crate) async fn log_in(
             Some(hash) => (by_link(node, hash).await?, new_secret(node)?),
             None => Box::pin(by_password(node, client, fields)).await?,
         };
-        let name = login.name.clone();
-        if !node.storage.run(PutConsoleLogin { hash: hash_of(&secret), login, link, now: node.now() }).await?
-        {
-            return Err(used_link());
-        }
-        info!(peer = %client, by = name, "console login succeeded");
-        Ok(secret)
+        store(node, client, &secret, login, link).await.map(|()| secret)
     };
     let result = timeout(LOGIN_TIMEOUT, Box::pin(begin)).await;
     let result = result.unwrap_or_else(|_| Err(Error::unavailable("the store is not responding")));
@@ -78,6 +79,54 @@ pub(crate) async fn log_in(
         Some(_) => debug!(peer = %client, reason = error.kind.name(), "console login failed"),
         None => info!(peer = %client, reason = error.kind.name(), "console login failed"),
     })
+}
+
+/// Begins a session for a bound account whose person has just logged in at the provider, and returns its secret.
+#[allow(dead_code, reason = "for the callback of single sign-on")]
+pub(crate) async fn begin_for_person(
+    node: &Arc<NodeContext>,
+    client: IpAddr,
+    user: &BareJid,
+    identity: Identity,
+) -> Result<String, Error> {
+    let state = sign_on::state_of(node, user).await?.filter(|state| {
+        state.grant.as_ref().is_some_and(|grant| Roles::of_account(node, user, &grant.groups).is_some())
+    });
+    let Some(state) = state else {
+        info!(peer = %client, jid = %user, reason = "no role in console.roles", "console login failed");
+        let detail = format!("{user} has no role in the console: ask an administrator for one");
+        return Err(Error::new(ErrorKind::Forbidden, detail));
+    };
+    let secret =
+        format!("{}.{}", with_identity(&new_secret(node)?, identity), mark_of(&state.binding.person));
+    store(node, client, &secret, login_of(node, user), None).await.map(|()| secret)
+}
+
+async fn store(
+    node: &NodeContext,
+    client: IpAddr,
+    secret: &str,
+    login: ConsoleLogin,
+    link: Option<[u8; 32]>,
+) -> Result<(), Error> {
+    let name = login.name.clone();
+    if !node.storage.run(PutConsoleLogin { hash: hash_of(secret), login, link, now: node.now() }).await? {
+        return Err(used_link());
+    }
+    info!(peer = %client, by = name, "console login succeeded");
+    Ok(())
+}
+
+fn login_of(node: &NodeContext, user: &BareJid) -> ConsoleLogin {
+    ConsoleLogin {
+        name: user.to_string(),
+        user: Some(user.clone()),
+        stamp: None,
+        key: None,
+        is_link: false,
+        is_read_only: false,
+        expires: node.now().after(LIFETIME),
+    }
 }
 
 fn used_link() -> Error {
@@ -112,21 +161,16 @@ async fn by_password(
         return Err(Error::unavailable("the password cannot be checked now"));
     }
     // The right password of another user counts as wrong, so the answer says nothing about it.
-    let is_right = check.verdict == PasswordVerdict::Right && node.is_admin(&Jid::from(user.clone()));
+    let is_right = check.verdict == PasswordVerdict::Right && Roles::of_account(node, &user, &[]).is_some();
     if !attempt.release(!is_right).await {
         return Err(throttled());
     }
     let Some(grant) = check.grant.filter(|_| is_right) else { return Err(wrong()) };
+    if sign_on::forbids_new_password(node, &user).await? {
+        return Err(Error::new(ErrorKind::Forbidden, "this account must log in with single sign-on"));
+    }
     record_login(node, &user, client);
-    let login = ConsoleLogin {
-        name: user.to_string(),
-        user: Some(user.clone()),
-        stamp: grant.stamp,
-        key: None,
-        is_link: false,
-        is_read_only: false,
-        expires: node.now().after(LIFETIME),
-    };
+    let login = ConsoleLogin { stamp: grant.stamp, ..login_of(node, &user) };
     Ok((login, with_identity(&new_secret(node)?, grant.identity)))
 }
 

@@ -18,7 +18,7 @@ use althing_engine::core::context::NodeContext;
 use crate::pages::SECTIONS;
 use crate::syntax::{Fields, is_same_origin, text, url};
 use crate::visit::{Answer, Reply, Visit};
-use crate::{Console, assets, layout, login, session, ui};
+use crate::{Console, assets, layout, login, permissions, session, ui};
 
 pub(crate) const HOME: &str = "/console";
 
@@ -40,8 +40,8 @@ const HEADERS: &[(&str, &str)] = &[
 pub(crate) struct Section {
     pub(crate) title: &'static str,
     pub(crate) path: &'static str,
-    /// Whether it is closed to the role that only reads.
-    pub(crate) needs_all: bool,
+    /// The permission that opens it.
+    pub(crate) needs: &'static str,
     pub(crate) routes: &'static [Route],
 }
 
@@ -112,12 +112,12 @@ async fn dispatch(
     // The browser knows its scheme, also behind a proxy.
     let is_https = text(headers, "origin").is_some_and(|origin| origin.starts_with("https://"));
     if path == login::PATH && !is_change {
-        return Ok(page(StatusCode::OK, login::page(fields.get("link"), None)));
+        return Ok(page(StatusCode::OK, login::page(&node, fields.get("link"), None)));
     }
     if path == login::PATH {
         return Ok(match login::log_in(&node, client, &fields).await {
             Ok(secret) => with(redirect(HOME), header::SET_COOKIE, &session::cookie(&secret, is_https)),
-            Err(error) => page(status_of(&error), login::page("", Some(&error))),
+            Err(error) => page(status_of(&error), login::page(&node, "", Some(&error))),
         });
     }
     let Some(session) = console.sessions.find(&node, headers, is_change).await? else {
@@ -126,7 +126,7 @@ async fn dispatch(
     if is_change && !session.has_token(fields.get("token")) {
         return Err(Error::new(ErrorKind::Forbidden, "this form is out of date: reload the page"));
     }
-    let visit = Visit { console, node, caller: session.caller(), session, path: HOME, fields };
+    let visit = Visit { console, node, session, path: HOME, fields, hides_forms: false };
     if is_change && path == login::LOGOUT_PATH {
         login::log_out(&visit).await?;
         return Ok(with(redirect(login::PATH), header::SET_COOKIE, &session::cookie("", is_https)));
@@ -138,15 +138,22 @@ async fn dispatch(
         return Ok(show(&visit, "", Err(Error::not_found("the console has no such page"))));
     };
     let visit = Visit { path: route.path, ..visit };
-    if (is_change || section.needs_all) && !visit.may_change() {
-        return Ok(show(
-            &visit,
-            section.path,
-            Err(Error::new(ErrorKind::Forbidden, "this session is read-only")),
-        ));
+    if route.path == HOME && !visit.may(section.needs) {
+        let is_moderator = visit.may("close_report") && !visit.may("put_user");
+        return Ok(redirect(if is_moderator { "/console/moderation" } else { "/console/users" }));
+    }
+    if !visit.may(section.needs)
+        || (is_change && !visit.may(permissions::of_form(path, &visit.field("task"))))
+    {
+        let detail = match visit.session.login.is_read_only {
+            true => "this session is read-only",
+            false => "your role does not permit this; ask a server administrator",
+        };
+        return Ok(show(&visit, section.path, Err(Error::new(ErrorKind::Forbidden, detail))));
     }
     // In a task, so that a browser that goes away does not end a form between two of its operations.
-    let task = (route.handler)(visit.clone()).instrument(info_span!("request", by = %visit.caller.name));
+    let task =
+        (route.handler)(visit.clone()).instrument(info_span!("request", by = %visit.session.login.name));
     let answer =
         tokio::spawn(task).await.unwrap_or_else(|_| Err(Error::unavailable("the request was interrupted")));
     Ok(show(&visit, section.path, answer))

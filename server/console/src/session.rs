@@ -15,12 +15,12 @@ use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
 use althing_admin::operations::console::hash_of;
-use althing_admin::operations::{Caller, Error, Role, Scope};
+use althing_admin::operations::{Caller, Error, Role, Roles};
+use althing_engine::auth::sign_on;
 use althing_engine::core::context::NodeContext;
-use althing_proto::jid::Jid;
 use althing_storage::{
     AccessGrant, AccountId, ConsoleLogin, GetAccess, GetApiKey, GetConsoleLogin, Identity,
-    MAX_CONSOLE_LOGINS, StorageError,
+    MAX_CONSOLE_LOGINS, Person, StorageError,
 };
 
 use crate::syntax::{COOKIE_NAME, SECURE_COOKIE_NAME, secret};
@@ -31,15 +31,12 @@ pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 const KNOWN_TIMEOUT: Duration = Duration::from_millis(700);
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The rights of the role that only reads. The texts of messages, keys and webhooks are not among them.
-const READING_SCOPES: &[Scope] =
-    &[Scope::UsersRead, Scope::RoomsRead, Scope::ReportsRead, Scope::EventsRead, Scope::ServerRead];
-
 /// A valid session.
 #[derive(Clone)]
 pub(crate) struct Session {
     secret: String,
     pub(crate) login: ConsoleLogin,
+    pub(crate) roles: Roles,
 }
 
 impl Session {
@@ -47,14 +44,16 @@ impl Session {
         hash_of(&self.secret)
     }
 
-    pub(crate) fn caller(&self) -> Caller {
-        Caller {
+    /// The caller of an operation that needs `permission`.
+    pub(crate) fn caller(&self, permission: &str) -> Caller {
+        let caller = Caller {
             role: if self.login.user.is_some() { Role::Administrator } else { Role::Operator },
             name: self.login.name.clone(),
-            scopes: if self.login.is_read_only { READING_SCOPES.to_vec() } else { vec![Scope::All] },
+            scopes: Vec::new(),
             domains: Vec::new(),
             console_key: self.login.key,
-        }
+        };
+        self.roles.restrict(caller, permission)
     }
 
     fn sign(&self, text: &str) -> String {
@@ -84,9 +83,28 @@ pub(crate) fn cookie(secret: &str, is_https: bool) -> String {
     format!("{name}={secret}; Path=/console; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
 }
 
+/// What the store has about a valid session.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    login: ConsoleLogin,
+    /// The person's current groups, if the session began at the provider.
+    groups: Option<Vec<String>>,
+}
+
+impl Stored {
+    /// Roles are never stored with a session, so an older node accepts only those of `xmpp.admins`.
+    fn roles(&self, node: &NodeContext) -> Option<Roles> {
+        match (&self.login.user, &self.groups) {
+            (None, _) => Some(Roles::of_link(self.login.is_read_only)),
+            (Some(user), None) if sign_on::refuses_passwords(node, user) => None,
+            (Some(user), groups) => Roles::of_account(node, user, groups.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
 /// The sessions that were valid when this node read them last. They can still read pages while the store does not answer.
 #[derive(Default)]
-pub(crate) struct KnownSessions(Mutex<HashMap<[u8; 32], ConsoleLogin>>);
+pub(crate) struct KnownSessions(Mutex<HashMap<[u8; 32], Stored>>);
 
 impl KnownSessions {
     /// The session of a request, if it has a valid one.
@@ -100,7 +118,7 @@ impl KnownSessions {
         let hash = hash_of(secret);
         let known = self.0.lock().get(&hash).filter(|_| !is_change).cloned();
         let limit = if known.is_some() { KNOWN_TIMEOUT } else { STORE_TIMEOUT };
-        let login = match timeout(limit, Box::pin(read(node, hash, identity_in(secret)))).await {
+        let login = match timeout(limit, Box::pin(read(node, hash, secret))).await {
             Ok(Ok(login)) => {
                 self.note(hash, login.clone());
                 login
@@ -109,15 +127,12 @@ impl KnownSessions {
             Ok(Err(error)) => return Err(Error::unavailable(error)),
             Err(_) => return Err(Error::unavailable("the store is not responding")),
         };
-        let is_valid = |login: &ConsoleLogin| {
-            login.expires > node.now()
-                && login.user.clone().is_none_or(|user| node.is_admin(&Jid::from(user)))
-        };
-        Ok(login.filter(is_valid).map(|login| Session { secret: secret.to_owned(), login }))
+        let Some(stored) = login.filter(|stored| stored.login.expires > node.now()) else { return Ok(None) };
+        Ok(stored.roles(node).map(|roles| Session { secret: secret.to_owned(), login: stored.login, roles }))
     }
 
     /// Records the answer of the store for a session.
-    pub(crate) fn note(&self, hash: [u8; 32], login: Option<ConsoleLogin>) {
+    pub(crate) fn note(&self, hash: [u8; 32], login: Option<Stored>) {
         let mut known = self.0.lock();
         if known.len() > MAX_CONSOLE_LOGINS {
             known.clear();
@@ -141,22 +156,36 @@ fn identity_in(secret: &str) -> Identity {
     Identity { id: AccountId(number(1)), generation: number(2) }
 }
 
-/// Reads a session. It ends for good with its API key, and with each revocation of its administrator's credentials.
-async fn read(
-    node: &NodeContext,
-    hash: [u8; 32],
-    identity: Identity,
-) -> Result<Option<ConsoleLogin>, StorageError> {
+/// The fourth part of the secret of a session that began at the provider. The account's next person does not inherit the session.
+pub(crate) fn mark_of(person: &Person) -> String {
+    URL_SAFE_NO_PAD.encode(hash_of(&format!("{}\0{}", person.issuer, person.id)))
+}
+
+/// Reads a session. It ends for good with its API key, and with each revocation of its account's credentials.
+async fn read(node: &NodeContext, hash: [u8; 32], secret: &str) -> Result<Option<Stored>, StorageError> {
     let Some(login) = node.storage.ask(GetConsoleLogin { hash }).await?.filter(|login| !login.is_link) else {
         return Ok(None);
     };
-    if let Some(id) = login.key {
+    let mut stored = Stored { login, groups: None };
+    if let Some(id) = stored.login.key {
         let key = node.storage.ask(GetApiKey { id }).await?;
-        return Ok(key.is_some_and(|key| key.expires.is_none_or(|end| end > node.now())).then_some(login));
+        return Ok(key.is_some_and(|key| key.expires.is_none_or(|end| end > node.now())).then_some(stored));
     }
-    let Some(user) = login.user.clone() else { return Ok(Some(login)) };
-    let grant = AccessGrant { identity, stamp: login.stamp };
+    let Some(user) = stored.login.user.clone() else { return Ok(Some(stored)) };
+    // The provider supplies the second factor, so a binding ends the sessions that began with a password.
+    stored.groups = match (sign_on::state_of(node, &user).await?, secret.split('.').nth(3)) {
+        (None, None) => None,
+        (Some(state), Some(mark))
+            if mark == mark_of(&state.binding.person)
+                && !state.binding.is_open
+                && state.binding.suspension.is_none() =>
+        {
+            Some(state.grant.map(|grant| grant.groups).unwrap_or_default())
+        }
+        _ => return Ok(None),
+    };
+    let grant = AccessGrant { identity: identity_in(secret), stamp: stored.login.stamp };
     let is_valid =
         node.storage.ask(GetAccess { user }).await?.is_some_and(|access| access.check(&grant).is_ok());
-    Ok(is_valid.then_some(login))
+    Ok(is_valid.then_some(stored))
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use maud::Markup;
 use tokio::time::timeout;
 
-use althing_admin::operations::{AnyOperation, AnyOutput, Caller, Error, ErrorKind, Operation, Operations};
+use althing_admin::operations::{AnyOperation, AnyOutput, Error, ErrorKind, Operation, Operations};
 use althing_engine::core::context::NodeContext;
+use althing_proto::jid;
 
 use crate::Console;
 use crate::session::Session;
@@ -27,16 +28,32 @@ pub(crate) const ORIGINAL_PREFIX: &str = "original_";
 pub(crate) struct Visit {
     pub(crate) console: Arc<Console>,
     pub(crate) node: Arc<NodeContext>,
-    pub(crate) caller: Caller,
     pub(crate) session: Session,
     pub(crate) path: &'static str,
     /// The query of a page, or the body of a form.
     pub(crate) fields: Fields,
+    /// Whether the page is about an account that the visitor cannot change.
+    pub(crate) hides_forms: bool,
 }
 
 impl Visit {
-    pub(crate) fn may_change(&self) -> bool {
-        !self.session.login.is_read_only
+    /// Whether the visitor has `permission` in any domain.
+    pub(crate) fn may(&self, permission: &str) -> bool {
+        self.session.roles.permit(permission, None)
+    }
+
+    /// Whether the visitor has `permission` for an account, a room or a domain.
+    pub(crate) fn may_at(&self, permission: &str, address: &str) -> bool {
+        let (config, address) = (self.node.config(), jid::parse(address).ok());
+        let domain = address.as_ref().and_then(|address| config.domain_of(address.domain().as_str()));
+        self.session.roles.permit(permission, Some(domain.unwrap_or_default()))
+    }
+
+    /// The served domains in which the visitor has `permission`. Pages name no others.
+    pub(crate) fn domains(&self, permission: &str) -> Vec<String> {
+        let mut domains = self.node.config().xmpp.domains.clone();
+        domains.retain(|domain| self.session.roles.permit(permission, Some(domain)));
+        domains
     }
 
     /// A field as it was sent; empty if it is absent.
@@ -83,10 +100,10 @@ impl Visit {
     }
 
     async fn read_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
-        let operations = Operations::of(&self.node)?;
+        let (operations, caller) = (Operations::of(&self.node)?, self.session.caller(operation.permission));
         let late =
             |_| Error::unavailable("a node or the store is not responding: reload the page in a moment");
-        timeout(READ_TIMEOUT, operations.start(&self.caller, operation)).await.map_err(late)?
+        timeout(READ_TIMEOUT, operations.start(&caller, operation)).await.map_err(late)?
     }
 
     /// Performs a change. It has a task of its own, so the timeout does not end it between its commit and its notifications.
@@ -95,7 +112,7 @@ impl Visit {
     }
 
     async fn run_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
-        let (operations, caller) = (Operations::of(&self.node)?, self.caller.clone());
+        let (operations, caller) = (Operations::of(&self.node)?, self.session.caller(operation.permission));
         let task = async move { operations.start(&caller, operation).await };
         match timeout(CHANGE_TIMEOUT, tokio::spawn(tracing::Instrument::in_current_span(task))).await {
             Ok(Ok(result)) => result,

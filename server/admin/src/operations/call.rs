@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use althing_engine::auth::sources;
+use althing_engine::auth::{sign_on, sources};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::new_accounts::Lookup;
 use althing_modules::reporting::readers;
@@ -40,7 +40,41 @@ impl Call<'_> {
         self.need_domain_of(text)?;
         let user = parse_account(text, &self.node.config().xmpp.domains)?;
         self.need_account(&user)?;
+        self.protect_role(&user, &[])?;
         Ok(user)
+    }
+
+    /// As [`account`](Self::account), for an operation that changes the account or acts as it.
+    pub(super) async fn account_to_change(&self, text: &str) -> Result<BareJid, Error> {
+        let user = self.account(text)?;
+        self.protect_group_role(&user).await?;
+        Ok(user)
+    }
+
+    /// Protects an account whose role comes from its groups at the provider, which only the store knows.
+    pub(super) async fn protect_group_role(&self, user: &BareJid) -> Result<(), Error> {
+        if self.may_act_on_role_holders() || self.node.config().role_groups(user.domain().as_str()).is_empty()
+        {
+            return Ok(());
+        }
+        let grant = Box::pin(sign_on::state_of(self.node, user)).await?.and_then(|state| state.grant);
+        grant.map_or(Ok(()), |grant| self.protect_role(user, &grant.groups))
+    }
+
+    /// Whoever controls an account gets its console roles. Being a contact or a member gives no control, so this is not a part of
+    /// [`need_account`](Self::need_account).
+    pub(super) fn protect_role(&self, user: &BareJid, groups: &[String]) -> Result<(), Error> {
+        if self.may_act_on_role_holders() || self.node.config().console_roles(user, groups).is_empty() {
+            return Ok(());
+        }
+        let error = self.caller.refusal("with the scope all that is not limited to domains");
+        Err(Error::new(error.kind, format!("{user} has a console role: {error}")))
+    }
+
+    fn may_act_on_role_holders(&self) -> bool {
+        self.method == Method::Get
+            || matches!(self.caller.role, Role::Component { .. })
+            || self.caller.need(Scope::All).is_ok()
     }
 
     /// Checks that the caller may act on an account of this server that the operation has found by other means.
@@ -63,7 +97,7 @@ impl Call<'_> {
             && self.caller.need(Scope::All).is_err()
             && readers(self.node).contains(user)
         {
-            return Err(reports_error(user, "the scope all that is not limited to domains"));
+            return Err(reports_error(self.caller, user, "the scope all that is not limited to domains"));
         }
         let has_all = self.caller.scopes.contains(&Scope::All);
         if self.method != Method::Get
@@ -71,7 +105,8 @@ impl Call<'_> {
             && !has_all
             && self.node.config().is_domain_admin(user.as_str())
         {
-            let detail = format!("{user} administers its domain: this needs a key with the scope all");
+            let detail =
+                format!("{user} administers its domain: {}", self.caller.refusal("with the scope all"));
             return Err(Error::new(super::ErrorKind::Forbidden, detail));
         }
         Ok(())
@@ -88,7 +123,7 @@ impl Call<'_> {
         if !has_all_domains
             && (readers(self.node).contains(&user) || self.node.is_admin(&user.clone().into()))
         {
-            return Err(reports_error(&user, "access to all domains"));
+            return Err(reports_error(self.caller, &user, "access to all domains"));
         }
         Ok(user)
     }
@@ -168,7 +203,8 @@ impl Call<'_> {
     }
 }
 
-fn reports_error(user: &BareJid, needed: &str) -> Error {
-    let detail = format!("{user} can read the abuse reports of all domains: this needs a key with {needed}");
+fn reports_error(caller: &Caller, user: &BareJid, needed: &str) -> Error {
+    let refusal = caller.refusal(&format!("with {needed}"));
+    let detail = format!("{user} can read the abuse reports of all domains: {refusal}");
     Error::new(super::ErrorKind::Forbidden, detail)
 }

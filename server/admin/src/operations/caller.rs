@@ -36,7 +36,7 @@ macro_rules! scopes {
 }
 
 scopes! {
-    All = "all", "do everything, including managing keys, domains and plug-ins, and changing or acting as the accounts in `xmpp.admins`";
+    All = "all", "do everything, including managing keys, domains and plug-ins, and changing or acting as the accounts in `xmpp.admins` and those with a console role";
     UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
     UsersLogin = "users:login", "issue login tokens, and check passwords";
@@ -70,7 +70,7 @@ impl Scope {
 pub enum Role {
     /// By the command line.
     Operator,
-    /// By an ad-hoc command of one of `xmpp.admins`.
+    /// By an ad-hoc command of an administrator, or by the console session of an account.
     Administrator,
     /// By the HTTP API.
     Key {
@@ -161,11 +161,10 @@ impl Caller {
     pub fn need(&self, scope: Scope) -> Result<(), Error> {
         let name = scope.name();
         if !self.scopes.iter().any(|own| [scope, Scope::All].contains(own)) {
-            return Err(Error::new(ErrorKind::Forbidden, format!("this needs a key with the scope {name}")));
+            return Err(self.refusal(&format!("with the scope {name}")));
         }
         if scope.is_for_whole_server() && !self.domains.is_empty() {
-            let detail = format!("this needs a key with the scope {name} that is not limited to domains");
-            return Err(Error::new(ErrorKind::Forbidden, detail));
+            return Err(self.refusal(&format!("with the scope {name} that is not limited to domains")));
         }
         Ok(())
     }
@@ -184,7 +183,16 @@ impl Caller {
         if self.has_domain(domain) {
             return Ok(());
         }
-        let detail = format!("this needs a key for {domain}; this one is for {}", self.domains.join(", "));
-        Err(Error::new(ErrorKind::Forbidden, detail))
+        Err(self.refusal(&format!("for {domain}; this one is for {}", self.domains.join(", "))))
+    }
+
+    /// Describes the key that is needed, unless the caller is a person with a role.
+    pub(super) fn refusal(&self, key: &str) -> Error {
+        match self.role {
+            Role::Administrator => {
+                Error::new(ErrorKind::Forbidden, "your role does not permit this; ask a server administrator")
+            }
+            _ => Error::new(ErrorKind::Forbidden, format!("this needs a key {key}")),
+        }
     }
 }

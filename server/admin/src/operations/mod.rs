@@ -25,6 +25,7 @@ pub mod messages;
 pub mod plugins;
 pub mod profiles;
 pub mod reports;
+mod roles;
 pub mod rooms;
 mod running;
 pub mod server;
@@ -51,6 +52,8 @@ pub use caller::{Caller, Role, Scope};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
 pub(crate) use error::if_found;
 pub use error::{Error, ErrorKind};
+#[doc(hidden)]
+pub use roles::Roles;
 #[doc(hidden)]
 pub use running::{AnyOperation, AnyOutput};
 

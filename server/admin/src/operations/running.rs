@@ -11,7 +11,7 @@ use althing_storage::with_cause;
 
 use super::audit::{Outcome, Record};
 use super::definition::Performing;
-use super::{Call, Caller, Error, ErrorKind, Operation, Operations, Performed, Spec};
+use super::{Call, Caller, Error, ErrorKind, Method, Operation, Operations, Performed, Spec};
 
 type Running<'a> = BoxFuture<'a, Result<AnyOutput, Error>>;
 type Run = Box<dyn for<'a> FnOnce(&'a Call<'a>) -> Running<'a> + Send>;
@@ -19,6 +19,8 @@ type Run = Box<dyn for<'a> FnOnce(&'a Call<'a>) -> Running<'a> + Send>;
 /// An operation of any type, with its input.
 pub struct AnyOperation {
     spec: Spec,
+    /// See [`Operation::permission`].
+    pub permission: &'static str,
     is_audited: bool,
     run: Run,
 }
@@ -27,13 +29,14 @@ impl AnyOperation {
     /// Erases the type of `operation`. It is never inlined, so that other crates link to this crate's copy of the operation.
     #[inline(never)]
     pub fn of<O: Operation>(operation: O) -> Self {
+        let permission = operation.permission();
         let run: Run = Box::new(|call| {
             Box::pin(async move {
                 let output = operation.run(call).await?;
                 Ok(AnyOutput { is_pending: O::is_pending(&output), value: Box::new(output) })
             })
         });
-        AnyOperation { spec: O::SPEC, is_audited: O::IS_AUDITED, run }
+        AnyOperation { spec: O::SPEC, permission, is_audited: O::IS_AUDITED, run }
     }
 }
 
@@ -54,10 +57,18 @@ impl AnyOutput {
 }
 
 impl Operations {
+    /// Whether `caller` is refused all changes of `account`, whatever its scopes permit for others.
+    #[doc(hidden)]
+    pub async fn is_protected(&self, caller: &Caller, account: &str) -> bool {
+        let call =
+            Call { node: &self.node, operations: self, caller, method: Method::Put, audit: Record::none() };
+        call.account_to_change(account).await.is_err()
+    }
+
     /// As [`run`](Self::run), for front ends that have code of their own around each operation.
     #[doc(hidden)]
     pub fn start<'a>(&'a self, caller: &'a Caller, operation: AnyOperation) -> Running<'a> {
-        let AnyOperation { spec, is_audited, run } = operation;
+        let AnyOperation { spec, is_audited, run, .. } = operation;
         Box::pin(async move {
             let began = Instant::now();
             let audit =

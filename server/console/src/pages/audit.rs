@@ -13,7 +13,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Audit log",
     path: "/console/audit",
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[get!("/console/audit", show), post!("/console/audit", act)],
 };
 

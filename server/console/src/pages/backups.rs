@@ -16,7 +16,7 @@ const PATH: &str = "/console/backups";
 pub(super) const SECTION: Section = Section {
     title: "Backups",
     path: PATH,
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[get!("/console/backups", show), post!("/console/backups", start)],
 };
 

@@ -8,7 +8,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Check",
     path: "/console/check",
-    needs_all: true,
+    needs: ALL,
     routes: &[get!("/console/check", show), post!("/console/check", run)],
 };
 

@@ -14,7 +14,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Cluster",
     path: "/console/cluster",
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[
         get!("/console/cluster", show),
         post!("/console/cluster/drain", drain),
@@ -121,7 +121,7 @@ async fn advance<F: Future<Output = Result<Progress, Error>>>(done: &str, step: 
 
 async fn drain(visit: Visit) -> Answer {
     // One call only: the node may be this one, which closes its ports when the drain begins.
-    let notice = match Box::pin(drain_member(&visit.node, &visit.caller, &visit.field("id")))
+    let notice = match Box::pin(drain_member(&visit.node, &visit.session.caller(ALL), &visit.field("id")))
         .await?
         .waiting_for
     {

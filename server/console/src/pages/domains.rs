@@ -15,7 +15,7 @@ const SETTINGS_PATH: &str = "/console/domains/settings";
 pub(super) const SECTION: Section = Section {
     title: "Domains",
     path: PATH,
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[
         get!("/console/domains", show),
         post!("/console/domains", act),
@@ -53,7 +53,7 @@ async fn show(visit: Visit) -> Answer {
             (more(visit, PATH, &[], "after", domains.next.as_deref()))
             p.muted { (ui::prose("Select a domain to see its settings. To change the isolation or the administrators of a configured domain, edit `xmpp.hosts` in the configuration file.")) }
         }))
-        @if visit.may_change() { (ui::card("New domain", add.inline(visit))) }
+        (add.card(visit, "New domain"))
     };
     Ok(Reply::page(SECTION.title, body))
 }

@@ -8,7 +8,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Files",
     path: "/console/files",
-    needs_all: true,
+    needs: ALL,
     routes: &[get!("/console/files", show), post!("/console/files", delete)],
 };
 

@@ -12,7 +12,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Groups",
     path: "/console/groups",
-    needs_all: false,
+    needs: "list_groups",
     routes: &[get!("/console/groups", show), post!("/console/groups", act)],
 };
 
@@ -35,8 +35,13 @@ async fn show(visit: Visit) -> Answer {
     if let Some(group) = visit.optional("group") {
         return show_group(visit, &group).await;
     }
-    let groups =
-        visit.read(ListGroups { domain: None, after: visit.optional("after"), limit: Limit(50) }).await?;
+    // Server-wide groups need a role for all domains. Other visitors see one domain at a time.
+    let (readable, total) = (visit.domains(SECTION.needs), visit.node.config().xmpp.domains.len());
+    let shown =
+        visit.optional("domain").or_else(|| readable.first().cloned()).filter(|_| readable.len() < total);
+    let groups = visit
+        .read(ListGroups { domain: shown.clone(), after: visit.optional("after"), limit: Limit(50) })
+        .await?;
     let rows = groups.items.iter().map(|it| {
         html! {
             td { a href=(group_url(&it.group, it.domain.as_deref())) { (it.group) } }
@@ -44,8 +49,8 @@ async fn show(visit: Visit) -> Answer {
             td { (it.domain.as_deref().unwrap_or("server-wide")) }
         }
     });
-    let served = visit.node.config().xmpp.domains.clone();
-    let mut domains = vec![("", "Server-wide")];
+    let served = visit.domains("create_group");
+    let mut domains = Vec::from_iter((served.len() == total).then_some(("", "Server-wide")));
     domains.extend(served.iter().map(|domain| (domain.as_str(), domain.as_str())));
     let create = post_form("/console/groups", "create", "Create group")
         .fields(html! {
@@ -58,10 +63,13 @@ async fn show(visit: Visit) -> Answer {
         SECTION.title,
         html! {
             (ui::card("Shared groups", html! {
+                @if shown.is_some() && readable.len() > 1 {
+                    p.actions { @for domain in &readable { a href=(url(SECTION.path, &[("domain", domain)])) { (domain) } } }
+                }
                 (listing(&["Group", "Members", "Domain"], rows, "There are no groups. Group members automatically become each other's contacts."))
-                (more(visit, "/console/groups", &[], "after", groups.next.as_deref()))
+                (more(visit, "/console/groups", &["domain"], "after", groups.next.as_deref()))
             }))
-            @if visit.may_change() { (ui::card("New group", create.inline(visit))) }
+            (create.card(visit, "New group"))
         },
     ))
 }
@@ -102,7 +110,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
                 (listing(&["User", "State", ""], rows, "The group has no members. Add one below."))
                 .actions { (delete.dialog(visit)) }
             }))
-            @if visit.may_change() { (ui::card("New member", add.inline(visit))) }
+            (add.card(visit, "New member"))
         },
     ))
 }

@@ -46,7 +46,7 @@ pub(super) fn card(
 
 fn describe(visit: &Visit, found: &Condition) -> Markup {
     let tone = tone_of(found.severity);
-    let may_open = visit.may_change() || !found.is(Topic::Webhook);
+    let may_open = visit.may(ALL) || !(found.is(Topic::Webhook) || found.is(Topic::Plugin));
     let details = DETAILS.iter().find(|(topic, path, _)| may_open && found.is(*topic) && *path != visit.path);
     html! {
         div class={ "condition " (tone.class()) } {

@@ -13,7 +13,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Invitations",
     path: "/console/invitations",
-    needs_all: false,
+    needs: "list_invitations",
     routes: &[get!("/console/invitations", show), post!("/console/invitations", act)],
 };
 
@@ -25,7 +25,7 @@ async fn show(visit: Visit) -> Answer {
     let create = post_form("/console/invitations", "create", "Create invitation")
         .fields(html! {
             (ui::input("Account name (optional)", "user", "text", "")) (hint("Leave empty to let the invitee choose."))
-            (domain_field(visit))
+            (domain_field(visit, "create_invitation"))
             (ui::input("First contact (optional)", "contact", "text", "")) (hint("The address of a user."))
             (ui::input("Shared group (optional)", "group", "text", ""))
             (ui::select("Valid for", "valid_s", &durations, ""))
@@ -36,7 +36,7 @@ async fn show(visit: Visit) -> Answer {
     Ok(Reply::page(
         SECTION.title,
         html! {
-            @if visit.node.config().has_domain_with(|domain| domain.invitations) { @if visit.may_change() { (ui::card("New invitation", create.inline(visit))) } }
+            @if visit.domains(SECTION.needs).iter().any(|domain| visit.node.config().settings_of(domain).invitations) { (create.card(visit, "New invitation")) }
             @else { (hint("Invitations are off. Set `invitations.enabled = true` in the configuration.")) }
             (ui::card("All invitations", html! {
                 (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. An invitation lets someone create an account and choose a password."))
@@ -50,6 +50,7 @@ fn row(visit: &Visit, invitation: &ListedInvitation) -> Markup {
     let is_open = invitation.state == "open";
     let revoke = post_form("/console/invitations", "revoke", "Revoke")
         .hidden("id", &invitation.id)
+        .hidden("domain", &invitation.domain)
         .confirm("Revoke this invitation? Its link will stop working.")
         .command("althing invite revoke {id}");
     html! {

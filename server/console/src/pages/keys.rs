@@ -12,7 +12,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "API keys",
     path: "/console/keys",
-    needs_all: true,
+    needs: ALL,
     routes: &[get!("/console/keys", show), post!("/console/keys", act)],
 };
 
@@ -54,7 +54,7 @@ async fn show(visit: Visit) -> Answer {
                 (listing(&["Name", "Scopes", "Domains", "Last used", "Expires", ""], rows, "There are no keys. An application needs one to call the API."))
                 (more(visit, "/console/keys", &[], "after", keys.next.as_deref()))
             }))
-            @if visit.may_change() { (ui::card("New key", create.inline(visit))) }
+            (create.card(visit, "New key"))
         },
     ))
 }

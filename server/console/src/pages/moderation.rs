@@ -14,7 +14,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Moderation",
     path: "/console/moderation",
-    needs_all: false,
+    needs: "list_reports",
     routes: &[get!("/console/moderation", show), post!("/console/moderation", act)],
 };
 
@@ -22,8 +22,20 @@ const LIMIT: Limit = Limit(50);
 
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
-    let (reports, bans, filters) = tokio::try_join!(
-        visit.read(ListReports { domain: None, after: visit.optional("reports"), limit: LIMIT }),
+    let reports =
+        visit.read(ListReports { domain: None, after: visit.optional("reports"), limit: LIMIT }).await?;
+    let reports = ui::card(
+        "Reports",
+        html! {
+            (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "There are no open reports. Users can file one when they block someone, and filter rules when they match."))
+            (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
+        },
+    );
+    // Bans and filter rules concern all domains.
+    if !visit.may("list_bans") {
+        return Ok(Reply::page(SECTION.title, reports));
+    }
+    let (bans, filters) = tokio::try_join!(
         visit.read(ListBans { after: visit.optional("bans"), limit: LIMIT }),
         filters(visit).map(Ok),
     )?;
@@ -52,10 +64,7 @@ async fn show(visit: Visit) -> Answer {
     Ok(Reply::page(
         SECTION.title,
         html! {
-            (ui::card("Reports", html! {
-                (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "There are no open reports. Users can file one when they block someone, and filter rules when they match."))
-                (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
-            }))
+            (reports)
             (ui::card("Filters", filters.unwrap_or_else(|error| ui::notice(Tone::Warning, &error.detail))))
             (ui::card("Bans", html! {
                 (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No networks are banned. To keep one user out, disable the account."))
@@ -69,6 +78,7 @@ async fn show(visit: Visit) -> Answer {
 fn report_row(visit: &Visit, report: &Report) -> Markup {
     let close = post_form("/console/moderation", "close", "Close report")
         .hidden("id", &report.id)
+        .hidden("domain", &report.domain)
         .confirm("Close this report? It will be permanently deleted, with any text that it quotes.")
         .command("althing report close {id}");
     html! {

@@ -16,7 +16,7 @@ use crate::prelude::*;
 use crate::visit::READ_TIMEOUT;
 
 pub(super) const SECTION: Section =
-    Section { title: "Overview", path: "/console", needs_all: false, routes: &[get!("/console", show)] };
+    Section { title: "Overview", path: "/console", needs: READ_SERVER, routes: &[get!("/console", show)] };
 
 const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;

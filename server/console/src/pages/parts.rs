@@ -13,11 +13,13 @@ use althing_proto::time::Timestamp;
 
 use crate::prelude::*;
 
-/// An address, with a link if it is that of an account of this server.
+/// An address, with a link if it is that of an account that the visitor may see.
 pub(super) fn user_link(visit: &Visit, address: &str) -> Markup {
     let config = visit.node.config();
     let is_local = |user: &Jid| {
-        user.node().is_some() && config.xmpp.domains.iter().any(|it| it == user.domain().as_str())
+        user.node().is_some()
+            && config.xmpp.domains.iter().any(|it| it == user.domain().as_str())
+            && visit.may_at("get_user", address)
     };
     match jid::parse(address).ok().filter(is_local) {
         Some(user) => {
@@ -114,8 +116,8 @@ pub(super) fn unknown_action() -> Error {
 }
 
 /// The field `domain`, which is shown only if there is a choice.
-pub(super) fn domain_field(visit: &Visit) -> Markup {
-    match visit.node.config().xmpp.domains.as_slice() {
+pub(super) fn domain_field(visit: &Visit, permission: &str) -> Markup {
+    match visit.domains(permission).as_slice() {
         [only] => html! { input type="hidden" name="domain" value=(only); },
         all => ui::select(
             "Domain",

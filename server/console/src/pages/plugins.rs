@@ -14,7 +14,7 @@ const LOG_PATH: &str = "/console/plugins/log";
 pub(super) const SECTION: Section = Section {
     title: "Plug-ins",
     path: PATH,
-    needs_all: true,
+    needs: ALL,
     routes: &[
         get!("/console/plugins", show),
         post!("/console/plugins", act),

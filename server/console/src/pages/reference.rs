@@ -12,7 +12,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "API reference",
     path: "/console/reference",
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[get!("/console/reference", show)],
 };
 

@@ -33,10 +33,13 @@ pub(super) async fn show(visit: Visit) -> Answer {
             found.members, found.messages
         ))
         .command("althing room destroy {room}");
+    let mut affiliations =
+        vec![("member", "Member"), ("admin", "Admin"), ("owner", "Owner"), ("outcast", "Banned")];
+    affiliations.retain(|(value, _)| *value == "outcast" || visit.may_at("put_room_member", room));
     let add = form(room, "affiliate", "Set affiliation")
         .fields(html! {
             (ui::required("User", "user", "text")) (hint("An address. A ban can also be for a domain."))
-            (ui::select("Affiliation", "affiliation", &[("member", "Member"), ("admin", "Admin"), ("owner", "Owner"), ("outcast", "Banned")], ""))
+            (ui::select("Affiliation", "affiliation", &affiliations, ""))
         })
         .command("althing room affiliate {room} {user} {affiliation}");
     let purge = form(room, "purge", "Remove a user's messages")
@@ -73,9 +76,9 @@ pub(super) async fn show(visit: Visit) -> Answer {
                 (listing(&["User", "Affiliation", "Nickname", "Reason", ""], members.items.iter().map(|it| member_row(visit, room, it)), "The room has no members. Add one below."))
                 (more(visit, "/console/room", &["room"], "members", members.next.as_deref()))
             }))
-            @if visit.may_change() { (ui::card("Add a member or a ban", add.inline(visit))) }
+            (add.card(visit, if affiliations.len() > 1 { "Add a member or a ban" } else { "Add a ban" }))
             (ui::card("Options", html! {
-                @if visit.may_change() { (configure.inline(visit)) } @else { (room_options::list(options)) }
+                @if configure.is_offered(visit) { (configure.inline(visit)) } @else { (room_options::list(options)) }
             }))
         },
     ))

@@ -10,7 +10,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Rooms",
     path: "/console/rooms",
-    needs_all: false,
+    needs: "list_rooms",
     routes: &[
         get!("/console/rooms", show),
         post!("/console/rooms", act),
@@ -44,8 +44,7 @@ async fn show(visit: Visit) -> Answer {
         (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you can create one below."))
         (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
     };
-    let service =
-        visit.node.config().xmpp.domains.iter().find_map(|host| visit.node.config().rooms_service(host));
+    let service = visit.domains("put_room").iter().find_map(|host| visit.node.config().rooms_service(host));
     let example = format!("Such as team@{}", service.unwrap_or_default());
     let create = post_form("/console/rooms", "create", "Create room")
         .fields(html! {
@@ -56,10 +55,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing room create {room} --owner {owner} {kind}")
         .options(&["roomname={name}"]);
-    Ok(Reply::page(
-        SECTION.title,
-        html! { (ui::card("All rooms", list)) @if visit.may_change() { (ui::card("New room", create.inline(visit))) } },
-    ))
+    Ok(Reply::page(SECTION.title, html! { (ui::card("All rooms", list)) (create.card(visit, "New room")) }))
 }
 
 async fn act(visit: Visit) -> Answer {

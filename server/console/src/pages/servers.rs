@@ -10,7 +10,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Federation",
     path: "/console/servers",
-    needs_all: false,
+    needs: READ_SERVER,
     routes: &[get!("/console/servers", show)],
 };
 

@@ -11,7 +11,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Spam",
     path: "/console/spam",
-    needs_all: false,
+    needs: "list_spam_sources",
     routes: &[get!("/console/spam", show), post!("/console/spam", act)],
 };
 

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt as _;
 
+use althing_admin::operations::Operations;
 use althing_admin::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
 use althing_admin::operations::rooms::ListUserRooms;
 use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
@@ -33,8 +34,12 @@ fn form(user: &str, action: &'static str, label: &str) -> Form {
 }
 
 pub(super) async fn show(visit: Visit) -> Answer {
-    let visit = &visit;
     let account = visit.read(GetUser { user: visit.field("user") }).await?;
+    let hides_forms = visit.may_at("disable_user", &account.user)
+        && Operations::of(&visit.node)?
+            .is_protected(&visit.session.caller("disable_user"), &account.user)
+            .await;
+    let visit = &Visit { hides_forms, ..visit };
     let (user, after) = (|| account.user.clone(), |name| visit.optional(name));
     // Sessions and devices are described by their nodes. The rest of the page does not depend on those.
     let (delivery, sessions, devices, contacts, blocks, rooms) = tokio::try_join!(
@@ -128,6 +133,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
             ("Last login", time(account.last_login)),
             ("Groups", groups),
         ]))
+        @if visit.hides_forms { (hint("This account has special rights, so your role cannot change it.")) }
         .actions {
             @if !account.disabled {
                 (form(user, "reset", "Create a password reset link").command("althing user reset-link {user}").dialog(visit))

@@ -12,7 +12,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Users",
     path: "/console/users",
-    needs_all: false,
+    needs: "list_users",
     routes: &[
         get!("/console/users", show),
         post!("/console/users", act),
@@ -23,10 +23,10 @@ pub(super) const SECTION: Section = Section {
 
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
-    let (search, config) = (visit.field("search"), visit.node.config().clone());
+    let search = visit.field("search");
     let (prefix, domain) = search.split_once('@').unwrap_or((&search, ""));
     let list = ListUsers {
-        domain: config.xmpp.domains.iter().find(|known| known.eq_ignore_ascii_case(domain)).cloned(),
+        domain: visit.domains(SECTION.needs).into_iter().find(|known| known.eq_ignore_ascii_case(domain)),
         prefix: Some(prefix.to_owned()),
         disabled: visit.flag("disabled").then_some(true),
         after: visit.optional("after"),
@@ -51,14 +51,11 @@ async fn show(visit: Visit) -> Answer {
     let create = post_form("/console/users", "create", "Create user")
         .fields(html! {
             (ui::required("Name", "name", "text"))
-            (domain_field(visit))
+            (domain_field(visit, "put_user"))
             (ui::input("Password (optional)", "password", "password", "")) (hint("Leave empty to get a link that lets the user choose one."))
         })
         .command("althing user add {name}@{domain}");
-    Ok(Reply::page(
-        SECTION.title,
-        html! { (ui::card("Accounts", list)) @if visit.may_change() { (ui::card("New user", create.inline(visit))) } },
-    ))
+    Ok(Reply::page(SECTION.title, html! { (ui::card("Accounts", list)) (create.card(visit, "New user")) }))
 }
 
 async fn act(visit: Visit) -> Answer {

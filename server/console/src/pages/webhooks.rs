@@ -11,7 +11,7 @@ use crate::prelude::*;
 pub(super) const SECTION: Section = Section {
     title: "Webhooks",
     path: "/console/webhooks",
-    needs_all: true,
+    needs: ALL,
     routes: &[get!("/console/webhooks", show), post!("/console/webhooks", act)],
 };
 
@@ -32,7 +32,7 @@ async fn show(visit: Visit) -> Answer {
             @if webhooks.items.is_empty() { section.card { (ui::empty("There are no webhooks.", "A webhook posts the server's events to your application.")) } }
             @for webhook in &webhooks.items { (ui::card(&webhook.name, describe(visit, webhook))) }
             (more(visit, "/console/webhooks", &[], "after", webhooks.next.as_deref()))
-            @if visit.may_change() { (ui::card("New webhook", add.inline(visit))) }
+            (add.card(visit, "New webhook"))
         },
     ))
 }

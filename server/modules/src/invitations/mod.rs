@@ -123,10 +123,10 @@ fn is_privileged(node: &NodeContext, creator: Option<&BareJid>) -> bool {
 }
 
 /// Whether `creator` may give away the address `user`. A reserved one needs an administrator, and one that gives access to all domains
-/// needs a server administrator.
+/// or to the console needs a server administrator.
 fn may_give_away(node: &NodeContext, creator: Option<&BareJid>, user: &BareJid) -> bool {
     !is_reserved_address(node, user)
-        || creator.is_none_or(|creator| match node.is_admin(user) || readers(node).contains(user) {
+        || creator.is_none_or(|creator| match node.is_admin(user) || readers(node).contains(user) || node.config().has_console_role(user) {
             true => node.is_admin(creator),
             false => node.is_admin_of(creator, user.domain().as_str()),
         })

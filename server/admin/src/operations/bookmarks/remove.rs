@@ -27,7 +27,7 @@ impl Operation for RemoveBookmark {
             .example(r#"{"user": "ann@example.org", "room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, room) = (call.account(&self.user)?, parse_room(&self.room)?);
+        let (user, room) = (call.account_to_change(&self.user).await?, parse_room(&self.room)?);
         call.name_target(&room);
         call.need_existing(&user).await?;
         if !AccountBookmarks::of(call.node, &user).remove(&room).await? {

@@ -40,7 +40,7 @@ impl Operation for PutContact {
         .example(r#"{"user": "ann@example.org", "contact": "ben@example.org", "name": "Ben", "groups": ["Friends"]}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         call.name_target(&self.contact);
         let PutContact { name, groups, subscription, .. } = self;
         let contact = parse_contact(&self.contact)?;

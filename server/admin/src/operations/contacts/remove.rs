@@ -29,7 +29,7 @@ impl Operation for RemoveContact {
             .example(r#"{"user": "ann@example.org", "contact": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         call.name_target(&self.contact);
         let contact = parse_contact(&self.contact)?;
         contacts::remove(call.node, &user, &contact, sides(call, &contact, self.one_sided)?).await?;

@@ -26,7 +26,7 @@ impl Operation for UnblockAddress {
             .example(r#"{"user": "ann@example.org", "address": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         call.name_target(&self.address);
         let address = parse_address(&self.address)?;
         if !change_blocks(call, &user, PrivacyChange::Unblock(vec![address.clone()])).await? {

@@ -26,7 +26,7 @@ impl Operation for AdoptAccount {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, node) = (call.account(&self.user)?, call.node);
+        let (user, node) = (call.account_to_change(&self.user).await?, call.node);
         let source = source_of(node, &user).filter(|source| source.is_directory());
         let source =
             source.ok_or_else(|| Error::conflict(format!("{user} does not come from sources.ldap")))?;

@@ -75,7 +75,7 @@ impl Operation for CreateFile {
         );
 
     async fn run(self, call: &Call<'_>) -> Result<FileSlot, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         check_text(&self.name)?;
         call.need_existing(&user).await?;
         let (name, content_type) = (self.name.clone(), self.content_type.clone());
@@ -115,7 +115,7 @@ impl Operation for DeleteFile {
         .example(r#"{"user": "ann@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let changed = Box::pin(delete_file(call.node, &user, &self.id)).await?;
         if changed {
             tracing::info!(jid = %user, "uploaded file deleted by {}", call.caller.role);

@@ -110,7 +110,8 @@ impl CreateInvitation {
             |name| new_address(name, &domain).map_err(|text| Error::invalid(format!("\"{name}\": {text}")));
         let user = name.map(address).transpose()?;
         // Without a name, an invitation never registers a reserved address.
-        user.iter().try_for_each(|user| call.need_account(user))?;
+        user.iter()
+            .try_for_each(|user| call.need_account(user).and_then(|()| call.protect_role(user, &[])))?;
         if user.as_ref().is_some_and(is_anonymous) {
             return Err(Error::invalid("this name is reserved for anonymous logins"));
         }

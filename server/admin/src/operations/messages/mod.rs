@@ -76,7 +76,7 @@ struct Parties {
 }
 
 impl Parties {
-    fn parse(call: &Call<'_>, from: &str, to: &str) -> Result<Self, Error> {
+    async fn parse(call: &Call<'_>, from: &str, to: &str) -> Result<Self, Error> {
         let sender = parse_address(from)?;
         let is_from_room = is_room(call.node, &sender);
         let from: Jid = if is_from_room {
@@ -86,7 +86,7 @@ impl Parties {
             call.need_account(&sender.to_bare())?;
             sender
         } else {
-            call.account(from)?.into()
+            call.account_to_change(from).await?.into()
         };
         let receiver = parse_address(to)?;
         let is_for_room = is_room(call.node, &receiver);

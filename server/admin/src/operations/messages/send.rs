@@ -76,7 +76,7 @@ impl Operation for SendMessage {
         .example(r#"{"from": "ann@example.org", "to": "ben@example.org", "body": "Hello"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
-        let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to)?;
+        let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to).await?;
         let kind = match (self.kind, is_for_room) {
             (None | Some(SendType::Groupchat), true) => MessageType::Groupchat,
             (None | Some(SendType::Chat), false) => MessageType::Chat,

@@ -48,7 +48,7 @@ impl Operation for PutProfile {
         .example(r#"{"user": "ann@example.org", "full_name": "Ann Example", "nickname": "Ann"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let texts = [
             (fields::FULL_NAME, &self.full_name),
             (fields::GIVEN_NAME, &self.given_name),

@@ -31,7 +31,7 @@ impl Operation for PutAvatar {
         .example(r#"{"user": "ann@example.org", "media_type": "image/gif", "data": "R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let media_type = self.media_type.to_ascii_lowercase();
         let is_subtype = |text: &str| {
             (1..=MAX_SUBTYPE_BYTES).contains(&text.len())

@@ -22,7 +22,7 @@ impl Operation for RemoveAvatar {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         call.need_existing(&user).await?;
         if !PublishedProfile::of(call.node, &user).set_avatar(None).await? {
             return Err(Error::not_found(format!("{user} has no avatar")));

@@ -44,6 +44,11 @@ impl Operation for PutRoomMember {
         .errors(&[ErrorKind::Conflict, ErrorKind::Full])
         .example(r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#);
 
+    /// Whoever can add members can read the room.
+    fn permission(&self) -> &'static str {
+        if self.affiliation == RoomAffiliation::Outcast { "ban_from_room" } else { Self::SPEC.name }
+    }
+
     async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
         let PutRoomMember { room, user, affiliation, nick, reason, invite } = self;
         let (room, user) = (call.room(&room)?, parse_member(call, &user, affiliation.into())?);

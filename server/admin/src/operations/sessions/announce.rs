@@ -30,7 +30,10 @@ impl Operation for Announce {
 
     async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
         let (domains, text) = (call.domains(self.domain.as_deref())?, self.text);
-        let user = self.user.map(|user| call.account(&user)).transpose()?;
+        let user = match self.user {
+            Some(user) => Some(call.account_to_change(&user).await?),
+            None => None,
+        };
         if text.trim().is_empty() {
             return Err(Error::invalid("the announcement is empty"));
         }

@@ -49,7 +49,7 @@ impl Operation for AddPush {
 
     async fn run(self, call: &Call<'_>) -> Result<AddedPush, Error> {
         let AddPush { user, service, device_id, options, resource } = self;
-        let user = call.account(&user)?;
+        let user = call.account_to_change(&user).await?;
         let session = resource.map(|resource| user.with_resource_str(&resource)).transpose();
         let session = session.map_err(|error| Error::invalid(format!("the resource is invalid: {error}")))?;
         call.provide(&user).await?;

@@ -36,7 +36,7 @@ impl Operation for CheckPassword {
     const IS_AUDITED: bool = false;
 
     async fn run(self, call: &Call<'_>) -> Result<CheckedPassword, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let throttled =
             || Error::new(ErrorKind::TooManyRequests, format!("too many failed logins for {user}"));
         let attempt = Attempt::of_application(call.node, &user);

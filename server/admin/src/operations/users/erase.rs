@@ -44,7 +44,7 @@ impl Operation for EraseUser {
         .example(r#"{"user": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserErasure, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let position: Position = decode_cursor(self.after.as_deref())?;
         let (removed, next) = erasure::erase(call.node, &user, position).await?;
         if next.is_none() {

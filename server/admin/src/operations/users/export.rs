@@ -39,6 +39,7 @@ impl Operation for ExportUser {
 
     async fn run(self, call: &Call<'_>) -> Result<UserExport, Error> {
         let user = call.archive_owner(&self.user)?;
+        call.protect_group_role(&user).await?;
         call.caller.need(Scope::UsersRead)?;
         call.caller.need(Scope::UsersLogin)?;
         match personal_page(call.node, user, self.after).await {

@@ -65,8 +65,16 @@ impl Operation for PutUser {
         .errors(&[ErrorKind::Conflict, ErrorKind::Full])
         .example(r#"{"user": "ann@example.org", "password": "a long secret"}"#);
 
+    fn permission(&self) -> &'static str {
+        match (&self.password, self.disabled, &self.only) {
+            (None, Some(true), Some(UserAction::Change)) => "disable_user",
+            _ => Self::SPEC.name,
+        }
+    }
+
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
-        let (user, password) = (call.account(&self.user)?, self.password.map(|Password(secret)| secret));
+        let (user, password) =
+            (call.account_to_change(&self.user).await?, self.password.map(|Password(secret)| secret));
         let has_lookups = source_of(call.node, &user).map(|source| source.has_lookups());
         if password.is_some() && (has_lookups.is_some() || auth::sign_on::refuses_passwords(call.node, &user))
         {

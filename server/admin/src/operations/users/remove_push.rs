@@ -30,7 +30,7 @@ impl Operation for RemovePush {
         .example(r#"{"user": "ann@example.org", "id": "0123456789abcdef"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RemovedPush, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let selection = match self.id.map(|id| u64::from_str_radix(&id, 16)) {
             None => PushSelection::All,
             Some(Ok(id)) => PushSelection::One(PushServiceId(id)),

@@ -36,7 +36,7 @@ impl Operation for RevokeDevices {
         .example(r#"{"user": "ann@example.org", "device": "0123456789abcdef"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RevokedDevices, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         let malformed = || Error::invalid("a device id must have 16 hexadecimal digits");
         let device = self.device.map(|id| DeviceId::parse(&id).ok_or_else(malformed)).transpose()?;
         let Revoked { devices, sessions, unanswered } = devices::revoke(call.node, &user, device).await?;

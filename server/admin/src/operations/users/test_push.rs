@@ -72,7 +72,7 @@ impl Operation for TestPush {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<PushTest, Error> {
-        let user = call.account(&self.user)?;
+        let user = call.account_to_change(&self.user).await?;
         need_push(call, &user).await?;
         Ok(PushTest { results: push::send_test(call.node, &user).await?.into_iter().map(result).collect() })
     }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use althing_proto::jid::BareJid;
+use althing_storage::{BindAccount, GetSignOn, Person, ProviderGrant, SwapSignOn};
 
 use super::*;
 use crate::control::status;
@@ -56,16 +59,17 @@ async fn a_key_of_another_domain_is_refused() {
     }
 }
 
+fn acts_on_ann(entry: &&Entry) -> bool {
+    let example: Value = serde_json::from_str(entry.spec.example).unwrap();
+    entry.spec.method != Method::Get
+        && [&example["user"], &example["from"]].contains(&&"ann@example.org".into())
+}
+
 #[actix_rt::test]
 async fn only_the_scope_all_changes_an_administrator_or_acts_as_one() {
     let operations = operations();
     operations.node.configure(|config| config.xmpp.admins = vec!["ann@example.org".to_owned()]);
     let others: Vec<_> = Scope::ALL.iter().copied().filter(|scope| *scope != Scope::All).collect();
-    let acts_on_ann = |entry: &&Entry| {
-        let example: Value = serde_json::from_str(entry.spec.example).unwrap();
-        entry.spec.method != Method::Get
-            && [&example["user"], &example["from"]].contains(&&"ann@example.org".into())
-    };
     let mut tested = 0;
     for entry in entries().filter(acts_on_ann) {
         for caller in [key(&others, &[]), key(&[Scope::All], &["example.org"])] {
@@ -75,6 +79,116 @@ async fn only_the_scope_all_changes_an_administrator_or_acts_as_one() {
         tested += 1;
     }
     assert!(tested >= 10, "{tested}");
+}
+
+const ROLES: [&str; 4] = ["administrator", "help_desk", "moderator", "auditor"];
+
+fn grant_roles(operations: &Operations, tables: &Value) {
+    operations.node.configure(|config| {
+        config.extensions_mut().console.roles = serde_json::from_value(tables.clone()).unwrap();
+    });
+}
+
+/// The caller that the console would pass to an operation.
+fn holder(operations: &Operations, user: &str, entry: &Entry) -> Caller {
+    let roles = Roles::of_account(&operations.node, &BareJid::new(user).unwrap(), &[]).unwrap();
+    roles.restrict(Caller::administrator(user.to_owned()), entry.spec.name)
+}
+
+/// Membership of a room or a group gives no control of an account.
+fn controls_ann(entry: &&Entry) -> bool {
+    acts_on_ann(entry) && !["/v1/rooms/", "/v1/groups/"].iter().any(|path| entry.spec.path.starts_with(path))
+}
+
+#[test]
+fn roles_list_only_operations_that_exist_and_grant_no_further_access() {
+    let rows = roles::IN_DOMAINS.iter().chain(roles::ON_SERVER);
+    let names = rows.flat_map(|(_, names)| names.split(' '));
+    for name in names.filter(|name| !["disable_user", "ban_from_room"].contains(name)) {
+        let scope = entries().find(|entry| entry.spec.name == name).expect(name).spec.scope;
+        assert!(
+            ![Scope::All, Scope::UsersLogin, Scope::MessagesRead, Scope::MessagesSend].contains(&scope),
+            "{name}"
+        );
+    }
+}
+
+#[actix_rt::test]
+async fn no_role_reaches_another_domain_even_beside_a_role_that_reads_it() {
+    let (operations, kim) = (operations(), "kim@example.net");
+    for role in ROLES {
+        let own = json!({"role": role, "accounts": [kim]});
+        grant_roles(&operations, &json!([own]));
+        for entry in entries() {
+            refusal(&operations, entry, &holder(&operations, kim, entry)).await;
+        }
+        grant_roles(&operations, &json!([own, {"role": "auditor", "accounts": [kim], "domains": ["*"]}]));
+        for entry in
+            entries().filter(|entry| entry.spec.method != Method::Get || entry.spec.scope == Scope::All)
+        {
+            refusal(&operations, entry, &holder(&operations, kim, entry)).await;
+        }
+    }
+}
+
+#[actix_rt::test]
+async fn no_role_controls_an_administrator_another_holder_or_itself() {
+    let (operations, ann, kim) = (operations(), "ann@example.org", "kim@example.org");
+    for role in ROLES {
+        let domain = if role == "administrator" { "example.org" } else { "*" };
+        for (admins, accounts) in
+            [(vec![ann.to_owned()], vec![kim]), (vec![], vec![kim, ann]), (vec![], vec![ann])]
+        {
+            operations.node.configure(|config| config.xmpp.admins.clone_from(&admins));
+            grant_roles(&operations, &json!([{"role": role, "accounts": accounts, "domains": [domain]}]));
+            for entry in entries().filter(|entry| controls_ann(entry) || entry.spec.scope == Scope::All) {
+                refusal(&operations, entry, &holder(&operations, accounts[0], entry)).await;
+            }
+        }
+    }
+}
+
+#[actix_rt::test]
+async fn only_the_scope_all_controls_a_role_holder() {
+    let (operations, user) = (operations(), BareJid::new("ann@example.org").unwrap());
+    let (storage, now) = (&operations.node.storage, operations.node.now());
+    let provider = json!([{"domain": "example.org", "issuer": "http://localhost", "client_id": "a", "client_secret_file": "a"}]);
+    operations.node.configure(|config| {
+        config.extensions_mut().sources.oidc = serde_json::from_value(provider.clone()).unwrap()
+    });
+    storage
+        .run(BindAccount {
+            user: user.clone(),
+            person: Person::default(),
+            existing: None,
+            is_open: false,
+            now,
+        })
+        .await
+        .unwrap();
+    let mut state = storage.ask(GetSignOn { user: user.clone() }).await.unwrap().unwrap();
+    let groups = vec!["audit".to_owned()];
+    state.grant = Some(ProviderGrant {
+        refresh_token: None,
+        attempted: now,
+        unconfirmed_since: None,
+        reminded: None,
+        groups,
+    });
+    assert!(storage.run(SwapSignOn { user, state }).await.unwrap());
+    let others: Vec<_> = Scope::ALL.iter().copied().filter(|scope| *scope != Scope::All).collect();
+    // A member of a group has an account, so nobody can be invited to its name.
+    for (table, skipped) in [
+        (json!([{"role": "auditor", "accounts": ["ann@example.org"]}]), ""),
+        (json!([{"role": "auditor", "groups": ["audit"]}]), "create_invitation"),
+    ] {
+        grant_roles(&operations, &table);
+        for entry in entries().filter(controls_ann).filter(|entry| entry.spec.name != skipped) {
+            for caller in [key(&others, &[]), key(&[Scope::All], &["example.org"])] {
+                refusal(&operations, entry, &caller).await;
+            }
+        }
+    }
 }
 
 #[actix_rt::test]

@@ -8,8 +8,9 @@ from harness.api import API, Api, create_key
 from harness.client import Client, session
 from harness.console import Console, Form, Visitor
 from harness.endpoint import DOMAIN, Account
-from harness.node import ROOT, Node
+from harness.node import ROOT, Cluster, Node
 from harness.oidc import Browser, Provider
+from harness.released import ReleasedNode, needs_release
 from harness.wait import until
 from harness.xmpp import bind2, outcome
 
@@ -195,6 +196,19 @@ def test_a_reload_checks_roles_and_applies_them_to_open_sessions(node):
     finally:
         node.configure()
         node.run("reload")
+
+
+@needs_release
+def test_a_node_of_the_last_release_does_not_accept_the_session_of_a_role(tmp_path):
+    with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:
+        new, old, _ = cluster.nodes
+        old.add_user(ACCOUNTS["auditor"])
+        new.configure(f"console.roles = [{TABLES}]")
+        new.change_release(is_upgraded=True)
+        cluster.start()
+        visitor = log_in(new, "auditor")
+        visitor.node = old
+        assert is_logged_out(visitor.get("/console/users"))
 
 
 @pytest.fixture(scope="module")

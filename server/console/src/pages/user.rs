@@ -12,6 +12,7 @@ use althing_admin::operations::users::{
     UserDelivery,
 };
 use althing_admin::operations::values::Time;
+use althing_proto::jid::BareJid;
 
 use super::parts::{
     hint, if_read, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action,
@@ -117,6 +118,9 @@ fn summary(visit: &Visit, account: &User) -> Markup {
         @if account.groups.is_empty() { "none" }
         @for group in &account.groups { a href=(url("/console/groups", &[("group", group), ("domain", domain)])) { (group) } " " }
     };
+    let config = visit.node.config();
+    let has_own_password =
+        BareJid::new(user).is_ok_and(|user| !config.sources.manages(&user) && config.oidc_of(&user).is_none());
     let switch = match account.disabled {
         true => form(user, "enable", "Enable").command("althing user enable {user}"),
         false => form(user, "disable", "Disable")
@@ -135,7 +139,7 @@ fn summary(visit: &Visit, account: &User) -> Markup {
         ]))
         @if visit.hides_forms { (hint("This account has special rights, so your role cannot change it.")) }
         .actions {
-            @if !account.disabled {
+            @if !account.disabled && has_own_password {
                 (form(user, "reset", "Create a password reset link").command("althing user reset-link {user}").dialog(visit))
             }
             (switch.dialog(visit))

@@ -78,6 +78,7 @@ impl TaskGroup {
         self.restarting("last_backup", backup::last::follow);
         self.with_domains("backup", backup::schedule::run);
         self.restarting("directories", directory::run);
+        self.with_domains("single_sign_on", althing_services::sign_on::run);
         self.restarting("history", history::run);
         self.with_domains("isolation", isolation::run);
         self.with_domains("unserved_domains", althing_services::unserved::run);

@@ -64,8 +64,9 @@ topics! {
         Domain = "domain",
         Task = "task",
     }
-    // For example: `NOTES = "notes",`
-    added {}
+    added {
+        SSO = "sso",
+    }
 }
 
 /// A topic that is newer than release 0.6.0. Programs match [`Topic`] exhaustively, so it is frozen.

@@ -20,6 +20,8 @@ pub mod isolation;
 pub mod missing_keys;
 pub mod retention;
 #[doc(hidden)]
+pub mod sign_on;
+#[doc(hidden)]
 pub mod spam;
 pub mod state_file;
 #[doc(hidden)]

@@ -13,6 +13,8 @@ metrics! {
         duration: Histogram = "althing_source_duration_seconds",
         /// The number of directories whose last synchronization has failed.
         pub failed_syncs: IntGauge = "althing_directories_failing",
+        /// The number of accounts that single sign-on has suspended.
+        pub suspended: IntGauge = "althing_sso_suspended_accounts",
     }
 }
 

@@ -306,6 +306,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Directories whose last synchronization has failed, on any node. `althing directory status` shows why.",
     ),
+    gauge(
+        "althing_sso_suspended_accounts",
+        &[],
+        "Accounts that are suspended until their next single sign-on. One node counts them, and the others report 0.",
+    ),
     histogram("althing_source_duration_seconds", WAITING, &[], "Duration of requests to an account source."),
     histogram(
         "althing_session_setup_duration_seconds",

@@ -56,7 +56,12 @@ impl Stored {
 
 /// Whether the loss of so many entries is more likely a mistake in the directory or the configuration.
 fn are_too_many(leavers: usize, enabled: usize) -> bool {
-    leavers > 1 && (leavers == enabled || leavers > FEW_LEAVERS.max(enabled * LEAVERS_PERCENT / 100))
+    leavers > 1 && (leavers == enabled || leavers > max_leavers(enabled))
+}
+
+/// The largest plausible number of leavers among `enabled` accounts.
+pub(crate) fn max_leavers(enabled: usize) -> usize {
+    FEW_LEAVERS.max(enabled * LEAVERS_PERCENT / 100)
 }
 
 impl Round<'_> {

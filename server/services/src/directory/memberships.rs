@@ -3,14 +3,17 @@
 //! Only users of the directory are added and removed. Local accounts and users of other domains stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tracing::{info, warn};
 
 use althing_engine::auth::sources::{Source, Step};
+use althing_engine::core::context::NodeContext;
 use althing_modules::groups::{check_name, delete_group, set_members};
 use althing_modules::rooms::operator::{self, Change, MAX_UPDATED_AFFILIATIONS, RoomError, Update};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
+use althing_proto::stanza::StanzaCondition;
 use althing_storage::{DirectoryChange, GetGroupMembers, GroupName, ListDirectoryGroups};
 
 use super::accounts::Person;
@@ -243,7 +246,7 @@ impl Round<'_> {
     pub(super) async fn update_rooms(&mut self, users: &Users, wanted: &Wanted) -> Result<(), SyncError> {
         for (room, members) in &wanted.rooms {
             let creates = !wanted.rooms_without_group.contains(room);
-            let result = match Box::pin(self.read_room(room, creates)).await {
+            let result = match Box::pin(read_room(self.node, room, creates, AUTHOR)).await {
                 Ok(current) => {
                     // Owners, admins and bans are the room's own decisions.
                     let is_removed = |user: &&BareJid| {
@@ -270,25 +273,6 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// The affiliations of a room. With `creates`, a missing room is created, as a private one.
-    async fn read_room(
-        &self,
-        room: &BareJid,
-        creates: bool,
-    ) -> Result<BTreeMap<BareJid, Affiliation>, RoomError> {
-        match operator::overview(self.node, room).await {
-            Err(RoomError::NoRoom(_)) if !creates => return Ok(BTreeMap::new()),
-            Err(RoomError::NoRoom(_)) => {
-                let creation = Change::Update(Update { creates: true, ..Update::default() });
-                operator::change(self.node, room, &creation, AUTHOR).await?;
-            }
-            found => drop(found?),
-        }
-        let mut members = operator::all_members(self.node, room).await?;
-        members.retain(|member| member.affiliation != Affiliation::None);
-        Ok(members.into_iter().map(|member| (member.user, member.affiliation)).collect())
-    }
-
     async fn change_room(
         &mut self,
         room: &BareJid,
@@ -297,12 +281,47 @@ impl Round<'_> {
     ) -> Result<(), RoomError> {
         for (users, affiliation) in [(removed, Affiliation::None), (added, Affiliation::Member)] {
             for users in users.chunks(MAX_UPDATED_AFFILIATIONS) {
-                let affiliations = users.iter().map(|user| ((*user).clone(), affiliation)).collect();
-                let change = Change::Update(Update { affiliations, invites: true, ..Update::default() });
-                operator::change(self.node, room, &change, AUTHOR).await?;
+                affiliate(self.node, room, users, affiliation, AUTHOR).await?;
                 self.counts.memberships += count(users.len());
             }
         }
         Ok(())
     }
+}
+
+/// The affiliations of a room. With `creates`, a missing room is created, as a private one.
+pub(crate) async fn read_room(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    creates: bool,
+    author: &str,
+) -> Result<BTreeMap<BareJid, Affiliation>, RoomError> {
+    match operator::overview(node, room).await {
+        Err(RoomError::NoRoom(_)) if !creates => return Ok(BTreeMap::new()),
+        Err(RoomError::NoRoom(_)) => {
+            let creation = Change::Update(Update { creates: true, ..Update::default() });
+            match operator::change(node, room, &creation, author).await {
+                // A concurrent login has created it.
+                Err(RoomError::Refused { condition: StanzaCondition::Conflict, .. }) => {}
+                created => created?,
+            }
+        }
+        found => drop(found?),
+    }
+    let mut members = operator::all_members(node, room).await?;
+    members.retain(|member| member.affiliation != Affiliation::None);
+    Ok(members.into_iter().map(|member| (member.user, member.affiliation)).collect())
+}
+
+/// Sets the affiliation of at most [`MAX_UPDATED_AFFILIATIONS`] users, and invites new members.
+pub(crate) async fn affiliate(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    users: &[&BareJid],
+    affiliation: Affiliation,
+    author: &str,
+) -> Result<(), RoomError> {
+    let affiliations = users.iter().map(|user| ((*user).clone(), affiliation)).collect();
+    let change = Change::Update(Update { affiliations, invites: true, ..Update::default() });
+    operator::change(node, room, &change, author).await
 }

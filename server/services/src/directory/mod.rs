@@ -12,11 +12,11 @@
 //! | `profiles`    | names and photos                                 |
 //! | `dn`          | the comparison of distinguished names            |
 
-mod accounts;
+pub(crate) mod accounts;
 mod dn;
 mod groups;
-mod memberships;
-mod profiles;
+pub(crate) mod memberships;
+pub(crate) mod profiles;
 mod round;
 
 use std::sync::Arc;

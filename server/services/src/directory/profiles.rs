@@ -61,15 +61,14 @@ fn first_value<'a>(entry: &'a Entry, attributes: &[&str]) -> &'a [u8] {
     attributes.iter().find_map(|attribute| entry.values(attribute).first()).map_or(&[], Vec::as_slice)
 }
 
-/// A value as one line that XML can carry.
 fn text(entry: &Entry, attributes: &[&str]) -> String {
+    one_line(&String::from_utf8_lossy(first_value(entry, attributes)))
+}
+
+/// A value as one line that XML can carry.
+pub(crate) fn one_line(value: &str) -> String {
     let is_shown = |c: &char| !c.is_control() && !matches!(c, '\u{fffe}' | '\u{ffff}');
-    String::from_utf8_lossy(first_value(entry, attributes))
-        .trim()
-        .chars()
-        .filter(is_shown)
-        .take(MAX_TEXT_CHARS)
-        .collect()
+    value.trim().chars().filter(is_shown).take(MAX_TEXT_CHARS).collect()
 }
 
 fn photo(bytes: &[u8]) -> Option<Photo> {
@@ -96,6 +95,20 @@ async fn copy_texts(
         is_changed |= PublishedProfile::of(node, user).set_nickname(&text(entry, DISPLAY_NAME)).await?;
     }
     Ok(is_changed)
+}
+
+/// Copies only a display name.
+pub(crate) async fn copy_name(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    name: &str,
+) -> Result<(), PublishError> {
+    let write = |vcard: &mut Element| {
+        fields::FULL_NAME.write(vcard, name);
+        fields::NICKNAME.write(vcard, name);
+    };
+    vcard::edit(node, user, write).await?;
+    PublishedProfile::of(node, user).set_nickname(name).await.map(drop)
 }
 
 impl Round<'_> {

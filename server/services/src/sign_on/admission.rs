@@ -1,0 +1,343 @@
+//! Decides which account a person gets after a login at the provider. The name counts only once (OpenID Connect Core §5.7).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tracing::{info, warn};
+
+use althing_base::config::OidcSource;
+use althing_cluster::feature::Feature;
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::sign_on::{refuses_passwords, remove_password, state_of, update};
+use althing_engine::auth::sources::oidc::Verified;
+use althing_engine::auth::sources::{Step, StepResult, source_of};
+use althing_engine::core::context::NodeContext;
+use althing_modules::reserved::is_reserved_address;
+use althing_modules::{AccountLimitError, AccountPermit, permit_account};
+use althing_proto::jid::BareJid;
+use althing_storage::{
+    Access, BindAccount, BindOutcome, FindPerson, GetAccess, GetTokenHolder, Identity, Person, StorageError,
+};
+
+use super::{claims, notices, policy};
+
+const STEP: &str = "account";
+
+/// The result of a login at the provider.
+#[derive(Debug)]
+pub enum Admission {
+    Admitted {
+        user: BareJid,
+        identity: Identity,
+    },
+    /// The account exists, and the person must enter its old password.
+    NeedsPassword(BareJid),
+    /// The text is for the user, and the cure for the operator.
+    Refused(Step),
+}
+
+/// Why a person gets an account.
+enum Claim {
+    Own,
+    New(AccountPermit),
+    Open,
+    Existing(Option<Identity>),
+}
+
+/// Why a person gets no account yet.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("{0} already exists: the first login asks for its password")]
+    Password(BareJid),
+    #[error("{}. {}", .0.text, .0.cure)]
+    Refused(Step),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+fn refused(user: &BareJid, problem: &str, cure: &str) -> Obstacle {
+    Obstacle::Refused(Step::refused(STEP, format!("{user} {problem}: contact your administrator"), cure))
+}
+
+fn needs_adoption(user: &BareJid, problem: &str) -> Obstacle {
+    refused(user, problem, &format!("If it is this person's account, run `althing directory adopt {user}`."))
+}
+
+fn changed_meanwhile() -> Step {
+    Step::refused(STEP, "the account has changed during the login: log in again", "Retry the login.")
+}
+
+/// Whether the name alone may get a person this account.
+#[must_use]
+pub fn is_claimable(node: &NodeContext, user: &BareJid) -> bool {
+    is_bindable(node, user) && !is_reserved_address(node, user) && !node.config().has_console_role(user)
+}
+
+fn is_bindable(node: &NodeContext, user: &BareJid) -> bool {
+    node.config().oidc_of(user).is_some() && !is_anonymous(user)
+}
+
+fn source_for(node: &NodeContext, domain: &str) -> Result<OidcSource, Step> {
+    let source =
+        node.config().oidc(domain).filter(|_| node.storage.engine.supports(Feature::SignOn)).cloned();
+    let cure = "Upgrade all nodes, and give them the same sources.oidc.";
+    source
+        .ok_or_else(|| Step::unavailable(STEP, "single sign-on is not available yet: try again later", cure))
+}
+
+/// Reads an account, and refuses one that no login at the provider may enter.
+async fn read_access(node: &NodeContext, user: &BareJid) -> Result<Option<Box<Access>>, Obstacle> {
+    if !is_bindable(node, user) {
+        let cure = "The name is in sources.local_accounts, or reserved for anonymous logins.";
+        return Err(refused(user, "cannot use single sign-on", cure));
+    }
+    let access = node.storage.ask(GetAccess { user: user.clone() }).await?;
+    if access.as_ref().is_some_and(|access| access.disabled.is_some()) {
+        return Err(refused(
+            user,
+            "is disabled",
+            &format!("To allow logins, run `althing user enable {user}`."),
+        ));
+    }
+    Ok(access)
+}
+
+/// Finds the person's account, and changes nothing.
+async fn choose(
+    node: &NodeContext,
+    source: &OidcSource,
+    verified: &Verified,
+    proof: Option<Identity>,
+) -> Result<(BareJid, Claim), Obstacle> {
+    let person = &verified.person;
+    if let Some(user) =
+        node.storage.ask(FindPerson { domain: source.domain.clone(), person: person.clone() }).await?
+    {
+        read_access(node, &user).await?;
+        return Ok((user, Claim::Own));
+    }
+    let user = verified.user.clone().map_err(Obstacle::Refused)?;
+    let binding = state_of(node, &user).await?.map(|state| state.binding);
+    if binding.as_ref().is_some_and(|it| it.person != *person && (!it.is_open || it.deactivated.is_some())) {
+        return Err(needs_adoption(&user, "belongs to another person"));
+    }
+    let access = read_access(node, &user).await?;
+    let claim = match binding {
+        // Unlike `directory adopt`, provisioning opens a binding without a last login.
+        Some(binding) if binding.last_login.is_some() || is_claimable(node, &user) => Claim::Open,
+        Some(_) => return Err(needs_adoption(&user, "is a reserved name")),
+        None if proof.is_some() && proof == access.as_ref().map(|it| it.identity) => Claim::Existing(proof),
+        None => Box::pin(claim_unbound(node, source, verified, &user, access.as_deref())).await?,
+    };
+    Ok((user, claim))
+}
+
+/// Decides about a name without a binding, whose password the person has not entered.
+async fn claim_unbound(
+    node: &NodeContext,
+    source: &OidcSource,
+    verified: &Verified,
+    user: &BareJid,
+    access: Option<&Access>,
+) -> Result<Claim, Obstacle> {
+    let directory = source_of(node, user).filter(|other| other.has_lookups());
+    // A user of a directory owns the name even before the account is created.
+    let exists = match &directory {
+        Some(directory) if access.is_none() => match directory.find_entry(node, user).await {
+            Err(step) if step.result == StepResult::Unavailable => {
+                return Err(refused(
+                    user,
+                    "cannot be looked up now",
+                    &format!("Run `althing check login {user}`."),
+                ));
+            }
+            found => found.is_ok(),
+        },
+        _ => access.is_some(),
+    };
+    if !exists && !is_claimable(node, user) {
+        return Err(needs_adoption(user, "is a reserved name"));
+    }
+    if !exists {
+        return permit_account(node, user).await.map(Claim::New).map_err(|error| match error {
+            AccountLimitError::Storage(error) => error.into(),
+            AccountLimitError::Reached(_) => refused(
+                user,
+                "cannot be created, because the domain is full",
+                "Raise the domain's max_accounts.",
+            ),
+        });
+    }
+    // If `sources.jwt` has the same issuer, it already knows the account's person.
+    let is_linked = match node.storage.ask(GetTokenHolder { user: user.clone() }).await? {
+        Some(Person { issuer, id }) if issuer == verified.person.issuer => {
+            verified.claims.get("sub").is_some_and(|sub| *sub == id)
+        }
+        _ => source.link_by_name,
+    };
+    if is_linked && is_claimable(node, user) {
+        return Ok(Claim::Existing(access.map(|access| access.identity)));
+    }
+    let has_password = directory.is_some() || access.is_some_and(|access| access.grant().stamp.is_some());
+    match has_password && !refuses_passwords(node, user) {
+        true => Err(Obstacle::Password(user.clone())),
+        false => Err(needs_adoption(user, "already exists, and has no valid password to link it with")),
+    }
+}
+
+async fn bind(
+    node: &NodeContext,
+    user: &BareJid,
+    person: Person,
+    existing: Option<Identity>,
+) -> Result<(), Obstacle> {
+    let change = BindAccount { user: user.clone(), person, existing, is_open: false, now: node.now() };
+    if node.storage.run(change).await? != BindOutcome::Bound(user.clone()) {
+        return Err(Obstacle::Refused(changed_meanwhile()));
+    }
+    info!(jid = %user, "account bound to its person at the provider");
+    Ok(())
+}
+
+async fn log_in(
+    node: &Arc<NodeContext>,
+    domain: &str,
+    verified: &Verified,
+    proof: Option<Identity>,
+) -> Result<(BareJid, Identity), Obstacle> {
+    let (source, person) = (source_for(node, domain).map_err(Obstacle::Refused)?, &verified.person);
+    let (user, claim) = choose(node, &source, verified, proof).await?;
+    match claim {
+        Claim::Own => {}
+        Claim::New(_permit) => bind(node, &user, person.clone(), None).await?,
+        Claim::Open => bind(node, &user, person.clone(), None).await?,
+        Claim::Existing(identity) => {
+            bind(node, &user, person.clone(), identity).await?;
+            // Someone else may have registered the name, and would keep their access forever.
+            if proof != identity && source.passwords_until.is_none() {
+                Box::pin(remove_password(node, &user)).await?;
+            }
+        }
+    }
+    // Before the binding is checked again, so that this cannot be the identity of a later holder of the address.
+    let access = read_access(node, &user).await?;
+    let mut was_suspended = false;
+    let is_stored = update(node, &user, &mut |state| {
+        was_suspended = state.binding.suspension.is_some();
+        policy::record_login(state, verified.refresh_token.clone(), node.now());
+        state.binding.person == *person
+    })
+    .await?;
+    let access = access.filter(|_| is_stored).ok_or_else(|| Obstacle::Refused(changed_meanwhile()))?;
+    Box::pin(claims::apply(node, &source, &user, verified)).await?;
+    if verified.groups.is_none() {
+        warn!(jid = %user, reason = claims::UNKNOWN_GROUPS, "groups are unknown: memberships stay, and grant no role");
+    }
+    if was_suspended {
+        info!(jid = %user, "suspension lifted by a login");
+        // Its alert wakes the phones, which then fetch their pending messages.
+        notices::send(node, &user, "Your access is restored, and your devices can connect again.").await;
+    }
+    Ok((user, access.identity))
+}
+
+/// Logs a person in, and lifts a suspension. `proof` identifies the account whose old password they have entered.
+pub async fn admit(
+    node: &Arc<NodeContext>,
+    domain: &str,
+    verified: &Verified,
+    proof: Option<Identity>,
+    client: IpAddr,
+) -> Result<Admission, StorageError> {
+    match Box::pin(log_in(node, domain, verified, proof)).await {
+        Ok((user, identity)) => {
+            info!(jid = %user, peer = %client, "logged in with single sign-on");
+            Ok(Admission::Admitted { user, identity })
+        }
+        Err(Obstacle::Password(user)) => Ok(Admission::NeedsPassword(user)),
+        Err(Obstacle::Refused(step)) => {
+            let reason = format!("{}. {}", step.text, step.cure);
+            warn!(domain, peer = %client, reason, "single sign-on refused");
+            Ok(Admission::Refused(step))
+        }
+        Err(Obstacle::Storage(error)) => Err(error),
+    }
+}
+
+/// Binds an existing account to the person who has entered its old password. They must then log in at the provider again.
+pub async fn link(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    person: Person,
+    proof: Identity,
+) -> Result<Result<(), Step>, StorageError> {
+    let linked = async {
+        if read_access(node, user).await?.is_none_or(|access| access.identity != proof) {
+            return Err(Obstacle::Refused(changed_meanwhile()));
+        }
+        bind(node, user, person, Some(proof)).await?;
+        // Starts the grace period, in case that login never follows.
+        Ok(update(node, user, &mut |state| state.binding.last_login.replace(node.now()).is_none()).await?)
+    };
+    match Box::pin(linked).await {
+        Ok(_) => Ok(Ok(())),
+        Err(obstacle) => {
+            warn!(jid = %user, reason = %obstacle, "single sign-on refused");
+            obstacle.into_step().map(Err)
+        }
+    }
+}
+
+impl Obstacle {
+    fn into_step(self) -> Result<Step, StorageError> {
+        match self {
+            Obstacle::Password(_) => Ok(Step::passed(STEP, self.to_string())),
+            Obstacle::Refused(step) => Ok(step),
+            Obstacle::Storage(error) => Err(error),
+        }
+    }
+}
+
+/// Describes what [`admit`] would decide, and how access would end. It changes nothing.
+pub async fn explain(
+    node: &Arc<NodeContext>,
+    domain: &str,
+    verified: &Verified,
+) -> Result<Vec<Step>, StorageError> {
+    let source = match source_for(node, domain) {
+        Ok(source) => source,
+        Err(step) => return Ok(vec![step]),
+    };
+    let account = match Box::pin(choose(node, &source, verified, None)).await {
+        Ok((user, Claim::Own)) => Step::passed(STEP, format!("{user} belongs to this person")),
+        Ok((user, Claim::New(_))) => Step::passed(STEP, format!("the first login creates {user}")),
+        Ok((user, _)) => Step::passed(STEP, format!("the first login gets the existing account {user}")),
+        Err(obstacle) => obstacle.into_step()?,
+    };
+    let groups =
+        match verified.groups.as_ref().map(|groups| claims::used_groups(&node.config(), &source, groups)) {
+            None => format!("memberships stay, and grant no role, because {}", claims::UNKNOWN_GROUPS),
+            Some(used) if used.is_empty() => "none that the configuration uses".to_owned(),
+            Some(used) => format!("the configuration uses {}", used.join(", ")),
+        };
+    let refresh = match verified.refresh_token {
+        Some(_) => format!(
+            "access ends within {} s if the provider refuses the refresh token",
+            source.refresh_interval_s
+        ),
+        None => {
+            "the provider sent no refresh token, so disabling a person there needs SCIM to end their access"
+                .to_owned()
+        }
+    };
+    let login = match source.login_days {
+        0 => "no periodic login is required (login_days)".to_owned(),
+        days => format!("access ends {days} days after the last browser login"),
+    };
+    Ok(vec![
+        account,
+        Step::passed("groups", groups),
+        Step::passed("refresh", refresh),
+        Step::passed("expiry", login),
+    ])
+}

@@ -1,0 +1,29 @@
+//! Chat messages that tell users about their access.
+
+use std::sync::Arc;
+
+use tracing::warn;
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::messages::submission::{SendError, Submission, submit};
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::{Element, name};
+
+/// Sends a message from the user's domain, which is stored and pushed like any other. Returns `false` if it should be retried.
+pub(super) async fn send(node: &Arc<NodeContext>, user: &BareJid, text: &str) -> bool {
+    let Some(id) = node.random().map(StanzaId::from_bytes) else { return false };
+    let mut message = Element::bare("message", ns::CLIENT);
+    message.set(name!("id"), id.to_string());
+    message.set(name!("type"), MessageType::Chat.name());
+    message.append_child(Element::builder("body", ns::CLIENT).append(text.to_owned()).build());
+    let (from, to) = (BareJid::from_parts(None, user.domain()).into(), user.clone().into());
+    let stanza = Stanza::from_parts(Kind::Message(MessageType::Chat), Some(from), Some(to), message);
+    let submission = Submission { stanza, id, application: 0, key: None, is_delivered: false };
+    let Err(error) = Box::pin(submit(node, submission)).await else { return true };
+    warn!(jid = %user, %error, "cannot send a message about single sign-on");
+    !matches!(error, SendError::Store(_) | SendError::Unavailable(_))
+}

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use althing_proto::sasl::{Hash, ScramKeys, Secret};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
-use althing_storage::{ImportedIdentity, UploadId};
+use althing_storage::{Bindings, ImportedIdentity, UploadId};
 
 /// Where a record stands in the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,6 +198,10 @@ pub struct Stopped;
 pub trait Sink {
     /// Takes the next record. Records of owners on other hosts are given too: the sink selects.
     fn record(&mut self, origin: &Origin, record: Record) -> Result<(), Stopped>;
+
+    /// Takes the bindings of the current account, just before its [`Record::Identity`].
+    #[doc(hidden)]
+    fn bind(&mut self, _bindings: Bindings) {}
 
     /// Reports `count` pieces of valid data that have no place in this server, and that users may miss. `reason` is the same for all
     /// data of its kind, such as "hats are not imported", because the report counts by it.

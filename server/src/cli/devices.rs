@@ -5,6 +5,7 @@ use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::users::MarkedDevice;
 use althing_engine::auth::devices::{ListedDevice, Revoked};
 use althing_proto::sasl::DeviceId;
 
@@ -41,7 +42,8 @@ pub(super) fn list(AccountQuery { config, jid, format }: &AccountQuery) -> anyho
     let answer = config.with(|node| node.ask(Request::UserDevices { jid: jid.clone() }))?;
     expect_answer!(Answer::UserDevices { list } = answer);
     let list = list.with_context(|| format!("{jid}: no such account"))?;
-    format.list(&["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"], list.devices, row)?;
+    let devices = list.devices.iter().map(|device| MarkedDevice::new(&device.id, device.clone())).collect();
+    format.list(&["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"], devices, row)?;
     if !list.other_resources.is_empty() {
         let sessions = counted(list.other_resources.len() as u64);
         note(format_args!("{jid} also has {sessions} without a token: `althing session list {jid}`"));
@@ -52,7 +54,10 @@ pub(super) fn list(AccountQuery { config, jid, format }: &AccountQuery) -> anyho
     Ok(())
 }
 
-fn row(device: ListedDevice) -> Vec<String> {
+fn row(MarkedDevice { mut device, device_password }: MarkedDevice<ListedDevice>) -> Vec<String> {
+    if device_password {
+        device.device = Some(format!("{} (device password)", device.device.unwrap_or_default()));
+    }
     let texts = [device.last_login, device.expires, device.software, device.device];
     let texts = texts.map(|text| text.unwrap_or_else(|| "-".to_owned()));
     [device.id, device.state.name().to_owned()].into_iter().chain(texts).collect()
@@ -76,7 +81,7 @@ pub(super) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         let noun = if devices == 1 { "device" } else { "devices" };
         format!("{jid}: {devices} {noun} revoked, {} ended", counted(sessions as u64))
     })?;
-    if !format.json {
+    if !format.json && !args.device.is_some_and(DeviceId::is_password) {
         note(format_args!(
             "a device that has stored the password can log in again: see `althing user passwd`"
         ));

@@ -1,4 +1,4 @@
-//! `althing directory`: the synchronization with LDAP directories.
+//! `althing directory`: the synchronization with LDAP directories, and the reassignment of accounts.
 
 use std::time::Duration;
 
@@ -6,10 +6,12 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 
 use althing_admin::operations::directories::{
-    AdoptAccount, Directory, DirectoryRound, ListDirectories, SyncDirectory,
+    AdoptAccount, Directory, DirectoryRound, ListDirectories, ResetBinding, SyncDirectory,
 };
 use althing_admin::operations::users::ListUsers;
 
+use super::backup::note;
+use super::connection::Connection;
 use super::console::{print_line, print_next};
 use super::{CommonOptions, NodeOptions};
 
@@ -23,7 +25,7 @@ pub(super) enum DirectoryCommand {
     Status(StatusArgs),
     /// Synchronize now, and wait for the result
     Sync(SyncArgs),
-    /// Reassign accounts and their data to new directory entries with the same names
+    /// Reassign accounts and their data to the people who now have their names in the directory or at the provider
     Adopt(AdoptArgs),
 }
 
@@ -49,7 +51,7 @@ pub(super) struct AdoptArgs {
     /// The accounts, as name@domain
     #[arg(value_name = "USER", required_unless_present = "all")]
     users: Vec<String>,
-    /// All enabled accounts of this domain, after migrating to a new directory
+    /// All enabled accounts of this domain, after migrating to a new directory or issuer
     #[arg(long, value_name = "DOMAIN", conflicts_with = "users")]
     all: Option<String>,
     #[command(flatten)]
@@ -117,15 +119,16 @@ fn describe(Directory { domain, admins, last_round, last_success }: &Directory) 
 
 fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
     let mut node = node_options.open()?;
-    if all.is_some() {
+    let is_migration = all.is_some();
+    if is_migration {
         let listed = node.list(&ListUsers { domain: all, disabled: Some(false), ..ListUsers::default() })?;
         users.extend(listed.into_iter().map(|item| item.user));
     }
     let mut failures = 0;
     for user in &users {
-        match node.run(&AdoptAccount { user: user.clone() }) {
-            Ok(result) => {
-                print_line(format_args!("{user}: {}", if result.changed { "adopted" } else { "unchanged" }))?
+        match adopt_one(&mut node, user, is_migration) {
+            Ok(changed) => {
+                print_line(format_args!("{user}: {}", if changed { "adopted" } else { "unchanged" }))?
             }
             Err(error) => {
                 failures += 1;
@@ -135,4 +138,19 @@ fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Resul
     }
     ensure!(failures == 0, "{failures} of {} accounts were not adopted", users.len());
     Ok(())
+}
+
+/// Reassigns the account in each of its sources. Returns whether anything has changed.
+fn adopt_one(node: &mut Connection, user: &str, is_migration: bool) -> anyhow::Result<bool> {
+    let changed = match node.run(&ResetBinding { user: user.to_owned(), former_issuer: is_migration }) {
+        Ok(reset) if !reset.has_directory => return Ok(reset.changed),
+        Ok(reset) => reset.changed,
+        // A node of an earlier release only has directories.
+        Err(error) => {
+            let Ok(adopted) = node.run(&AdoptAccount { user: user.to_owned() }) else { return Err(error) };
+            note(format_args!("{user}: only the directory entry was checked: {error:#}"));
+            return Ok(adopted.changed);
+        }
+    };
+    Ok(node.run(&AdoptAccount { user: user.to_owned() })?.changed || changed)
 }

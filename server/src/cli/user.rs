@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use althing_admin::control::protocol::{DataUsage, Request, USERS};
 use althing_admin::control::users::UserDetails;
+use althing_admin::operations::users::{BoundPerson, BoundUser, GetBoundUser, UserBinding};
 use althing_base::config::decode_text;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
@@ -105,6 +106,10 @@ struct AccountUsage<'a> {
     #[serde(flatten)]
     account: ShownAccount<'a>,
     data: &'a [DataUsage],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sign_on: Option<UserBinding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_holder: Option<BoundPerson>,
 }
 
 /// An account, without details while a node of an older release runs.
@@ -236,16 +241,25 @@ fn show(access: &mut Connection, shown: &AccountQuery) -> anyhow::Result<()> {
         }
     };
     let account = details.as_ref().map_or(ShownAccount::Address(Account { jid }), ShownAccount::Details);
-    shown.format.print(&AccountUsage { account, data: &data }, || match &details {
-        Some(user) => format!("{}\n{}", details_table(user), usage_table(&data)),
+    let bound = access.run(&GetBoundUser { user: jid.clone() });
+    let bound =
+        bound.inspect_err(|error| note(format_args!("the account's binding is not known: {error:#}"))).ok();
+    let facts = bound.as_ref().map(BoundUser::binding_facts).unwrap_or_default();
+    let (sign_on, token_holder) = bound.map(|it| (it.sign_on, it.token_holder)).unwrap_or_default();
+    shown.format.print(&AccountUsage { account, data: &data, sign_on, token_holder }, || match &details {
+        Some(user) => format!("{}\n{}", details_table(user, &facts), usage_table(&data)),
         None => usage_table(&data),
     })
 }
 
-fn details_table(user: &UserDetails) -> String {
+fn details_table(user: &UserDetails, facts: &[(&str, String)]) -> String {
     let labels = ["account:", "state:", "last login:", "sessions:", "contacts:", "groups:", "created:"];
     let values = cells(user).into_iter().chain([user.created.clone()]);
-    table(&[], labels.into_iter().zip(values).map(|(label, value)| vec![label.to_owned(), value]))
+    let facts = facts.iter().map(|(label, text)| vec![format!("{}:", label.to_lowercase()), text.clone()]);
+    table(
+        &[],
+        labels.into_iter().zip(values).map(|(label, value)| vec![label.to_owned(), value]).chain(facts),
+    )
 }
 
 fn usage_table(data: &[DataUsage]) -> String {

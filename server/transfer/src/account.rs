@@ -83,7 +83,7 @@ pub(super) struct Account {
     created: Option<Timestamp>,
     is_disabled: bool,
     disabled_since: Option<Timestamp>,
-    /// Whether a directory checks its password.
+    /// Whether a directory or a provider checks its logins.
     pub(super) is_linked: bool,
     roster: BTreeMap<BareJid, RosterItem>,
     vcard: Option<Element>,

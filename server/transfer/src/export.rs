@@ -31,10 +31,10 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_services::backup::partial::PartialFile;
 use althing_storage::{
-    AccountStatus, ArchiveQuery, GetAccountIds, GetAccountStatus, GetArchivePreferences, GetEntryLink,
-    GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes,
-    ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE, NodeName,
-    PubsubItem, PubsubNode, ReadArchive, ReadItems, UploadId, WhichList,
+    AccountStatus, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus, GetArchivePreferences,
+    GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate,
+    ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE,
+    NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, UploadId, WhichList,
 };
 
 use crate::messages::{is_id_by, remove_children};
@@ -407,6 +407,17 @@ impl<'a, 'o> Export<'a, 'o> {
         }
         if self.store.settings.has_extensions && !self.is_personal {
             self.add_identity(user, &mut account)?;
+        }
+        if let Some(mut bindings) = self.store.bindings(user)?.filter(|it| **it != Bindings::default()) {
+            if let Some(binding) = &mut bindings.oidc {
+                // Each refresh changes it, although the exported data stays the same.
+                binding.revision = 0;
+            }
+            // JSON escapes the other characters that XML cannot carry.
+            let json = serde_json::to_string(&bindings)?
+                .replace('\u{fffe}', "\\ufffe")
+                .replace('\u{ffff}', "\\uffff");
+            account.append_child(Element::builder("bindings", EXTENSION).append(json).build());
         }
         self.out.element(&account)?;
         self.roster(user)?;

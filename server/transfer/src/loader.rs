@@ -24,9 +24,9 @@ use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
 use althing_services::missing_keys;
 use althing_storage::{
-    EntryLink, ExtendedAction, GetAccount, GetImportState, GroupName, ImportAction, ImportData, ImportPlace,
-    ImportState, ImportUpdate, Imported, ImportedIdentity, ListAccounts, ListImportMarks, MAX_IMPORT_ENTRIES,
-    ReadRoomRows, RoomPart, UpdateImport, import_digest,
+    Bindings, EntryLink, ExtendedAction, GetAccount, GetImportState, GroupName, ImportAction, ImportData,
+    ImportPlace, ImportState, ImportUpdate, Imported, ImportedIdentity, ListAccounts, ListImportMarks,
+    MAX_IMPORT_ENTRIES, ReadRoomRows, RoomPart, UpdateImport, import_digest,
 };
 
 use crate::account::{Account, Context, DAY};
@@ -77,6 +77,8 @@ struct Owner {
     undecided: Option<ImportState>,
     /// The directory link that the account gets.
     link: Option<EntryLink>,
+    /// The person to whom the source has bound the account.
+    bindings: Option<Box<Bindings>>,
     /// Whether its profile here comes only from a directory, and gives way to the imported one.
     overwrites: bool,
     earlier: Earlier,
@@ -105,6 +107,12 @@ enum SkipReason {
         "the account here belongs to another directory entry: if it is the same person, import again with --merge --only JID"
     )]
     OtherEntry,
+    #[error(
+        "the account here is bound to another person: if it is the same one, import again with --merge --only JID"
+    )]
+    OtherPerson,
+    #[error("its person already has the account {0} here: delete that one first")]
+    OtherAccount(BareJid),
     #[error("the identity of the account is corrupt, so another person could get its data")]
     UnreadableIdentity,
     #[error("a room with this address exists here: to replace it, destroy it and import again")]
@@ -434,6 +442,7 @@ impl<'a> Loader<'a> {
             exists,
             undecided: (!is_room).then_some(state),
             link: None,
+            bindings: None,
             overwrites: false,
             earlier,
             is_damaged,
@@ -502,7 +511,9 @@ impl<'a> Loader<'a> {
                 self.owner = is_imported.then_some(owner);
                 return Ok(());
             }
-            Record::Identity(ref identity) if *identity == Some(ImportedIdentity::default()) => {
+            Record::Identity(ref identity)
+                if *identity == Some(ImportedIdentity::default()) && owner.bindings.is_none() =>
+            {
                 self.owner = Some(owner);
                 return Ok(());
             }
@@ -626,7 +637,7 @@ impl<'a> Loader<'a> {
         let Draft::Account(account) = &mut owner.draft else { return Ok(()) };
         let (now, salt, origin) = (clock::now(), random()?, owner.origin.clone());
         let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
-        account.is_linked = owner.link.is_some();
+        account.is_linked = owner.link.is_some() || owner.bindings.is_some();
         let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);
         if had_password && !account.has_password() && self.coverage.has_all_accounts && !owner.is_damaged {
             // The old server has deleted the account, but not all of its data.
@@ -814,6 +825,12 @@ impl Sink for Loader<'_> {
             self.failure = self.take(origin, record).err();
         }
         if self.failure.is_some() { Err(Stopped) } else { Ok(()) }
+    }
+
+    fn bind(&mut self, bindings: Bindings) {
+        if let Some(owner) = &mut self.owner {
+            owner.bindings = Some(Box::new(bindings));
+        }
     }
 
     fn skipped(&mut self, origin: &Origin, count: u64, reason: &str) {

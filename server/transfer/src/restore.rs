@@ -160,6 +160,11 @@ impl Comparison<'_> {
             );
             bail!("{user} exists. To replace the account with its state in the backup, delete it first");
         }
+        if let Some(other) =
+            self.server.other_account(user, &self.backup.bindings(user)?.unwrap_or_default())?
+        {
+            bail!("the person behind {user} now has the account {other}: delete that one first");
+        }
         if let Some(time) = erasure_since(self.backup, self.server, user)? {
             ensure!(
                 undoes_erasure,

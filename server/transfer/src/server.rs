@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use althing_base::config::OwnSettings;
+use althing_cluster::feature::Feature;
 use althing_modules::rooms::operator::Change;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
@@ -26,6 +27,11 @@ pub trait Server {
     /// Whether a running node performs the actions. Groups, files and new domains need one.
     fn has_node(&self) -> bool {
         false
+    }
+
+    /// Whether all nodes know bindings. Until then, no account has one.
+    fn has_bindings(&mut self) -> anyhow::Result<bool> {
+        Ok(true)
     }
 
     /// The values that a domain has instead of the server's settings.
@@ -88,6 +94,10 @@ pub(crate) struct LocalStore {
 impl Server for LocalStore {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
         Ok(self.settings.clone())
+    }
+
+    fn has_bindings(&mut self) -> anyhow::Result<bool> {
+        Ok(self.storage.engine.supports(Feature::SignOn))
     }
 
     fn ask(&mut self, query: Query) -> anyhow::Result<Answer> {

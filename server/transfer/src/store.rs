@@ -14,8 +14,9 @@ use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    AccountId, Asked, DiskFile, ExtendedImport, GetAccess, IN_BUCKET, Imported, ListDeletions, ListUploadsOf,
-    Paged, ReadRoomRows, RoomPart, UpdateImport, Upload, UploadId,
+    AccountId, Asked, Bindings, DiskFile, ExtendedImport, FindPerson, GetAccess, GetBindings, IN_BUCKET,
+    Imported, ListDeletions, ListUploadsOf, Paged, Provisioning, ReadRoomRows, RoomPart, UpdateImport,
+    Upload, UploadId,
 };
 
 use crate::observer::{Observer, Progress};
@@ -43,12 +44,20 @@ pub struct Store {
     pub settings: ImportSettings,
     pub(super) observer: Observer,
     kept_alive_at: Instant,
+    /// The result of [`Server::has_bindings`], once it is needed.
+    has_bindings: Option<bool>,
 }
 
 impl Store {
     /// Begins a transfer. Fails if the server does not respond.
     pub fn new(mut server: Box<dyn Server>, observer: Observer) -> anyhow::Result<Self> {
-        Ok(Store { settings: server.settings()?, server, observer, kept_alive_at: Instant::now() })
+        Ok(Store {
+            settings: server.settings()?,
+            server,
+            observer,
+            kept_alive_at: Instant::now(),
+            has_bindings: None,
+        })
     }
 
     pub(super) fn note(&self, line: impl ToString) {
@@ -92,6 +101,29 @@ impl Store {
             let id = access.identity.id;
             Holder { id, created: (id.0 == 0).then_some(access.account.created) }
         }))
+    }
+
+    /// The bindings of an account; `None` while a node runs a release without them.
+    pub(super) fn bindings(&mut self, user: &BareJid) -> anyhow::Result<Option<Box<Bindings>>> {
+        let is_supported = self.has_bindings.map_or_else(|| self.server.has_bindings(), Ok)?;
+        self.has_bindings = Some(is_supported);
+        is_supported.then(|| self.ask(GetBindings { user: user.clone() })).transpose()
+    }
+
+    /// The account other than `user` that the person in `bindings` has here.
+    pub(super) fn other_account(
+        &mut self,
+        user: &BareJid,
+        bindings: &Bindings,
+    ) -> anyhow::Result<Option<BareJid>> {
+        let aliases = bindings.provisioning.iter().flat_map(Provisioning::aliases);
+        for person in bindings.oidc.iter().map(|binding| binding.person.clone()).chain(aliases) {
+            let found = self.ask(FindPerson { domain: user.domain().as_str().to_owned(), person })?;
+            if found.as_ref().is_some_and(|found| found != user) {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 
     /// The uploaded files of a user that have not expired.

@@ -11,8 +11,8 @@ use althing_engine::core::context::NodeContext;
 use althing_modules::rooms;
 use althing_services::missing_keys;
 use althing_storage::{
-    Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportData, Imported, LifeCycle,
-    Query, UpdateImport,
+    Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportBindings, ImportData,
+    Imported, LifeCycle, Query, UpdateImport,
 };
 #[doc(inline)]
 pub use althing_transfer::{HostSettings, ImportSettings};
@@ -35,6 +35,7 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 /// Whether an import asks this query. Any other one belongs to an export, which older command lines do not announce.
 pub(super) fn is_for_import(query: &Query) -> bool {
     matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
+        || matches!(query.name(), "GetBindings" | "FindPerson")
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
         || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
         || matches!(query, Query::GetAccess(_) | Query::GetErasure(_) | Query::GetRoomTombstone(_))
@@ -79,6 +80,9 @@ async fn free_file_ids(node: &NodeContext, import: &UpdateImport) -> anyhow::Res
 pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::Result<Answer> {
     let command = Command::decode(command).context("the command and the node are from different releases")?;
     check_version(node, command.since())?;
+    if let Some(change) = ImportBindings::of(&command) {
+        return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
+    }
     let (outcomes, steps): (_, Vec<_>) = match command {
         Command::Import(import) => {
             let outcomes = run(node, import.clone()).await?;

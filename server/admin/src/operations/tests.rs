@@ -62,6 +62,7 @@ async fn a_key_of_another_domain_is_refused() {
 fn acts_on_ann(entry: &&Entry) -> bool {
     let example: Value = serde_json::from_str(entry.spec.example).unwrap();
     entry.spec.method != Method::Get
+        && entry.spec.scope != Scope::All
         && [&example["user"], &example["from"]].contains(&&"ann@example.org".into())
 }
 
@@ -124,7 +125,8 @@ async fn no_role_reaches_another_domain_even_beside_a_role_that_reads_it() {
         }
         grant_roles(&operations, &json!([own, {"role": "auditor", "accounts": [kim], "domains": ["*"]}]));
         for entry in
-            entries().filter(|entry| entry.spec.method != Method::Get || entry.spec.scope == Scope::All)
+            entries().filter(|entry| entry.spec.method != Method::Get
+        && entry.spec.scope != Scope::All || entry.spec.scope == Scope::All)
         {
             refusal(&operations, entry, &holder(&operations, kim, entry)).await;
         }

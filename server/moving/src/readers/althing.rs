@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use althing_proto::xml::Element;
-use althing_storage::{AccountId, CopiedProfile, EntryLink, ImportedIdentity, MAX_ENTRY_ID_BYTES};
+use althing_storage::{AccountId, Bindings, CopiedProfile, EntryLink, ImportedIdentity, MAX_ENTRY_ID_BYTES};
 
 use super::elements::{attribute, setting, time};
 use super::output::{Outcome, Output};
@@ -74,7 +74,11 @@ fn entry_link(entry: &Element) -> Outcome<EntryLink> {
     Ok(EntryLink { entry: id, left: time(entry, "left")?, profile })
 }
 
-fn identity(account: &Element) -> Outcome<ImportedIdentity> {
+fn read_identity(account: &Element, out: &mut Output<'_>) -> Outcome<ImportedIdentity> {
+    if let Some(element) = account.get_child("bindings", NAMESPACE) {
+        let bindings = serde_json::from_str::<Bindings>(&element.text()).ok();
+        out.sink.bind(bindings.filter(|it| it.check().is_ok()).ok_or("<bindings> is not valid")?);
+    }
     let link = account.get_child("directory-entry", NAMESPACE).map(entry_link).transpose()?;
     Ok(ImportedIdentity { id: number(account, "id")?.map(AccountId), link })
 }
@@ -82,7 +86,7 @@ fn identity(account: &Element) -> Outcome<ImportedIdentity> {
 pub(super) fn read_account(account: Outcome<Element>, out: &mut Output<'_>) -> Outcome {
     // Althing keeps both kinds of vCards, so a missing one stays missing.
     out.profile = None;
-    let (identity, account) = match account.and_then(|account| Ok((identity(&account)?, account))) {
+    let (identity, account) = match account.and_then(|account| Ok((read_identity(&account, out)?, account))) {
         Ok(read) => read,
         Err(failure) => {
             out.put(Record::Identity(None))?;

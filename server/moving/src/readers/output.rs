@@ -60,7 +60,7 @@ impl From<rusqlite::Error> for Failure {
 }
 
 pub(super) struct Output<'a> {
-    sink: &'a mut dyn Sink,
+    pub(super) sink: &'a mut dyn Sink,
     pub(super) origin: Origin,
     /// Present while the current user may have a vCard only in PEP.
     pub(super) profile: Option<Profile>,

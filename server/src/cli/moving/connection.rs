@@ -12,7 +12,7 @@ use althing_admin::operations::contacts::PutContact;
 use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
 use althing_base::config::OwnSettings;
 use althing_modules::upload::Absence;
-use althing_storage::{self as storage, Command, DiskFile, Imported, Query};
+use althing_storage::{self as storage, Command, DiskFile, FindPerson, Imported, Person, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
 use crate::cli::OTHER_ANSWER;
@@ -51,6 +51,15 @@ impl Server for Connection {
         let request = Request::StoreQuery { query: query.encode()? };
         expect_answer!(Answer::StoreAnswer { bytes } = Connection::ask(self, request)?);
         Ok(storage::Answer::decode(&bytes)?)
+    }
+
+    fn has_bindings(&mut self) -> anyhow::Result<bool> {
+        // The settings are frozen, and released nodes report errors only as text. Any other error must stop an export.
+        const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
+        match Server::ask(self, FindPerson { domain: String::new(), person: Person::default() }.into()) {
+            Err(error) if TOO_OLD.iter().any(|text| format!("{error:#}").contains(text)) => Ok(false),
+            answer => answer.map(|_| true),
+        }
     }
 
     fn has_node(&self) -> bool {

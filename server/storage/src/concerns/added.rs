@@ -121,6 +121,9 @@ added! {
         1104 AddDevicePassword since SignOn;
         1105 AddLoginTicket since SignOn;
         1106 UseLoginTicket since SignOn;
+        1120 SetProvisioning since SignOn;
+        1121 ReleaseAccount since SignOn;
+        1122 ImportBindings since SignOn;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -129,6 +132,8 @@ added! {
         1102 ListSignOns since SignOn;
         1103 GetTokenHolder since SignOn;
         1104 ListDevicePasswords since SignOn;
+        1120 GetBindings since SignOn;
+        1121 ListBoundAccounts since SignOn;
         65000 GetSample since LargeMessages, if test;
     }
 }

@@ -1,6 +1,7 @@
 //! Single sign-on: the person to whom an account belongs, and what the provider has last said about them.
 
 mod credentials;
+mod people;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use crate::keyspace::{Holds, Keyspace};
 use crate::reply::AddedOutcome;
 
 pub use credentials::*;
+pub use people::*;
 
 /// `0xc0` user: the [`Binding`].
 const BINDINGS: Keyspace = Keyspace::of_users(0xc0, Holds::Data);
@@ -22,7 +24,8 @@ const PEOPLE: Keyspace = Keyspace::of_ids(0xc1, Holds::Data);
 const GRANTS: Keyspace = Keyspace::of_users(0xc2, Holds::CheckedAccess).with_private_keys();
 /// `0xc3` user: the [`Person`] whose tokens `sources.jwt` accepts. There is no index, so two accounts are never merged.
 const TOKEN_HOLDERS: Keyspace = Keyspace::of_users(0xc3, Holds::Data);
-pub(crate) const ROWS: &[Keyspace] = &[BINDINGS, PEOPLE, GRANTS, TOKEN_HOLDERS, DEVICE_PASSWORDS, TICKETS];
+pub(crate) const ROWS: &[Keyspace] =
+    &[BINDINGS, PEOPLE, GRANTS, TOKEN_HOLDERS, DEVICE_PASSWORDS, TICKETS, PROVISIONING];
 
 /// Maximum size of an issuer and an id together. OpenID Connect Core §2 limits an id to 255 characters.
 const MAX_PERSON_BYTES: usize = 1 << 10;
@@ -125,12 +128,15 @@ fn write_binding(rows: &mut Tx<'_, '_>, user: &BareJid, binding: Binding) -> Res
     rows.put(BINDINGS.of(user), &Binding { revision: binding.revision.wrapping_add(1), ..binding })
 }
 
-/// Removes the index entry of a binding that is being deleted. Returns whether `key` is a binding.
+/// Removes the index entries of a row that is being deleted. Returns whether `key` is a binding.
 pub(crate) fn end_binding(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
     if BINDINGS.has(key)
         && let Some(binding) = read_binding(&*rows, user)?
     {
         rows.remove(binding.person.key(user.domain().as_str()));
+    }
+    if PROVISIONING.has(key) {
+        end_provisioning(rows, user)?;
     }
     Ok(BINDINGS.has(key))
 }

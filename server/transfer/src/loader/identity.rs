@@ -1,10 +1,12 @@
 //! Decides whether an account in the source and the one with its name here belong to the same person.
 
+use anyhow::Context;
+
 use althing_base::runtime::clock;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    CopiedProfile, EntryLink, ExtendedAction, GetAccount, GetEntryLink, ImportAction, ImportData,
-    ImportPlace, ImportState, ImportedIdentity, SummarizeAccounts,
+    CopiedProfile, EntryLink, ExtendedAction, GetAccount, GetEntryLink, ImportAction, ImportBindings,
+    ImportData, ImportPlace, ImportState, Imported, ImportedIdentity, SummarizeAccounts,
 };
 
 use super::{Loader, Note, OTHER_SOURCE, Owner, SkipReason, digest_of};
@@ -36,6 +38,10 @@ impl Loader<'_> {
                 return Ok(self.skip_account(owner, &SkipReason::OtherEntry));
             }
         }
+        match self.compare_people(owner)? {
+            Ok(is_same) => merges |= is_same,
+            Err(reason) => return Ok(self.skip_account(owner, &reason)),
+        }
         let is_unused = here.is_some() && self.is_unused(&owner.jid)?;
         if state == ImportState::Other && !merges && !is_unused {
             self.report.skip(&owner.origin, &SkipReason::AccountExists.to_string());
@@ -57,7 +63,7 @@ impl Loader<'_> {
         };
         if state == ImportState::Imported {
             self.continue_account(owner);
-            return Ok(true);
+            return self.bind_account(owner);
         }
         // Rooms recognize authors by this id. An account that is in use keeps its own.
         if self.store.settings.has_extensions && (!owner.exists || is_unused) {
@@ -79,7 +85,34 @@ impl Loader<'_> {
             action,
             Note { origin: owner.origin.clone(), kind: Some(Kind::Accounts), effect },
         )?;
-        Ok(true)
+        self.bind_account(owner)
+    }
+
+    /// Returns whether the bindings prove that the account here has the same person, or the reason to skip the account.
+    fn compare_people(&mut self, owner: &mut Owner) -> anyhow::Result<Result<bool, SkipReason>> {
+        let Some(bindings) = &owner.bindings else { return Ok(Ok(false)) };
+        let here = self.store.bindings(&owner.jid)?;
+        let here = here
+            .context("a node runs an older release, which cannot bind accounts: upgrade all nodes first")?;
+        let is_same = bindings.has_same_person(&here);
+        if is_same == Some(false) {
+            owner.bindings = None;
+            let is_forced = self.args.merge && self.is_named(&owner.jid);
+            return Ok(if is_forced { Ok(false) } else { Err(SkipReason::OtherPerson) });
+        }
+        if let Some(other) = self.store.other_account(&owner.jid, bindings)? {
+            return Ok(Err(SkipReason::OtherAccount(other)));
+        }
+        Ok(Ok(is_same.is_some()))
+    }
+
+    /// Binds the account before it gets any data. Returns `false` if another person's login was faster.
+    fn bind_account(&mut self, owner: &Owner) -> anyhow::Result<bool> {
+        let Some(bindings) = owner.bindings.clone().filter(|_| !self.args.dry_run) else { return Ok(true) };
+        self.flush()?;
+        let outcomes =
+            self.store.server.import(ImportBindings { user: owner.jid.clone(), bindings }.into())?;
+        Ok(!outcomes.contains(&Imported::Conflict) || self.skip_account(owner, &SkipReason::OtherPerson))
     }
 
     /// Queues the directory link after the other data, because it refers to the profile and to the time of disabling.

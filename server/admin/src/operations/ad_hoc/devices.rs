@@ -163,7 +163,8 @@ fn table(list: &DeviceList) -> Form {
     for device in &list.devices {
         let (software, name, last_login) =
             (or_dash(&device.software), or_dash(&device.device), or_dash(&device.last_login));
-        form = form.row([software, name, device.state.name(), last_login, device.id.as_str()]);
+        let name = format!("{name}{}", password_mark(device));
+        form = form.row([software, name.as_str(), device.state.name(), last_login, device.id.as_str()]);
     }
     form
 }
@@ -182,7 +183,16 @@ fn label(device: &ListedDevice) -> String {
     let names: Vec<&str> =
         [&device.software, &device.device].into_iter().flatten().map(String::as_str).collect();
     let name = if names.is_empty() { device.id.clone() } else { names.join(", ") };
-    format!("{name} ({}, last login {})", device.state.name(), or_dash(&device.last_login))
+    format!(
+        "{name}{} ({}, last login {})",
+        password_mark(device),
+        device.state.name(),
+        or_dash(&device.last_login)
+    )
+}
+
+fn password_mark(device: &ListedDevice) -> &'static str {
+    if DeviceId::parse(&device.id).is_some_and(DeviceId::is_password) { ", device password" } else { "" }
 }
 
 fn or_dash(text: &Option<String>) -> &str {

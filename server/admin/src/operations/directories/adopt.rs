@@ -1,7 +1,7 @@
 //! Gives an account to the entry that has its name now.
 
-use althing_engine::auth::life_cycle;
 use althing_engine::auth::sources::{StepResult, source_of};
+use althing_engine::auth::{life_cycle, sign_on};
 use althing_storage::{GetEntryLink, LifeCycle, LinkAccount};
 
 use super::need_current_nodes;
@@ -37,6 +37,9 @@ impl Operation for AdoptAccount {
         })?;
         let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
         if link.as_ref().is_some_and(|link| link.excludes(&entry)) {
+            if sign_on::state_of(node, &user).await?.is_some() {
+                call.caller.need(Scope::All)?;
+            }
             // The password is now that of another entry, whose holder may be another person.
             life_cycle::apply(node, &user, LifeCycle::PasswordReset).await?;
         }

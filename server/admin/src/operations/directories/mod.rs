@@ -1,17 +1,23 @@
-//! The synchronization with LDAP directories.
+//! The synchronization with LDAP directories, and the reassignment of accounts.
 
 mod adopt;
 mod list;
+mod reset_binding;
 mod sync;
 
 use super::{Call, Entry, Error};
 
 pub use adopt::AdoptAccount;
 pub use list::{Directories, Directory, DirectoryRound, ListDirectories};
+pub use reset_binding::{BindingReset, ResetBinding};
 pub use sync::{RequestedSync, SyncDirectory};
 
-pub(super) const TABLE: &[Entry] =
-    &[Entry::of::<ListDirectories>(), Entry::of::<SyncDirectory>(), Entry::of::<AdoptAccount>()];
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<ListDirectories>(),
+    Entry::of::<SyncDirectory>(),
+    Entry::of::<AdoptAccount>(),
+    Entry::of::<ResetBinding>(),
+];
 
 fn need_current_nodes(call: &Call<'_>) -> Result<(), Error> {
     if call.node.storage.has_directories() {

@@ -1,6 +1,7 @@
 //! Lists the devices of an account.
 
 use althing_engine::auth::devices::{self, DeviceState, ListedDevice};
+use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
 
 use super::no_account;
@@ -90,5 +91,64 @@ impl Operation for ListDevices {
         let list = devices::list(call.node, &user).await?.ok_or_else(|| no_account(&user))?;
         let items = list.devices.into_iter().map(Device::from).collect();
         Ok(UserDevices { items, unanswered: list.unanswered })
+    }
+}
+
+impl Device {
+    /// Whether it logs in with a device password.
+    #[must_use]
+    pub fn is_password(&self) -> bool {
+        MarkedDevice::new(&self.id, ()).device_password
+    }
+}
+
+/// A device.
+#[doc(hidden)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Device")]
+pub struct MarkedDevice<T> {
+    #[serde(flatten)]
+    pub device: T,
+    /// Whether it logs in with a device password.
+    pub device_password: bool,
+}
+
+impl<T> MarkedDevice<T> {
+    pub fn new(id: &str, device: T) -> Self {
+        MarkedDevice { device, device_password: DeviceId::parse(id).is_some_and(DeviceId::is_password) }
+    }
+}
+
+// The table has this in place of `ListDevices`, whose output is frozen.
+/// List a user's devices
+///
+/// A device is a client with a device token (XEP-0484) or a device password. Other clients only have sessions.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListMarkedDevices {
+    /// The address: `name@domain`.
+    user: String,
+}
+
+/// All devices of a user.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "UserDevices")]
+pub(super) struct MarkedDevices {
+    /// The devices, most recent login first.
+    items: Vec<MarkedDevice<Device>>,
+    /// The number of sessions whose node did not respond. Their devices may be shown as offline.
+    unanswered: usize,
+}
+
+impl Operation for ListMarkedDevices {
+    type Output = MarkedDevices;
+
+    const SPEC: Spec = ListDevices::SPEC;
+
+    async fn run(self, call: &Call<'_>) -> Result<MarkedDevices, Error> {
+        let UserDevices { items, unanswered } = ListDevices { user: self.user }.run(call).await?;
+        let items =
+            items.into_iter().map(|device| MarkedDevice { device_password: device.is_password(), device });
+        Ok(MarkedDevices { items: items.collect(), unanswered })
     }
 }

@@ -1,6 +1,7 @@
 //! Accounts, their passwords and their devices.
 
 mod add_push;
+mod bindings;
 mod check_password;
 mod create_reset_link;
 mod create_token;
@@ -25,6 +26,8 @@ use althing_proto::jid::BareJid;
 use super::{Entry, Error};
 
 pub use add_push::{AddPush, AddedPush};
+pub(super) use bindings::need_bindings;
+pub use bindings::{BoundPerson, BoundUser, GetBoundUser, UserBinding};
 pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken, TokenAccess};
@@ -35,9 +38,10 @@ pub use get::{GetUser, User};
 pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessage};
 pub use get_usage::{GetUsage, StoredData, UserUsage};
 pub use list::{ListUsers, ListedUser};
-pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices};
+pub use list_devices::{Device, DeviceConnection, ListDevices, MarkedDevice, UserDevices};
 pub use ownership::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
+pub(super) use put::permit;
 pub use put::{PutUser, UserAction, UserChange};
 pub use remove_message::RemoveUserMessage;
 pub use remove_push::{RemovePush, RemovedPush};
@@ -47,7 +51,7 @@ pub use test_push::{PushTest, PushTestOutcome, PushTestResult, TestPush};
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PutUser>(),
     Entry::of::<ListUsers>(),
-    Entry::of::<GetUser>(),
+    Entry::of::<GetBoundUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<EraseUser>(),
     Entry::of::<ExportUser>(),
@@ -56,7 +60,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<CreateLoginToken>(),
     Entry::of::<CreateResetLink>(),
     Entry::of::<CheckPassword>(),
-    Entry::of::<ListDevices>(),
+    Entry::of::<list_devices::ListMarkedDevices>(),
     Entry::of::<RevokeDevices>(),
     Entry::of::<GetDelivery>(),
     Entry::of::<AddPush>(),

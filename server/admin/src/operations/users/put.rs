@@ -143,7 +143,10 @@ async fn create(call: &Call<'_>, user: &BareJid, password: Option<Secret>) -> Re
 }
 
 /// Checks the domain's limit of accounts. The operator's health checks are exempt, because their accounts are temporary.
-async fn permit(call: &Call<'_>, user: &BareJid) -> Result<Option<AccountPermit>, Error> {
+pub(in crate::operations) async fn permit(
+    call: &Call<'_>,
+    user: &BareJid,
+) -> Result<Option<AccountPermit>, Error> {
     if user.as_str().starts_with(CHECK_USER_PREFIX) && call.caller.need(Scope::All).is_ok() {
         return Ok(None);
     }

@@ -1,0 +1,89 @@
+//! Gives an account to the next person who logs in with its name.
+
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::life_cycle;
+use althing_engine::auth::sources::source_of;
+use althing_storage::{GetAccount, GetBindings, LifeCycle, ReleaseAccount, SuspensionReason};
+
+use crate::operations::prelude::*;
+use crate::operations::users::{need_bindings, permit};
+
+/// Reassign an account to the next person with its name
+///
+/// The next login by single sign-on or JWT gets the account and all its data. Its current credentials are revoked, and its
+/// sessions end. With single sign-on, a missing account is created, even for an administrator's name. A disabled account stays
+/// disabled.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResetBinding {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// Only if the account is bound at an issuer that is no longer configured, and that has not refused the person.
+    #[serde(default)]
+    pub former_issuer: bool,
+}
+
+/// The result of a reassignment.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BindingReset {
+    /// False if nothing needed to change.
+    pub changed: bool,
+    /// Whether the account comes from an LDAP directory, whose entry `adopt_account` reassigns.
+    pub has_directory: bool,
+}
+
+impl Operation for ResetBinding {
+    type Output = BindingReset;
+
+    const SPEC: Spec = Spec::delete("reset_binding", "/v1/users/{user}/binding", Scope::All)
+        .errors(&[ErrorKind::Conflict, ErrorKind::Full])
+        .example(r#"{"user": "ann@example.org"}"#);
+
+    async fn run(self, call: &Call<'_>) -> Result<BindingReset, Error> {
+        let (user, node, config) = (call.account(&self.user)?, call.node, call.node.config());
+        let has_directory = source_of(node, &user).is_some_and(|source| source.is_directory());
+        let oidc = config.oidc_of(&user).filter(|_| !is_anonymous(&user));
+        let jwt = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str());
+        if oidc.is_none() && jwt.is_none() {
+            if has_directory || self.former_issuer && config.oidc(user.domain().as_str()).is_some() {
+                return Ok(BindingReset { changed: false, has_directory });
+            }
+            return Err(Error::conflict(format!(
+                "{user} does not come from sources.ldap, sources.oidc or sources.jwt"
+            )));
+        }
+        need_bindings(call)?;
+        let queries = (GetAccount { user: user.clone() }, GetBindings { user: user.clone() });
+        let (account, bindings) = node.storage.ask(queries).await?;
+        let opens_binding = oidc.is_some_and(|source| match &bindings.oidc {
+            Some(binding) if self.former_issuer => !binding.is_open && binding.person.issuer != source.issuer,
+            Some(binding) => {
+                !binding.is_open || binding.last_login.is_none() || binding.deactivated.is_some()
+            }
+            None => !self.former_issuer,
+        });
+        let suspension = bindings.oidc.and_then(|binding| binding.suspension);
+        if opens_binding
+            && self.former_issuer
+            && suspension.is_some_and(|it| it.reason == SuspensionReason::Refused)
+        {
+            return Err(Error::conflict(format!(
+                "the provider has refused {user}, who may have left: adopt the account by name, or disable it"
+            )));
+        }
+        let holder = bindings.jwt.zip(jwt);
+        let changed = opens_binding
+            || holder.is_some_and(|(holder, source)| !self.former_issuer || holder.issuer != source.issuer);
+        if changed {
+            let _permit = if account.is_none() { Box::pin(permit(call, &user)).await? } else { None };
+            node.storage.run(ReleaseAccount { user: user.clone(), opens_binding, now: node.now() }).await?;
+            tracing::info!(jid = %user, "account binding reset by {}", call.caller.role);
+            life_cycle::announce(node, &user, LifeCycle::PasswordReset, None).await?;
+        } else {
+            call.need_existing(&user).await?;
+        }
+        Ok(BindingReset { changed, has_directory })
+    }
+}

@@ -1,0 +1,129 @@
+//! Describes an account together with the person to whom it is bound.
+
+use althing_cluster::feature::Feature;
+use althing_storage::{Binding, GetBindings, Person, SuspensionReason};
+
+use super::{GetUser, User};
+use crate::operations::prelude::*;
+
+// The table has this in place of `GetUser`, whose output is frozen.
+/// Get a user
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetBoundUser {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+/// A user.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "User")]
+pub struct BoundUser {
+    #[serde(flatten)]
+    pub account: User,
+    /// The binding for single sign-on.
+    pub sign_on: Option<UserBinding>,
+    /// The person whose tokens `sources.jwt` accepts for this account.
+    pub token_holder: Option<BoundPerson>,
+}
+
+/// A person at an identity provider.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BoundPerson {
+    /// The provider.
+    pub issuer: String,
+    /// The person's id there.
+    pub id: String,
+}
+
+/// The single sign-on state of an account.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UserBinding {
+    /// Null if the next person to log in with the account's name gets it.
+    pub person: Option<BoundPerson>,
+    /// The last login at the provider.
+    pub last_login: Option<Time>,
+    /// When the account was suspended. The next login at the provider ends a suspension.
+    pub suspended: Option<Time>,
+    /// The reason for the suspension, for display.
+    pub suspension_reason: Option<String>,
+    /// When provisioning deactivated the person.
+    pub deactivated: Option<Time>,
+}
+
+impl From<Person> for BoundPerson {
+    fn from(Person { issuer, id }: Person) -> Self {
+        BoundPerson { issuer, id }
+    }
+}
+
+impl From<Binding> for UserBinding {
+    fn from(binding: Binding) -> Self {
+        let reason = binding.suspension.map(|suspension| match suspension.reason {
+            SuspensionReason::Refused => "the provider has refused the person",
+            SuspensionReason::Unconfirmed => "the provider has not confirmed the person",
+            SuspensionReason::LoginDue => "a login at the provider is due",
+        });
+        UserBinding {
+            person: (!binding.is_open).then(|| binding.person.into()),
+            last_login: binding.last_login.filter(|_| !binding.is_open).map(Time),
+            suspended: binding.suspension.map(|suspension| Time(suspension.since)),
+            suspension_reason: reason.map(str::to_owned),
+            deactivated: binding.deactivated.map(Time),
+        }
+    }
+}
+
+impl BoundUser {
+    /// The bindings as labels and texts.
+    #[must_use]
+    pub fn binding_facts(&self) -> Vec<(&'static str, String)> {
+        let name = |person: &BoundPerson| format!("{} at {}", person.id, person.issuer);
+        let time = |time: Option<Time>| time.map(|time| time.0.to_xep0082());
+        let mut facts = vec![("Token holder", self.token_holder.as_ref().map(name))];
+        if let Some(binding) = &self.sign_on {
+            let open = || "the next person to log in with this name".to_owned();
+            let suspension = time(binding.suspended).zip(binding.suspension_reason.as_ref());
+            facts.extend([
+                ("Bound to", Some(binding.person.as_ref().map_or_else(open, name))),
+                ("Provider login", time(binding.last_login)),
+                ("Suspended", suspension.map(|(since, reason)| format!("{since}: {reason}"))),
+                ("Deactivated", time(binding.deactivated)),
+            ]);
+        }
+        facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
+    }
+}
+
+impl Operation for GetBoundUser {
+    type Output = BoundUser;
+
+    const SPEC: Spec = GetUser::SPEC;
+
+    async fn run(self, call: &Call<'_>) -> Result<BoundUser, Error> {
+        let user = call.account(&self.user)?;
+        let account = GetUser { user: self.user }.run(call).await?;
+        let bindings = match need_bindings(call) {
+            Ok(()) => call.node.storage.ask(GetBindings { user }).await?,
+            Err(_) => Box::default(),
+        };
+        Ok(BoundUser {
+            account,
+            sign_on: bindings.oidc.map(Into::into),
+            token_holder: bindings.jwt.map(Into::into),
+        })
+    }
+}
+
+pub(in crate::operations) fn need_bindings(call: &Call<'_>) -> Result<(), Error> {
+    match call.node.storage.engine.supports(Feature::SignOn) {
+        true => Ok(()),
+        false => {
+            Err(Error::unavailable("bindings are available once all nodes of the cluster run this release"))
+        }
+    }
+}

@@ -15,7 +15,7 @@ test-web-library: $(SERVER) $(VENV)/.installed ## test the browser library in Ch
 test-desktop: $(SERVER) $(VENV)/.installed ## test with Gajim and Dino under Xvfb (root; installs them below target/)
 	$(WITH_HARNESS) tests/interop/desktop/run.py
 
-test-api: $(SERVER) $(VENV)/.installed $(VENV)/api/.installed ## test the HTTP API with schemathesis, generated clients and ejabberd (root)
+test-api: $(SERVER) $(VENV)/.installed $(VENV)/api/.installed ## test the HTTP API with schemathesis, generated clients, scim2-tester and ejabberd (root)
 	$(VENV)/api/bin/python -m pytest tests/interop/api -q
 	PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/interop/api/ejabberd.py
 

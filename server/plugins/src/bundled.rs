@@ -9,4 +9,4 @@ macro_rules! bundled {
 /// Their names and sources.
 #[doc(hidden)]
 pub const ALL: &[(&str, &str)] =
-    bundled!("apns", "approval", "default-rooms", "fcm", "quarantine", "slack-webhook", "welcome");
+    bundled!("apns", "approval", "default-rooms", "fcm", "quarantine", "scim", "slack-webhook", "welcome");

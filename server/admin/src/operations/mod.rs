@@ -22,6 +22,7 @@ pub mod groups;
 pub mod invitations;
 pub mod keys;
 pub mod messages;
+mod people;
 pub mod plugins;
 pub mod profiles;
 pub mod reports;
@@ -90,6 +91,7 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "spam", entries: spam::TABLE },
     Subject { name: "groups", entries: groups::TABLE },
     Subject { name: "directories", entries: directories::TABLE },
+    Subject { name: "provisioning", entries: people::TABLE },
     Subject { name: "invitations", entries: invitations::TABLE },
     Subject { name: "events", entries: events::TABLE },
     Subject { name: "webhooks", entries: webhooks::TABLE },

@@ -1,0 +1,55 @@
+"""A client of the bundled plug-in `scim`."""
+
+import contextlib
+import http.client
+import json
+import secrets
+from urllib.parse import urlencode
+
+from .api import API, Api, Response
+from .node import WEB_PORT, Node, Table
+from .wait import TIMEOUT_S
+
+CONFIG = f'{API}listen.web = ["{{address}}:{WEB_PORT}"]\n'
+
+
+class Scim:
+    """Installs the plug-in on a node that has `CONFIG`."""
+
+    def __init__(self, node: Node, domain: str | None = None) -> None:
+        self.node, self.api, self.token = node, Api(node), secrets.token_hex(16)
+        self.url = f"http://{node.address}:{WEB_PORT}/plugins/scim"
+        plugin = {"bundled": "scim", "domains": [domain or node.domain], "secrets": {"token": self.token}}
+        self.api.put("/v1/plugins/scim", plugin)
+
+    def request(self, method: str, path: str, body: object = None, token: str | None = None) -> Response:
+        headers = {"Authorization": f"Bearer {token or self.token}", "Content-Type": "application/scim+json"}
+        connection = http.client.HTTPConnection(self.node.address, WEB_PORT, timeout=2 * TIMEOUT_S)
+        with contextlib.closing(connection):
+            connection.request(method, f"/plugins/scim{path}", None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            content = response.read()
+        assert response.headers["Content-Type"] == "application/scim+json", (content, path, str(body)[:500])
+        return Response(response.status, response.headers, json.loads(content or "null"))
+
+    def get(self, path: str, **query: object) -> Table:
+        response = self.request("GET", f"{path}?{urlencode(query)}")
+        assert response.status == 200, response.json
+        return response.json
+
+    def create(self, endpoint: str = "/Users", **attributes: object) -> str:
+        """Returns the path of the new resource."""
+        response = self.request("POST", endpoint, attributes)
+        assert response.status == 201, response.json
+        return f"{endpoint}/{response.json['id']}"
+
+    def find(self, endpoint: str = "/Users", **attributes: str) -> list[str]:
+        """The paths of the resources with these values."""
+        terms = " and ".join(f"{name} eq {json.dumps(value)}" for name, value in attributes.items())
+        return [f"{endpoint}/{found['id']}" for found in self.get(endpoint, filter=terms)["Resources"]]
+
+    def patch(self, path: str, *operations: Table) -> int:
+        return self.request("PATCH", path, {"Operations": operations}).status
+
+    def replace(self, path: str, **attributes: object) -> int:
+        return self.patch(path, {"op": "replace", "value": attributes})

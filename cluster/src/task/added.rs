@@ -21,6 +21,14 @@ task_table! {
         sessions: Vec<BindIndex>,
     } -> Vec<Reception>, since PushPolicy, Aside;
 
+    /// Delivers the result of a trial login to the node at which `althing check sso` is waiting. The reply is whether it still is.
+    201 ReportTrialLogin {
+        /// The id of the check.
+        id: String,
+        /// The claims and the steps, in JSON.
+        report: String,
+    } -> bool, since SignOn, InOrder;
+
     /// For tests. The reply is the length of the text.
     65000 MeasureText {
         /// The text.

@@ -544,6 +544,7 @@ impl NodeExecutor {
 /// Executes a task of `cluster/src/task/added.rs`.
 async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
     Ok(Begun::Done(match task {
+        AddedTask::ReportTrialLogin(_) => AddedReply::ReportTrialLogin(false),
         AddedTask::CheckReception(task) => {
             AddedReply::CheckReception(reception::check_here(node, &task.sessions))
         }
@@ -553,6 +554,7 @@ async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<Add
 /// As [`bind_of`]; `BindIndex(0)` for a task that refers to no session.
 fn bind_of_added(task: &AddedTask) -> BindIndex {
     match task {
+        AddedTask::ReportTrialLogin(_) => BindIndex(0),
         AddedTask::CheckReception(task) => task.sessions.iter().copied().max().unwrap_or(BindIndex(0)),
     }
 }

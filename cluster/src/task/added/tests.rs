@@ -37,6 +37,12 @@ fn samples() -> Vec<(&'static str, AnyTask, &'static str, AddedReply)> {
             "00c801010105000000",
             AddedReply::CheckReception(vec![reception]),
         ),
+        (
+            "00c901610162",
+            ReportTrialLogin { id: "a".to_owned(), report: "b".to_owned() }.into(),
+            "00c901",
+            AddedReply::ReportTrialLogin(true),
+        ),
         ("fde8026162", measure("ab").into(), "fde802", AddedReply::MeasureText(2)),
     ]
 }

@@ -10,6 +10,7 @@ mod layout;
 mod login;
 mod pages;
 mod permissions;
+mod portal;
 mod router;
 mod session;
 mod syntax;
@@ -38,11 +39,13 @@ mod prelude {
 #[derive(Default)]
 struct Console {
     sessions: session::KnownSessions,
+    portal: portal::Limits,
 }
 
-/// Serves the console at the ports of the node's API.
+/// Serves the console at the ports of the node's API, and the account page and single sign-on at its web ports.
 pub fn serve(node: &NodeContext) {
     let console = Arc::new(Console::default());
+    portal::serve(node, Arc::clone(&console));
     althing_admin::api::serve_console(node, move |node, client, request| {
         Box::pin(router::answer(Arc::clone(&console), node, client, request))
     });

@@ -82,7 +82,6 @@ pub(crate) async fn log_in(
 }
 
 /// Begins a session for a bound account whose person has just logged in at the provider, and returns its secret.
-#[allow(dead_code, reason = "for the callback of single sign-on")]
 pub(crate) async fn begin_for_person(
     node: &Arc<NodeContext>,
     client: IpAddr,

@@ -18,12 +18,12 @@ use althing_engine::core::context::NodeContext;
 use crate::pages::SECTIONS;
 use crate::syntax::{Fields, is_same_origin, text, url};
 use crate::visit::{Answer, Reply, Visit};
-use crate::{Console, assets, layout, login, permissions, session, ui};
+use crate::{Console, assets, layout, login, permissions, portal, session, ui};
 
 pub(crate) const HOME: &str = "/console";
 
 /// The fields of every response.
-const HEADERS: &[(&str, &str)] = &[
+pub(crate) const HEADERS: &[(&str, &str)] = &[
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
@@ -92,6 +92,9 @@ async fn dispatch(
     client: IpAddr,
     request: Request<Incoming>,
 ) -> Result<Response<Bytes>, Error> {
+    if request.uri().path().starts_with("/console/sso/") {
+        return Ok(portal::respond(console, node, client, request).await.0);
+    }
     let (head, body) = request.into_parts();
     let (path, headers) = (head.uri.path().trim_end_matches('/'), &head.headers);
     let is_change = head.method == Method::POST;
@@ -180,7 +183,7 @@ fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {
     }
 }
 
-fn status_of(error: &Error) -> StatusCode {
+pub(crate) fn status_of(error: &Error) -> StatusCode {
     StatusCode::from_u16(error.kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
@@ -192,12 +195,12 @@ pub(crate) fn with(mut response: Response<Bytes>, name: HeaderName, value: &str)
     response
 }
 
-fn page(status: StatusCode, markup: Markup) -> Response<Bytes> {
+pub(crate) fn page(status: StatusCode, markup: Markup) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(markup.into_string()));
     *response.status_mut() = status;
     with(response, header::CONTENT_TYPE, "text/html; charset=utf-8")
 }
 
-fn redirect(location: &str) -> Response<Bytes> {
+pub(crate) fn redirect(location: &str) -> Response<Bytes> {
     with(page(StatusCode::SEE_OTHER, Markup::default()), header::LOCATION, location)
 }

@@ -37,14 +37,18 @@ pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
     }
 }
 
-/// The secret of a request. A second cookie with the same name comes from another port or domain, so neither counts.
-pub(crate) fn secret(headers: &HeaderMap) -> Option<&str> {
-    let named = |name: &str| -> Vec<&str> {
+/// The names and values of a request's cookies.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         // Each is decoded by itself: the cookies of other applications on the host need not be in UTF-8.
-        let pairs = cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='));
-        pairs.filter(|(own, _)| *own == name).map(|(_, value)| value).collect()
+        cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='))
+}
+
+/// The secret of a request. A second cookie with the same name comes from another port or domain, so neither counts.
+pub(crate) fn secret(headers: &HeaderMap) -> Option<&str> {
+    let named = |name: &str| -> Vec<&str> {
+        cookies(headers).filter(|(own, _)| *own == name).map(|(_, value)| value).collect()
     };
     match (named(SECURE_COOKIE_NAME).as_slice(), named(COOKIE_NAME).as_slice()) {
         ([secret], _) | ([], [secret]) => Some(*secret),

@@ -31,6 +31,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(servers::traffic::Traffic::default());
     context.add_state(web::proxy_hints::ProxyHints::default());
     context.add_state(web::chat::ChatFiles::default());
+    context.add_state(web::portal::PortalHandler::default());
     context.add_state(web::ApiConnections::default());
     context.add_state(bosh::dispatch::Bosh::default());
     context.add_state(relay::Relays::default());

@@ -5,6 +5,8 @@
 
 pub mod chat;
 pub mod host_meta;
+#[doc(hidden)]
+pub mod portal;
 mod progress;
 pub mod proxy_hints;
 pub mod request;
@@ -43,6 +45,7 @@ use althing_modules::{invitations, upload};
 use super::bosh;
 use super::socket::close;
 use chat::ChatFiles;
+use portal::{PortalHandler, Transport};
 use progress::{Progress, Tracked, TrackedBody};
 use proxy_hints::{ProxyHints, ProxyMisconfiguration};
 use request::{Answer, Client};
@@ -248,6 +251,7 @@ impl Exchange {
             _ if self.accepted.is_api => {
                 let _held = self.progress.hold();
                 let answer = self.node.state::<ApiHandler>().0;
+                let request = Transport::attach(request, &self.accepted, client);
                 answer(Arc::clone(&self.node), client.address, request).await.map(web_body::whole)
             }
             _ if self.node.is_banned(client.address) => {
@@ -266,6 +270,7 @@ impl Exchange {
                 let answer = self.node.state::<PluginHandler>().0;
                 answer(Arc::clone(&self.node), client.address, request).await.map(web_body::whole)
             }
+            Some("account" | "sso") => Box::pin(self.answer_portal(request, client)).await,
             Some("invite") => {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;
                 self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
@@ -281,6 +286,16 @@ impl Exchange {
         };
         let response = if is_head { without_content(response) } else { response };
         Ok(response.map(|body| TrackedBody { body, _request: open }))
+    }
+
+    async fn answer_portal(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {
+        let config = self.node.config();
+        let is_on = config.web.chat || !config.extensions().sources.oidc.is_empty();
+        let Some(respond) = self.node.state::<PortalHandler>().0.get().filter(|_| is_on) else {
+            return self.finish(Answer::not_found(), client);
+        };
+        let _held = self.progress.hold();
+        respond(Arc::clone(&self.node), client.address, Transport::attach(request, &self.accepted, client)).await
     }
 
     async fn answer_bosh(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {

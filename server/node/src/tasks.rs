@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tracing::debug;
 
+use althing_admin::operations::server::check_sign_on;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
 use althing_base::rules::own_xml;
@@ -544,7 +545,7 @@ impl NodeExecutor {
 /// Executes a task of `cluster/src/task/added.rs`.
 async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
     Ok(Begun::Done(match task {
-        AddedTask::ReportTrialLogin(_) => AddedReply::ReportTrialLogin(false),
+        AddedTask::ReportTrialLogin(task) => AddedReply::ReportTrialLogin(check_sign_on::receive_result(node, &task)),
         AddedTask::CheckReception(task) => {
             AddedReply::CheckReception(reception::check_here(node, &task.sessions))
         }

@@ -12,12 +12,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
+use althing_proto::jid::BareJid;
 use althing_storage::{
     AuditedAction, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
 };
 
 use super::caller::{Caller, Role};
-use super::error::ErrorKind;
+use super::error::{Error, ErrorKind};
 
 /// How long the answer to the caller waits for the record.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
@@ -175,6 +176,20 @@ impl Drop for Record {
     fn drop(&mut self) {
         self.submit(Outcome::Failed(ErrorKind::Unknown));
     }
+}
+
+/// Records what a user has done on the account page.
+pub async fn record_own_action(node: &Arc<NodeContext>, user: &BareJid, operation: &str, failure: Option<&Error>) {
+    let action = AuditedAction {
+        operation: operation.to_owned(),
+        role: "user".to_owned(),
+        caller: user.to_string(),
+        node: node.config().node.name.clone(),
+        targets: Vec::new(),
+    };
+    let record = Record(Mutex::new(Some(Draft { node: Arc::clone(node), action, cause: None, is_forced: false })));
+    record.name_target(user);
+    record.finish(failure.map_or(Outcome::Done, |error| Outcome::Failed(error.kind))).await;
 }
 
 async fn write(

@@ -39,7 +39,7 @@ pub fn hash_of(secret: &str) -> [u8; 32] {
 }
 
 /// Where a browser finds the API of this node.
-fn origin(config: &Config) -> Option<String> {
+pub(super) fn origin(config: &Config) -> Option<String> {
     if let Some((address, domain)) = config.listen.api_tls.first().zip(config.xmpp.domains.first()) {
         return Some(format!("https://{domain}:{}", address.port()));
     }

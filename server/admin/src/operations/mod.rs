@@ -47,6 +47,8 @@ use crate::control::members::Members;
 use crate::control::status::StatusSource;
 
 pub use addresses::{parse_account, parse_address, parse_domain};
+#[doc(hidden)]
+pub use audit::record_own_action;
 pub use call::Call;
 pub(crate) use caller::OPERATOR_NAME;
 pub use caller::{Caller, Role, Scope};

@@ -63,10 +63,12 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
         // XEP-0175 §4: nothing in the account of an anonymous user is permanent.
         return Outcome::refuse(packet, StanzaCondition::NotAllowed);
     }
+    let is_managed = node.config().sources.manages(account) || node.config().oidc_of(account).is_some();
     if packet.stanza.kind() != Kind::Iq(IqType::Set) {
-        return Outcome::reply(packet.stanza.result(Some(registration(account))));
+        let can_change = !is_managed && node.config().registration.password_change;
+        return Outcome::reply(packet.stanza.result(Some(registration(account, can_change))));
     }
-    if node.config().sources.manages(account) || node.config().oidc_of(account).is_some() {
+    if is_managed {
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }
     let settings = &node.config().registration;
@@ -83,15 +85,15 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
     }
 }
 
-/// §3.1: answers that the account is registered, with its user name.
-fn registration(account: &BareJid) -> Element {
+/// §3.1: answers that the account is registered, with its user name. There is a password field only if the user can change it.
+fn registration(account: &BareJid, can_change: bool) -> Element {
     let name = account.node().map_or("", |node| node.as_str());
-    let text = "You are registered. A new password replaces the old one.";
+    let text = match can_change { true => "You are registered. A new password replaces the old one.", false => "You are registered. Your password cannot be changed here." };
     Element::builder("query", ns::REGISTER)
         .append(Element::builder("instructions", ns::REGISTER).append(text))
         .append(Element::bare("registered", ns::REGISTER))
         .append(Element::builder("username", ns::REGISTER).append(name))
-        .append(Element::bare("password", ns::REGISTER))
+        .append_all(can_change.then(|| Element::bare("password", ns::REGISTER)))
         .build()
 }
 

@@ -15,7 +15,8 @@ use serde_json::json;
 
 use althing_base::config::Config;
 
-use super::request::{WEBSOCKET_PATH, host_of, requested_domain, requested_host};
+use super::portal::domain_of;
+use super::request::{WEBSOCKET_PATH, host_of, requested_host};
 
 /// The policy of the pages, without the directives that depend on the configuration.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; worker-src 'self'; \
@@ -81,7 +82,7 @@ impl ChatFiles {
         let Some(path) = request.uri().path().strip_prefix("/chat/") else {
             return Some(empty(StatusCode::FOUND, header::LOCATION, "/chat/"));
         };
-        let settings = Settings::new(config, requested_domain(config, requested_host(request))?);
+        let settings = Settings::new(config, domain_of(config, request)?);
         let mut response = match path {
             "" => provided.page("page/index.html", &settings)?,
             "demo" if !settings.demo_nodes.is_empty() => provided.page("page/demo.html", &settings)?,
@@ -138,17 +139,18 @@ impl Provided {
 
 /// Whether a WebSocket request comes straight from this machine to a development server, and so needs no TLS.
 /// `auth.allow_plaintext` would also make TLS optional for all other clients.
-///
-/// A reverse proxy that is missing from `web.trusted_proxies` connects from loopback too, so the headers must agree.
 pub(super) fn is_local<B>(config: &Config, request: &Request<B>, peer: IpAddr) -> bool {
+    peer.is_loopback() && serves_local_browsers(config) && has_local_headers(request)
+}
+
+/// A reverse proxy that is missing from `web.trusted_proxies` connects from loopback too, so the headers must agree.
+pub(super) fn has_local_headers<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     let is_local_page = |origin: &HeaderValue| {
         let parts = origin.to_str().unwrap_or_default().split_once("://");
         parts.is_some_and(|(_, authority)| is_loopback(host_of(authority)))
     };
-    peer.is_loopback()
-        && serves_local_browsers(config)
-        && is_loopback(requested_host(request))
+    is_loopback(requested_host(request))
         && headers.get_all(header::ORIGIN).iter().all(is_local_page)
         && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
@@ -171,6 +173,7 @@ fn serves_local_browsers(config: &Config) -> bool {
 /// The part of the configuration that the page needs. Anyone can read it, so it names only the requested domain.
 struct Settings<'a> {
     domain: &'a str,
+    has_sign_on: bool,
     /// `None` if the WebSocket is at the page's own origin.
     websocket_url: Option<&'a str>,
     upload_url: Option<String>,
@@ -187,6 +190,7 @@ impl<'a> Settings<'a> {
             |origin: &str| config.listen.web.iter().any(|own| origin.ends_with(&format!(":{}", own.port())));
         Settings {
             domain,
+            has_sign_on: config.oidc(domain).is_some(),
             websocket_url: config.web.websocket_url.as_deref(),
             upload_url: config.upload_url(domain),
             bucket_url: config.upload.bucket_url.as_deref(),
@@ -203,13 +207,16 @@ impl<'a> Settings<'a> {
     }
 
     fn to_json(&self) -> String {
-        json!({
+        let mut settings = json!({
             "domain": self.domain,
             "websocketUrl": self.websocket_url,
             "uploadUrl": self.upload_url,
             "demoNodes": self.demo_sockets(),
-        })
-        .to_string()
+        });
+        if self.has_sign_on {
+            settings["singleSignOn"] = true.into();
+        }
+        settings.to_string()
     }
 
     /// The web app manifest, which makes the page installable. iOS offers Web Push only to installed pages.

@@ -3,6 +3,7 @@
 mod chat;
 mod checklist;
 mod domain;
+mod sign_on;
 mod user_login;
 
 use std::path::PathBuf;
@@ -56,6 +57,8 @@ enum CheckCommand {
     Certificates(Options),
     /// Test only a login and a message on each domain; with a user, show which step of this user's login fails
     Login(LoginArgs),
+    /// Test single sign-on: print a login link, then the claims, each decision and how access will end
+    Sso(sign_on::SignOnArgs),
     /// Test only the WebSocket, BOSH and host-meta
     Websocket(Options),
     /// Test only the upload and download of a file
@@ -87,6 +90,7 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
         Some(CheckCommand::Calls(options)) => (options, Some(Part::Calls)),
         Some(CheckCommand::Servers(options)) => (options, Some(Part::Servers)),
         Some(CheckCommand::Chat(args)) => return super::block_on(chat::check_chat(args)),
+        Some(CheckCommand::Sso(args)) => return sign_on::check_sign_on(args),
         Some(CheckCommand::Domain(args)) => return domain::check_domain(args),
     };
     super::block_on(checklist::run(options, only))

@@ -4,6 +4,8 @@ mod add_ban;
 mod bans;
 #[doc(hidden)]
 pub mod check;
+#[doc(hidden)]
+pub mod check_sign_on;
 mod cluster;
 mod confirm_clock;
 mod drain;
@@ -50,6 +52,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetHealth>(),
     Entry::of::<TestHealth>(),
     Entry::of::<check::CheckServer>(),
+    Entry::of::<check_sign_on::CheckSignOn>(),
     Entry::of::<GetStatistics>(),
     Entry::of::<ListTopAccounts>(),
     Entry::of::<ListServers>(),

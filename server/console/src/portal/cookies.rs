@@ -1,0 +1,100 @@
+//! Encrypted cookies that expire. All nodes have the key, so a login needs no state on the node that began it.
+//!
+//! They are `SameSite=Lax`, because the browser returns from the provider's site. With HTTPS, the prefix `__Host-` prevents a
+//! neighbouring host from planting its own login (RFC 9700 §4.7).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hyper::HeaderMap;
+use hyper::header::{HeaderValue, SET_COOKIE};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use althing_admin::operations::Error;
+use althing_engine::auth::signing_key;
+use althing_engine::core::context::NodeContext;
+
+use super::unavailable;
+use crate::syntax::{Fields, cookies};
+
+/// The cookies of a request, and the changes for its response. Names are without their prefix.
+pub(super) struct Cookies {
+    node: Arc<NodeContext>,
+    is_https: bool,
+    received: Fields,
+    changes: Vec<String>,
+}
+
+fn prefix(is_https: bool) -> &'static str {
+    if is_https { "__Host-althing-" } else { "althing-" }
+}
+
+impl Cookies {
+    pub(super) fn new(node: Arc<NodeContext>, headers: &HeaderMap, is_https: bool) -> Self {
+        let own = cookies(headers)
+            .filter_map(|(name, value)| Some((name.strip_prefix(prefix(is_https))?.to_owned(), value.to_owned())));
+        Cookies { node, is_https, received: Fields(own.collect()), changes: Vec::new() }
+    }
+
+    /// Returns `None` if the cookie is missing, ambiguous, altered or expired.
+    pub(super) fn get<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        serde_json::from_slice(&self.open(name)?).ok()
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: &impl Serialize, lifetime: Duration) -> Result<(), Error> {
+        let sealed = self.seal(name, &serde_json::to_vec(value).map_err(unavailable)?, lifetime);
+        self.change(name, &sealed.ok_or_else(|| unavailable("the node has no cookie key yet"))?, lifetime);
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        self.change(name, "", Duration::ZERO);
+    }
+
+    /// Removes all but `count` of the cookies whose names begin with `start`. Browsers send the oldest first (RFC 6265 §5.4).
+    pub(super) fn keep_newest(&mut self, start: &str, count: usize) {
+        let names = self.received.0.iter().rev().map(|(name, _)| name).filter(|name| name.starts_with(start));
+        for name in Vec::from_iter(names.skip(count).cloned()) {
+            self.remove(&name);
+        }
+    }
+
+    pub(super) fn write(&self, headers: &mut HeaderMap) {
+        for value in self.changes.iter().flat_map(|line| HeaderValue::from_str(line)) {
+            headers.append(SET_COOKIE, value);
+        }
+    }
+
+    fn change(&mut self, name: &str, value: &str, lifetime: Duration) {
+        let (prefix, age) = (prefix(self.is_https), lifetime.as_secs());
+        let secure = if self.is_https { "; Secure" } else { "" };
+        self.changes.push(format!("{prefix}{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Lax{secure}"));
+    }
+
+    /// Each name has its own key, so one cookie cannot stand in for another.
+    fn key(&self, name: &str) -> Option<LessSafeKey> {
+        let key = hmac::sign(&signing_key(&self.node, "cookies")?, name.as_bytes());
+        UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).ok().map(LessSafeKey::new)
+    }
+
+    fn seal(&self, name: &str, value: &[u8], lifetime: Duration) -> Option<String> {
+        let nonce = self.node.random::<NONCE_LEN>()?;
+        let mut bytes = [&self.node.now().after(lifetime).as_millis().to_be_bytes(), value].concat();
+        self.key(name)?.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes).ok()?;
+        Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), &bytes].concat()))
+    }
+
+    fn open(&self, name: &str) -> Option<Vec<u8>> {
+        let [text] = self.received.all(name)[..] else { return None };
+        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut()?;
+        let plain = self.key(name)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
+        let (expires, value) = plain.split_first_chunk()?;
+        (u64::from_be_bytes(*expires) > self.node.now().as_millis()).then(|| value.to_vec())
+    }
+}

@@ -54,6 +54,7 @@ static FILES: &[File] = files![
     "page/search.js",
     "page/settings.js",
     "page/sidebar.js",
+    "page/sign-on.js",
     "page/storage.js",
     "page/styling.js",
     "page/text.js",

@@ -110,8 +110,13 @@ export interface Chat {
    * down. Needs full access.
    */
   setProfile(profile: { name?: string; picture?: Blob | null }): Promise<void>;
-  /** Changes the password, which logs out the user's other devices. This one stays logged in. Needs a password login. */
-  changePassword(newPassword: string): Promise<void>;
+  /** False if a directory or single sign-on manages the account, or the server forbids password changes. */
+  canChangePassword(): Promise<boolean>;
+  /**
+   * Changes the password, which logs out the user's other devices. This one stays logged in. Needs a password login.
+   * Rejects with `not-authorized` if `currentPassword` is given and wrong.
+   */
+  changePassword(newPassword: string, currentPassword?: string): Promise<void>;
   /**
    * Subscribes this browser to Web Push, which the server uses while the chat is not connected. The service worker gets a
    * `PushPayload`. Ask for the notification permission first, and call this after each `connect()`. Rejects with

@@ -27,6 +27,8 @@ export interface AlthingChatProps extends Partial<Pick<AlthingChat, "chat" | "st
   managed?: boolean;
   /** The origin of pictures. */
   "upload-url"?: string;
+  /** The account page, to which the profile links. */
+  "account-url"?: string;
   onnavigate?: (event: AlthingChatEventMap["navigate"]) => void;
   onunread?: (event: AlthingChatEventMap["unread"]) => void;
 }

@@ -203,8 +203,18 @@ class Chat {
     await this.#context.people.save(profile);
   }
 
-  /** @param {string} newPassword */
-  async changePassword(newPassword) {
+  async canChangePassword() {
+    try {
+      return Boolean(child(await this.#stream.request("get", xml`<query xmlns="${NS.register}"/>`), "password"));
+    } catch (error) {
+      if (["service-unavailable", "not-allowed", "forbidden"].some((code) => hasCode(error, code))) return false;
+      throw error;
+    }
+  }
+
+  /** @type {Api["changePassword"]} */
+  async changePassword(newPassword, currentPassword) {
+    if (currentPassword !== undefined) await this.#stream.verifyPassword(currentPassword);
     await this.#stream.changePassword(newPassword);
   }
 

@@ -10,6 +10,22 @@ const DEVICE_MECHANISM = "HT-SHA-256-NONE";
 /** A failure that a retry cannot fix. */
 export class LoginRefused extends ChatError {}
 
+/**
+ * Whether the user must log in at the provider again. Only the text distinguishes this stream error from a throttled login.
+ * @param {unknown} error
+ */
+export const isSuspension = (error) =>
+  error instanceof ChatError && error.code === "policy-violation" && error.message.startsWith("your access is suspended");
+
+// The first match counts, because browsers also name their ancestors.
+const BROWSERS = { Edge: /Edg\w*\//, Opera: /OPR\//, Firefox: /Firefox|FxiOS/, Chrome: /Chrome|CriOS/, Safari: /Safari/ };
+const SYSTEMS = { Android: /Android/, iPad: /iPad/, iPhone: /iPhone/, ChromeOS: /CrOS/, Windows: /Windows/, macOS: /Mac OS/, Linux: /Linux/ };
+
+/** A name for the user's list of devices, such as "Firefox on Linux". It is empty outside browsers. */
+export function describeDevice(agent = globalThis.navigator?.userAgent ?? "") {
+  return [BROWSERS, SYSTEMS].flatMap((names) => Object.entries(names).find(([, pattern]) => pattern.test(agent))?.[0] ?? []).join(" on ");
+}
+
 /** @param {string} token */
 async function prove(token) {
   const key = await crypto.subtle.importKey("raw", utf8(token), { name: "HMAC", hash: "SHA-256" }, false, ["sign"]);
@@ -72,7 +88,7 @@ export class Login {
     /** @param {string} mechanism @param {string} data @param {import("./xml.js").Xml} request */
     const asDevice = (mechanism, data, request) =>
       xml`<authenticate xmlns="${NS.sasl2}" mechanism="${mechanism}"><initial-response>${data}</initial-response>
-        <user-agent id="${id}"><software>Web chat</software></user-agent>${request}</authenticate>`;
+        <user-agent id="${id}"><software>Web chat</software><device>${describeDevice()}</device></user-agent>${request}</authenticate>`;
 
     if (secret && !revoked) {
       if (!offers(child(features, "mechanisms", NS.sasl), "PLAIN")) {

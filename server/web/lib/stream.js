@@ -1,6 +1,6 @@
 // The stream across connections: failover, resumption and acknowledgements (XEP-0198), and requests.
 
-import { Login, LoginRefused } from "./login.js";
+import { Login, LoginRefused, isSuspension } from "./login.js";
 import { Socket } from "./socket.js";
 import { ChatError, Deferred, backOff, bareOf, domainOf, hasCode, nameOf, parseAddress, randomId, toChatError, utf8, within } from "./util.js";
 import { NS, attr, child, readError, stanza, text, xml } from "./xml.js";
@@ -100,8 +100,9 @@ export class Stream {
         }
         if (this.state === "online") ending = error;
         const hasNoToken = hasConnected && !(error instanceof ChatError);
+        const needsUser = error instanceof LoginRefused || isSuspension(error);
         // The first login tries each URL, and has a spare attempt for an expired token.
-        if (error instanceof LoginRefused || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
+        if (needsUser || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
         // A back end gets no token for a disabled or deleted account, so the server never has a login to refuse.
         else if (hasNoToken && hasCode(ending, "not-authorized")) this.close(toChatError(ending));
         else if (hasNoToken) this.#handler.onError(error);
@@ -281,9 +282,14 @@ export class Stream {
   }
 
   /** Authenticates on a second connection, without a session. @param {{id: string, token: string}} [revoked] */
-  async #logInAside(revoked) {
+  async #logInAside(revoked, login = this.#login) {
     const socket = new Socket(this.url, domainOf(this.user));
-    await within(LOGIN_TIMEOUT_MS, this.#login.authenticate(socket, revoked)).finally(() => socket.close());
+    await within(LOGIN_TIMEOUT_MS, login.authenticate(socket, revoked)).finally(() => socket.close());
+  }
+
+  /** @param {string} password */
+  async verifyPassword(password) {
+    await this.#logInAside(undefined, new Login(this.user, { url: this.url, user: this.user, password }));
   }
 
   /** XEP-0077 §3.3. The change revokes all device tokens, so another login fetches a new one. @param {string} password */

@@ -1,10 +1,13 @@
 // The dialogs in which users change their name, picture and password.
 
 import { form, show, whileOpen } from "./dialogs.js";
-import { avatar, button, fill, h, iconButton, update } from "./dom.js";
+import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
 import { codeOf, explain } from "./text.js";
 
 /** @import { App } from "./element.js" */
+
+/** As on the pages for invitations and password resets. */
+const MIN_PASSWORD_LENGTH = 8;
 
 /** @param {App} app */
 export function showAccount(app) {
@@ -37,6 +40,12 @@ export function showAccount(app) {
     if (picker.files?.[0]) void setPicture(picker.files[0]);
     picker.value = "";
   });
+  const passwordButton = button("Change password", () => {
+    dialog.close();
+    changePassword(app);
+  });
+  passwordButton.hidden = true;
+  chat.canChangePassword().then((can) => (passwordButton.hidden = !can), (error) => fill(problem, explain(error)));
   const dialog = show(app, "Your profile",
     picture,
     picker,
@@ -45,10 +54,8 @@ export function showAccount(app) {
       await chat.setProfile({ name: name.value.trim() });
       dialog.close();
     }),
-    button("Change password", () => {
-      dialog.close();
-      changePassword(app);
-    }),
+    passwordButton,
+    app.accountUrl && link(app.accountUrl, "Your devices and data"),
   );
   whileOpen(dialog, chat.on("person", render));
   render();
@@ -56,20 +63,24 @@ export function showAccount(app) {
 
 /** @param {App} app */
 function changePassword(app) {
-  const field = () => h("input", { type: "password", required: true, autocomplete: "new-password" });
-  const [password, repeated] = [field(), field()];
+  const field = (autocomplete = "new-password") => h("input", { type: "password", required: true, autocomplete });
+  const [current, password, repeated] = [field("current-password"), field(), field()];
   const fields = [
     // Tells a password manager which entry to update.
     h("input", { value: app.chat.user, autocomplete: "username", hidden: true }),
+    h("label", {}, "Current password", current),
     h("label", {}, "New password", password),
     h("label", {}, "Repeat the password", repeated),
     h("small", {}, "Your other devices will have to log in again."),
   ];
   const dialog = show(app, "Change password", form("Change password", fields, async () => {
     if (password.value !== repeated.value) throw new Error("The passwords do not match.");
-    await app.chat.changePassword(password.value);
+    if ([...password.value].length < MIN_PASSWORD_LENGTH) throw new Error(`Use at least ${MIN_PASSWORD_LENGTH} characters.`);
+    await app.chat.changePassword(password.value, current.value).catch((error) => {
+      throw codeOf(error) === "not-authorized" ? new Error("The current password is wrong.") : error;
+    });
     dialog.close();
     show(app, "Your password has been changed");
   }));
-  password.focus();
+  current.focus();
 }

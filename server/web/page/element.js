@@ -15,6 +15,7 @@ import { Thread } from "./thread.js";
  * @property {HTMLElement} root
  * @property {Drafts} drafts
  * @property {string} uploadUrl Pictures are loaded only from this origin.
+ * @property {string | null} accountUrl The page on which users manage their devices.
  * @property {boolean} isManaged The application manages contacts and groups, so the user cannot.
  * @property {(id: string | null) => void} open Opens a conversation or the list, and moves the focus there.
  * @property {(message: Message) => Promise<boolean>} reveal Opens a message's conversation at it, unless it is too far back.
@@ -104,6 +105,7 @@ export class AlthingChat extends Base {
       root: this.#root,
       drafts: new Drafts(this.#storage, chat.user),
       uploadUrl: this.getAttribute("upload-url") ?? import.meta.url,
+      accountUrl: this.getAttribute("account-url"),
       isManaged: this.hasAttribute("managed"),
       open: (id) => this.#navigate(id),
       reveal: (message) => this.#reveal(message),

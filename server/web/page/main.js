@@ -1,6 +1,7 @@
 // The page at /chat/: login, the window title and the browser's history.
 
 import { connect } from "../althing.js";
+import { isSuspension } from "../lib/login.js";
 import { renderBell } from "./bell.js";
 import { form } from "./dialogs.js";
 import { button, fill, h, link } from "./dom.js";
@@ -8,17 +9,35 @@ import { Drafts } from "./drafts.js";
 import { AlthingChat } from "./element.js";
 import { Notifier, dismissOtherUser } from "./notifications.js";
 import { settings } from "./settings.js";
+import { renderSignOnLink, takeTicket } from "./sign-on.js";
 import { LoginStorage, device, tab } from "./storage.js";
 import { APPS_URL, codeOf, explain, toAddress, toConversation } from "./text.js";
 
 /** @import { Chat, Conversation } from "../althing.js" */
 
 const TITLE = `Chat · ${settings.domain}`;
+const SESSION_ENDED = "Your session has ended. Log in again.";
 const url = settings.websocketUrl ?? `${location.origin.replace("http", "ws")}/xmpp-websocket`;
 const parameters = new URLSearchParams(location.hash.slice(1));
 
 /** Opens the conversation that a link or a notification has asked for. */
 let followLink = () => {};
+
+/** @param {string} user @param {string} password or a ticket */
+async function logIn(user, password, isRemembered = false) {
+  const storage = new LoginStorage(isRemembered ? device : tab);
+  const chat = await connect({ url, user, password, ...(tab && { storage }) });
+  storage.user = chat.user;
+  if (storage.isOnDevice) await dismissOtherUser(chat.user).catch(console.error);
+  showChat(chat, storage);
+}
+
+async function finishSignOn() {
+  history.replaceState(null, "", location.pathname);
+  const { user, ticket, isRemembered, conversation } = await takeTicket();
+  if (conversation) parameters.set("with", conversation);
+  await logIn(user, ticket, isRemembered);
+}
 
 function showLogin(address = "", notice = "") {
   const user = h("input", { value: address, required: true, autocomplete: "username", autocapitalize: "none", spellcheck: "false" });
@@ -29,25 +48,21 @@ function showLogin(address = "", notice = "") {
     h("label", {}, "Password", password),
     device && h("label", { class: "check" }, remember, "Stay logged in on this device"),
   ];
-  async function logIn() {
-    const storage = new LoginStorage(remember.checked ? device : tab);
-    const options = { url, user: toAddress(user.value, settings.domain), password: password.value, ...(tab && { storage }) };
-    const chat = await connect(options).catch((error) => {
-      throw codeOf(error) === "not-authorized" ? new Error("Wrong user name or password.") : error;
-    });
-    storage.user = chat.user;
-    if (storage.isOnDevice) await dismissOtherUser(chat.user).catch(console.error);
-    showChat(chat, storage);
-  }
+  const submit = () => logIn(toAddress(user.value, settings.domain), password.value, remember.checked).catch((error) => {
+    throw codeOf(error) === "not-authorized" ? new Error("Wrong user name or password.") : error;
+  });
+  const signOn = renderSignOnLink(settings, user, () => ({ isRemembered: remember.checked, conversation: parameters.get("with") }));
   document.title = TITLE;
   fill(document.body, h("main", { class: "login" },
     h("img", { src: "page/icon.svg", alt: "" }),
     h("h1", {}, `Chat on ${settings.domain}`),
     notice && h("p", { class: "error", role: "alert" }, notice),
-    form("Log in", fields, logIn),
+    form("Log in", fields, submit),
+    signOn,
     h("small", {}, "For calls and end-to-end encryption, use ", link(APPS_URL, "an XMPP app"), "."),
   ));
-  (address ? password : user).focus();
+  if (signOn.hidden) (address ? password : user).focus();
+  else signOn.focus();
 }
 
 /**
@@ -69,6 +84,7 @@ function showChat(chat, storage) {
     return chat.logout();
   }
   element.setAttribute("upload-url", settings.uploadUrl ?? "");
+  element.setAttribute("account-url", `${location.origin}/account?${new URLSearchParams({ user: chat.user })}`);
   element.append(...renderBell(notifier, storage), button("Log out", logOut));
   element.storage = storage;
   element.chat = chat;
@@ -86,7 +102,7 @@ function showChat(chat, storage) {
     if (state !== "closed") return;
     session.abort();
     followLink = () => {};
-    if (chat.error) showLogin(chat.user, "Your session has ended. Log in again.");
+    if (chat.error) showLogin(chat.user, SESSION_ENDED);
     else showLogin();
   });
 
@@ -133,10 +149,15 @@ navigator.serviceWorker?.addEventListener("message", ({ data }) => {
 
 const saved = LoginStorage.find();
 const wantedUser = parameters.get("user") ?? saved.user ?? "";
-if (wantedUser === saved.user) {
+if (parameters.has("sso")) {
+  finishSignOn().catch((error) => showLogin("", codeOf(error) === "not-authorized" ? SESSION_ENDED : explain(error)));
+} else if (wantedUser === saved.user) {
   connect({ url, user: wantedUser, storage: saved }).then(
     (chat) => showChat(chat, saved),
-    (error) => showLogin(wantedUser, ["not-authorized", "credentials-expired"].includes(codeOf(error)) ? "" : explain(error)),
+    (error) => {
+      const needsLogin = isSuspension(error) || ["not-authorized", "credentials-expired"].includes(codeOf(error));
+      showLogin(wantedUser, needsLogin ? "" : explain(error));
+    },
   );
 } else {
   showLogin(wantedUser);

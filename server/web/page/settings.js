@@ -3,5 +3,5 @@
 
 const response = await fetch("settings.json");
 
-/** @type {{ domain: string, websocketUrl: string | null, uploadUrl: string | null, demoNodes: string[] }} */
+/** @type {{ domain: string, websocketUrl: string | null, uploadUrl: string | null, demoNodes: string[], singleSignOn?: boolean }} */
 export const settings = await response.json();

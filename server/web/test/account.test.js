@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { describeDevice } from "../lib/login.js";
 import { NS, attr, child, text } from "../lib/xml.js";
 import { ANN, Server, error, fieldsOf, memoryStorage, until } from "./server.js";
 
@@ -112,3 +113,32 @@ for (const outcome of ["confirmed", "unconfirmed", "refused"]) {
     assert.equal((await server.connect(t, { storage })).chat.state, "online");
   });
 }
+
+test("a wrong or empty current password changes nothing, even with a saved token", async (t) => {
+  const server = new Server();
+  const { chat } = await server.connect(t, { password: "secret", storage: memoryStorage() });
+  for (const current of ["a guess", ""]) await assert.rejects(chat.changePassword("new secret", current), { code: "not-authorized" });
+  assert.ok(!server.received.some((stanza) => child(stanza, "query", NS.register)));
+});
+
+for (const [reason, expected] of [["your access is suspended: log in", "closed"], ["too many stanzas", "reconnecting"]]) {
+  test(`after the stream error "${reason}", the chat is ${expected} and keeps its token`, async (t) => {
+    const [server, storage, states] = [new Server(), memoryStorage(), []];
+    const { chat } = await server.connect(t, { password: "secret", storage });
+    chat.on("state", (state) => states.push(state));
+    server.socket.onmessage({ data: `<error xmlns="${NS.stream}"><policy-violation/><text>${reason}</text></error>` });
+    await until(() => states.length > 0);
+    assert.deepEqual([states[0], storage.saved.size], [expected, 1]);
+  });
+}
+
+test("devices are named after their browser and system", () => {
+  const agents = {
+    "Firefox on Linux": "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0",
+    "Edge on Windows": "Mozilla/5.0 (Windows NT 10.0) AppleWebKit/537.36 Chrome/126.0.0.0 Safari/537.36 Edg/126.0.0.0",
+    "Chrome on Android": "Mozilla/5.0 (Linux; Android 10; K) AppleWebKit/537.36 Chrome/126.0.0.0 Mobile Safari/537.36",
+    "Safari on iPhone": "Mozilla/5.0 (iPhone; CPU iPhone OS 17_5 like Mac OS X) Version/17.5 Mobile/15E148 Safari/604.1",
+    "": "Node.js/22",
+  };
+  for (const [name, agent] of Object.entries(agents)) assert.equal(describeDevice(agent), name);
+});

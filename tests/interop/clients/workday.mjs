@@ -206,6 +206,7 @@ async function widePicture() {
 async function passwordAndLogout() {
   await ann.getByTitle("Your profile").click();
   await button(ann, "Change password").click();
+  await ann.getByLabel("Current password").fill(PASSWORD);
   await ann.getByLabel("New password").fill(NEW_PASSWORD);
   await ann.getByLabel("Repeat the password").fill("a typo");
   await ann.keyboard.press("Enter");

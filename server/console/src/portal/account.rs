@@ -120,7 +120,6 @@ pub(super) async fn log_in(exchange: &mut Exchange) -> Answer {
     Ok(answer.await.unwrap_or_else(|error| views::login(exchange, Some(&error))))
 }
 
-/// Needs no token, so that the web chat can end this session together with its own.
 pub(super) fn log_out(exchange: &mut Exchange) -> Response<Bytes> {
     exchange.cookies.remove(COOKIE);
     redirect(PATH)

@@ -163,7 +163,7 @@ pub(super) async fn finish(exchange: &mut Exchange) -> Answer {
     let admission = Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, None, exchange.client)).await;
     match admission.map_err(unavailable)? {
         Admission::Admitted { user, identity } => Box::pin(enter(exchange, target, &user, identity)).await,
-        Admission::Refused(step) => Err(refuse(exchange, &step)),
+        Admission::Refused(step) => Err(advise(&step)),
         Admission::NeedsPassword(user) => {
             let token = new_secret(&exchange.node)?;
             let link = PendingLink { user: user.clone(), person: verified.person, target, token };
@@ -212,7 +212,7 @@ pub(super) async fn link(exchange: &mut Exchange) -> Answer {
     };
     let linked = sign_on::link(&exchange.node, &user, person, grant.identity).await.map_err(unavailable)?;
     exchange.cookies.remove(LINK_COOKIE);
-    linked.map_err(|step| refuse(exchange, &step))?;
+    linked.map_err(|step| advise(&step))?;
     // `form-action 'self'` would block a redirect that leads from this form to the provider.
     Ok(views::forward(exchange, &target.login_url(&exchange.domain)))
 }
@@ -222,12 +222,13 @@ async fn report_trial(exchange: &Exchange, id: String, steps: Vec<Step>, verifie
     let mut login = TrialLogin { domain: exchange.domain.clone(), steps, ..TrialLogin::default() };
     match verified {
         Ok(verified) => {
-            login.steps.extend(sign_on::explain(&exchange.node, &exchange.domain, &verified).await.map_err(unavailable)?);
+            let decisions = sign_on::explain(&exchange.node, &exchange.domain, &verified).await.map_err(unavailable)?;
+login.works = decisions.iter().all(|step| step.result == StepResult::Passed);
+login.steps.extend(decisions);
             login.claims = verified.claims;
         }
         Err(step) => login.steps.push(step),
     }
-    login.steps.dedup();
     send_result(&exchange.node, id, &login).await?;
     Ok(views::trial_done(exchange))
 }
@@ -239,6 +240,10 @@ fn log_failure(exchange: &Exchange, reason: &str) {
 /// Logs a failed step for the operator, and returns the error for the user.
 fn refuse(exchange: &Exchange, step: &Step) -> Error {
     log_failure(exchange, &format!("{}: {}; {}", step.name, step.text, step.cure));
+    advise(step)
+}
+
+fn advise(step: &Step) -> Error {
     let advice = "Try again, and tell your administrator if this continues.";
     match step.result {
         // This text can name internal hosts.

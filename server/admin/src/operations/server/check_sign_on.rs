@@ -75,6 +75,7 @@ pub struct SignOnStep {
 #[derive(Default, Serialize, Deserialize)]
 pub struct TrialLogin {
     pub domain: String,
+    pub works: bool,
     pub claims: Map<String, Value>,
     pub steps: Vec<Step>,
 }
@@ -162,7 +163,7 @@ fn base_urls(config: &Config, domain: &str) -> Vec<String> {
 
 impl SignOnReport {
     fn complete(&mut self, login: TrialLogin) {
-        self.works = login.steps.last().is_some_and(|step| step.result == StepResult::Passed);
+        self.works = login.works;
         for Step { name, result, text, cure } in login.steps {
             let verdict = match result {
                 StepResult::Passed if cure.is_empty() => Verdict::Ok,

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { until } from "./person.mjs";
-import { MARKUP, Team, act, button, chatRow, confirm, input, inspect, message, open, say, setFocus } from "./webchat.mjs";
+import { MARKUP, PASSWORD, Team, act, button, chatRow, confirm, input, inspect, message, open, say, setFocus } from "./webchat.mjs";
 
 const [althing, json] = process.argv.slice(2);
 const team = await Team.start(althing, JSON.parse(json));

@@ -148,6 +148,7 @@ def test_each_device_password_logs_in_until_it_is_revoked(node, providers):
 
 def test_a_device_password_administers_nothing_and_revokes_only_itself(node, providers):
     browser = sign_on(node, providers[DOMAIN], node.add_user(Account(ADMIN, PASSWORD)))
+    assert scram(node, Account(ADMIN, PASSWORD)) == WRONG
     phone, laptop = new_app(browser), new_app(browser, "Laptop")
     command = f"<command xmlns='{COMMANDS}' node='http://jabber.org/protocol/admin#add-user'/>"
     chat = session(node, new_ticket(browser), bind2(xmpp.ENABLE))

@@ -117,7 +117,8 @@ def configuration(directory, provider=None):
     # Only accounts in configured domains can log in to the console.
     admins = [jid for jid in map(address_for, CHANGES) if jid.endswith((DOMAIN, STAFF))]
     admins += map(sso_address_for, SSO_CHANGES)
-    sign_on = f"web.chat = true\n{provider.config(refresh_interval_s=2)}" if provider else ""
+    settings = {"refresh_interval_s": 2, "passwords_until": "2999-01-01"}
+    sign_on = f"web.chat = true\n{provider.config(**settings)}" if provider else ""
     return f"""{API}
         {sign_on}
         xmpp = {{ domains = ["{DOMAIN}", "{STAFF}", "{SSO}"], admins = {json.dumps(admins)} }}

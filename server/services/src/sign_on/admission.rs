@@ -276,6 +276,11 @@ pub async fn link(
             return Err(Obstacle::Refused(changed_meanwhile()));
         }
         bind(node, user, person, Some(proof)).await?;
+        // An administrator's old password would bypass the provider's second factor forever.
+        let has_end = node.config().oidc_of(user).is_some_and(|source| source.passwords_until.is_some());
+        if node.is_any_admin(user) && !has_end {
+            Box::pin(remove_password(node, user)).await?;
+        }
         // Starts the grace period, in case that login never follows.
         Ok(update(node, user, &mut |state| state.binding.last_login.replace(node.now()).is_none()).await?)
     };

@@ -1,5 +1,7 @@
 //! PURE. What a provider's claims say about a person: identity, account name and groups.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use althing_base::config::OidcSource;
@@ -28,6 +30,10 @@ fn values(claims: &Claims, path: &str) -> Option<Vec<String>> {
     };
     match claims.get(path) {
         Some(Value::Array(items)) => Some(items.iter().filter_map(scalar).collect()),
+        // Zitadel has an object for each role.
+        Some(Value::Object(roles)) => {
+            Some(roles.iter().filter(|(_, it)| it.is_object()).map(|(name, _)| name.clone()).collect())
+        }
         Some(value) => Some(vec![scalar(value)?]),
         None => claims.iter().find_map(|(name, inner)| {
             values(inner.as_object()?, path.strip_prefix(name.as_str())?.strip_prefix('.')?)
@@ -95,8 +101,18 @@ fn mail_domain(config: &OidcSource) -> &str {
     config.name_pattern.as_deref().and_then(|pattern| pattern.rsplit('@').next()).unwrap_or(&config.domain)
 }
 
-/// Checks `required_claims`. A refresh may bring fewer claims than a login, so it passes without them.
-pub(super) fn check_required(config: &OidcSource, claims: &Claims, is_login: bool) -> Result<(), Step> {
+/// The claims in the configuration for which `claims` has values.
+pub(super) fn present(config: &OidcSource, claims: &Claims) -> Vec<String> {
+    let names = config.required_claims.keys().chain([&config.groups_claim]);
+    names.filter(|name| values(claims, name).is_some()).cloned().collect()
+}
+
+/// Checks `required_claims`. A refresh may bring fewer claims than a login, so it needs only those in `expected_at_refresh`.
+pub(super) fn check_required(
+    config: &OidcSource,
+    claims: &Claims,
+    expected_at_refresh: Option<&BTreeSet<String>>,
+) -> Result<(), Step> {
     let mut required = config.required_claims.clone();
     // Anybody can have a Google account, even with a company's address. Only `hd` proves membership.
     if config.issuer == GOOGLE {
@@ -107,8 +123,11 @@ pub(super) fn check_required(config: &OidcSource, claims: &Claims, is_login: boo
             Some(found) if !found.contains(value) => {
                 format!("the claim {claim} lacks the required value \"{value}\"")
             }
-            None if is_login && is_withheld(claims, claim) => return Err(overage(claim)),
-            None if is_login => format!("the required claim {claim} is missing"),
+            None if is_withheld(claims, claim) && expected_at_refresh.is_some() => continue,
+            None if is_withheld(claims, claim) => return Err(overage(claim)),
+            None if expected_at_refresh.is_none_or(|expected| expected.contains(claim)) => {
+                format!("the required claim {claim} is missing")
+            }
             _ => continue,
         };
         let cure = "If this person should have access, change the claim at the provider, or required_claims in sources.oidc.";

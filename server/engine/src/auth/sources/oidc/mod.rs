@@ -8,6 +8,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +110,8 @@ pub struct Provider {
     discovery: tokio::sync::Mutex<Option<Discovery>>,
     verifier: Verifier,
     doubts: Mutex<Doubts>,
+    /// The configured claims seen in any refresh or userinfo. If a refresh lacks one, the person has lost its last value.
+    refreshed_claims: Mutex<BTreeSet<String>>,
     /// For each request.
     time_limit: Duration,
     logins: Semaphore,
@@ -142,6 +145,7 @@ impl Provider {
             discovery: tokio::sync::Mutex::default(),
             verifier: Verifier { issuer: source.issuer.clone(), audience: source.client_id.clone(), keys },
             doubts: Mutex::default(),
+            refreshed_claims: Mutex::default(),
             time_limit: Duration::from_secs(config.sources.timeout_s),
             logins: Semaphore::new(config.sources.logins_at_once),
         })
@@ -217,7 +221,7 @@ impl Provider {
         self.doubts.lock().record_success(&person.id);
         let outage = self.add_userinfo(&metadata, &tokens, &mut claims).await?;
         steps.extend(outage.clone());
-        claims::check_required(&self.config, &claims, true)?;
+        claims::check_required(&self.config, &claims, None)?;
         let mut verified = self.describe(person, claims, &tokens, outage.is_none());
         // An account keeps its name, so an outage must not change which claim provides it.
         let first_choice = self.config.user_claim.as_deref().unwrap_or("email");
@@ -272,11 +276,16 @@ impl Provider {
                 }
             },
         };
-        let is_complete = match self.add_userinfo(&metadata, &tokens, &mut claims).await {
-            Ok(outage) => outage.is_none() && tokens.id.is_some(),
+        let has_userinfo = match self.add_userinfo(&metadata, &tokens, &mut claims).await {
+            Ok(outage) => outage.is_none(),
             Err(step) => return Refreshed::Refused(step),
         };
-        if let Err(step) = claims::check_required(&self.config, &claims, false) {
+        self.refreshed_claims.lock().extend(claims::present(&self.config, &claims));
+        let mut expected = if has_userinfo { self.refreshed_claims.lock().clone() } else { BTreeSet::new() };
+        let is_complete =
+            (has_userinfo && tokens.id.is_some()) || expected.contains(&self.config.groups_claim);
+        expected.extend(is_complete.then(|| self.config.groups_claim.clone()));
+        if let Err(step) = claims::check_required(&self.config, &claims, Some(&expected)) {
             return Refreshed::Refused(step);
         }
         let verified = self.describe(person.clone(), claims, &tokens, is_complete);
@@ -379,7 +388,10 @@ impl Provider {
             serde_json::from_slice::<Claims>(&json).context("the response is not JSON")
         };
         match read.await {
-            Ok(userinfo) => claims::merge(claims, userinfo).map(|()| None),
+            Ok(userinfo) => {
+                self.refreshed_claims.lock().extend(claims::present(&self.config, &userinfo));
+                claims::merge(claims, userinfo).map(|()| None)
+            }
             Err(error) => {
                 let cure = "Check that this node can reach the URL, and that the provider neither signs nor encrypts userinfo.";
                 let step = Step::unavailable("userinfo", format!("{url}: {error}"), cure);

@@ -75,7 +75,7 @@ fn an_https_provider_cannot_name_a_plain_endpoint() {
 #[test]
 fn google_accounts_need_the_hosted_domain() {
     let passes = |settings, found| {
-        claims::check_required(&config(merged(json!({"issuer": GOOGLE}), settings)), &object(found), true)
+        claims::check_required(&config(merged(json!({"issuer": GOOGLE}), settings)), &object(found), None)
             .is_ok()
     };
     assert!(passes(json!({}), json!({"hd": "example.org"})));
@@ -122,6 +122,7 @@ fn groups_are_a_list_or_a_string_at_any_depth() {
         groups("access.chat.app.roles", json!({"access": {"chat.app": {"roles": ["a"]}}}), true).unwrap(),
         "a"
     );
+    assert_eq!(groups("roles", json!({"roles": {"a": {}, "b": false}}), true).unwrap(), "a");
     assert_eq!(groups("groups", json!({}), true).unwrap(), "");
     assert_eq!(groups("groups", json!({}), false), None);
     assert_eq!(groups("groups", json!({"_claim_names": {"groups": "src1"}}), true), None);

@@ -36,7 +36,7 @@ async fn show(visit: Visit) -> Answer {
         return show_group(visit, &group).await;
     }
     // Server-wide groups need a role for all domains. Other visitors see one domain at a time.
-    let (readable, total) = (visit.domains(SECTION.needs), visit.node.config().xmpp.domains.len());
+    let (readable, total) = (visit.domains("list_groups"), visit.node.config().xmpp.domains.len());
     let shown =
         visit.optional("domain").or_else(|| readable.first().cloned()).filter(|_| readable.len() < total);
     let groups = visit
@@ -64,7 +64,7 @@ async fn show(visit: Visit) -> Answer {
         html! {
             (ui::card("Shared groups", html! {
                 @if shown.is_some() && readable.len() > 1 {
-                    p.actions { @for domain in &readable { a href=(url(SECTION.path, &[("domain", domain)])) { (domain) } } }
+                    p.actions { @for domain in &readable { a href=(url("/console/groups", &[("domain", domain)])) { (domain) } } }
                 }
                 (listing(&["Group", "Members", "Domain"], rows, "There are no groups. Group members automatically become each other's contacts."))
                 (more(visit, "/console/groups", &["domain"], "after", groups.next.as_deref()))

@@ -36,7 +36,7 @@ async fn show(visit: Visit) -> Answer {
     Ok(Reply::page(
         SECTION.title,
         html! {
-            @if visit.domains(SECTION.needs).iter().any(|domain| visit.node.config().settings_of(domain).invitations) { (create.card(visit, "New invitation")) }
+            @if visit.domains("list_invitations").iter().any(|domain| visit.node.config().settings_of(domain).invitations) { (create.card(visit, "New invitation")) }
             @else { (hint("Invitations are off. Set `invitations.enabled = true` in the configuration.")) }
             (ui::card("All invitations", html! {
                 (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. An invitation lets someone create an account and choose a password."))

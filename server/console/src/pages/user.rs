@@ -7,9 +7,9 @@ use althing_admin::operations::contacts::{Contact, ContactSubscription, ListBloc
 use althing_admin::operations::rooms::ListUserRooms;
 use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
 use althing_admin::operations::users::{
-    CreateResetLink, DeleteUser, GetDelivery, GetOwnership, GetUser, ListDevices, OwnedItem, PushTestOutcome,
-    PushTestResult, PutUser, RemovePush, RevokeDevices, TestPush, TransferOwnership, User, UserAction,
-    UserDelivery,
+    CreateResetLink, DeleteUser, GetBoundUser, GetDelivery, GetOwnership, ListDevices, OwnedItem,
+    PushTestOutcome, PushTestResult, PutUser, RemovePush, RevokeDevices, TestPush, TransferOwnership, User,
+    UserAction, UserDelivery,
 };
 use althing_admin::operations::values::Time;
 use althing_proto::jid::BareJid;
@@ -35,7 +35,8 @@ fn form(user: &str, action: &'static str, label: &str) -> Form {
 }
 
 pub(super) async fn show(visit: Visit) -> Answer {
-    let account = visit.read(GetUser { user: visit.field("user") }).await?;
+    let bound = visit.read(GetBoundUser { user: visit.field("user") }).await?;
+    let (binding, account) = (bound.binding_facts(), bound.account);
     let hides_forms = visit.may_at("disable_user", &account.user)
         && Operations::of(&visit.node)?
             .is_protected(&visit.session.caller("disable_user"), &account.user)
@@ -56,12 +57,13 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let user = account.user.as_str();
     let next = |list, next: &Option<String>| more(visit, "/console/user", &["user"], list, next.as_deref());
     let device_rows = devices.iter().flat_map(|devices| &devices.items).map(|device| {
+        let needed = if device.is_password() { "a new device password" } else { "to log in again" };
         let revoke = form(user, "revoke", "Revoke")
             .hidden("device", &device.id)
-            .confirm("Revoke this device? Its sessions and push notifications will end, and it will need the password again.")
+            .confirm(format!("Revoke this device? Its sessions and push notifications will end, and it will need {needed}."))
             .command("althing user revoke {user} {device}");
         html! {
-            td { (device.name.as_deref().unwrap_or(&device.id)) }
+            td { (device.name.as_deref().unwrap_or(&device.id)) @if device.is_password() { " " (ui::badge(Tone::Plain, "device password")) } }
             td { (device.software.as_deref().unwrap_or_default()) }
             td { (word(&device.state)) }
             td { (time(device.last_login)) }
@@ -85,6 +87,9 @@ pub(super) async fn show(visit: Visit) -> Answer {
         user,
         html! {
             (ui::card("Account", summary(visit, &account)))
+            @if !binding.is_empty() {
+                (ui::card("Single sign-on", ui::facts(binding.iter().map(|(label, text)| (*label, html! { (text) })).collect())))
+            }
             (ui::card("Delivery", html! {
                 @if let Ok(sessions) = &sessions {
                     ul { @for finding in findings(&account, &sessions.items, &delivery, !blocks.items.is_empty()) { li { (finding) } } }
@@ -119,8 +124,8 @@ fn summary(visit: &Visit, account: &User) -> Markup {
         @for group in &account.groups { a href=(url("/console/groups", &[("group", group), ("domain", domain)])) { (group) } " " }
     };
     let config = visit.node.config();
-    let has_own_password =
-        BareJid::new(user).is_ok_and(|user| !config.sources.manages(&user) && config.oidc_of(&user).is_none());
+    let has_own_password = BareJid::new(user)
+        .is_ok_and(|user| !config.sources.manages(&user) && config.oidc_of(&user).is_none());
     let switch = match account.disabled {
         true => form(user, "enable", "Enable").command("althing user enable {user}"),
         false => form(user, "disable", "Disable")

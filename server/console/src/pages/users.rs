@@ -26,7 +26,7 @@ async fn show(visit: Visit) -> Answer {
     let search = visit.field("search");
     let (prefix, domain) = search.split_once('@').unwrap_or((&search, ""));
     let list = ListUsers {
-        domain: visit.domains(SECTION.needs).into_iter().find(|known| known.eq_ignore_ascii_case(domain)),
+        domain: visit.domains("list_users").into_iter().find(|known| known.eq_ignore_ascii_case(domain)),
         prefix: Some(prefix.to_owned()),
         disabled: visit.flag("disabled").then_some(true),
         after: visit.optional("after"),

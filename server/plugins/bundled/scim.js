@@ -47,10 +47,11 @@ const plural = (name, parts = strings("value")) => complex(name, [...parts, ...s
 const reference = (name, type) => attribute(name, { type: "reference", referenceTypes: [type] });
 const links = (type) => [attribute("value"), reference("$ref", type), attribute("display", { mutability: "readOnly" })];
 
+const ACTIVE = attribute("active", { type: "boolean" });
 // Most attributes are only stored. Entra ID resends those that it cannot read back, and Canaille fails if the schema lacks one.
 const USER = [
   attribute("userName", { required: true, uniqueness: "server" }),
-  attribute("active", { type: "boolean" }),
+  ACTIVE,
   attribute("password", { mutability: "writeOnly", returned: "never", description: "Discarded: users log in at the provider." }),
   ...strings("displayName title preferredLanguage"),
   reference("profileUrl", "external"),
@@ -245,6 +246,16 @@ function users(plugin) {
     return { id: person.id, userName, externalId, active: omitsActive && person.active ? undefined : person.active, ...attributes };
   }
 
+  /** A mistake in another attribute must not keep a leaver in. */
+  async function update(id, active, edit) {
+    try {
+      return await save(id, await edit());
+    } catch (error) {
+      if (id && clean(ACTIVE, active) === false) await api.changePerson({ domain, id, active: false });
+      throw error;
+    }
+  }
+
   async function save(id, { userName, externalId, active, ...attributes }) {
     const { formatted, givenName, familyName } = attributes.name ?? {};
     const name = attributes.displayName || formatted || [givenName, familyName].join(" ").trim() || undefined;
@@ -255,9 +266,21 @@ function users(plugin) {
     return describe(person);
   }
 
+  async function patched(id, steps) {
+    const user = { ...(await describe(await find(id))), id: undefined };
+    for (const step of steps) applyStep(user, step);
+    check(user, "userName");
+    Object.assign(user, { omitsActive: user.active === undefined, externalId: user.externalId ?? "" });
+    // Sending these back unchanged could undo a concurrent deactivation or renaming.
+    for (const name of ["userName", "externalId", "active"]) {
+      if (!steps.some((step) => step.definition.name === name)) user[name] = undefined;
+    }
+    return user;
+  }
+
   return {
     get: async (id) => describe(await find(id)),
-    put: (id, resource) => save(id, check(resource, "userName")),
+    put: (id, body) => update(id, field(body, "active"), () => check(clean(TYPES.Users, body), "userName")),
     async list(terms, offset, count) {
       needFilterBy(terms, ["id", "userName", "externalId"]);
       const searched = Object.fromEntries(terms);
@@ -266,17 +289,7 @@ function users(plugin) {
       const found = (await Promise.all(items.map((person) => describe(person, terms.length === 1 ? searched : {})))).filter((user) => matches(user, terms));
       return terms.length > 0 ? { total: found.length, page: found.slice(offset, offset + count) } : { total, page: found.slice(0, count) };
     },
-    async patch(id, steps) {
-      const user = { ...(await describe(await find(id))), id: undefined };
-      for (const step of steps) applyStep(user, step);
-      check(user, "userName");
-      Object.assign(user, { omitsActive: user.active === undefined, externalId: user.externalId ?? "" });
-      // Sending these back unchanged could undo a concurrent deactivation or renaming.
-      for (const name of ["userName", "externalId", "active"]) {
-        if (!steps.some((step) => step.definition.name === name)) user[name] = undefined;
-      }
-      return save(id, user);
-    },
+    patch: (id, steps) => update(id, steps.findLast((step) => step.definition === ACTIVE)?.value, () => patched(id, steps)),
     async delete(id) {
       const { user } = await api.changePerson({ domain, id, removed: true, groups: [] });
       for (const group of Object.keys((await store.user(user).get("groups")) ?? {})) await store.delete(`member/${group}/${id}`);
@@ -338,7 +351,10 @@ function groups(plugin) {
 
   return {
     get: find,
-    put: async (id, { members = [], ...attributes }) => save(id && (await find(id)), attributes, { wanted: new Map(members.map((member) => [member, true])), replaces: true }),
+    async put(id, body) {
+      const { members = [], ...attributes } = clean(TYPES.Groups, body);
+      return save(id && (await find(id)), attributes, { wanted: new Map(members.map((member) => [member, true])), replaces: true });
+    },
     async list(terms, offset, count) {
       needFilterBy(terms, ["id", "displayName", "externalId", "members"]);
       const [{ members }, others, found] = [Object.fromEntries(terms), terms.filter(([name]) => name !== "members"), []];
@@ -414,7 +430,7 @@ async function respond(plugin, request) {
     return { json: listOf(await Promise.all(page.map(present)), total, start) };
   }
   if ((method === "POST") === Boolean(id)) wrongMethod();
-  const put = () => resources.put(id, clean(type, body));
+  const put = () => resources.put(id, body);
   const actions = { GET: () => resources.get(id), POST: put, PUT: put, PATCH: () => resources.patch(id, parsePatch(type, body)), DELETE: () => resources.delete(id) };
   const resource = await actions[method]();
   return resource ? { status: id ? 200 : 201, headers: { location: complete(resource).meta.location }, json: await present(resource) } : { status: 204 };

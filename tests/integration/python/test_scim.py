@@ -90,7 +90,10 @@ def test_a_person_joins_leaves_and_returns(node, provider, scim, browser):
 
 def test_a_leavers_account_is_kept_and_not_revived_by_a_successor(provider, scim):
     jid = provider.add().jid
-    path, successor = scim.create(userName=jid, externalId="old"), {"userName": jid, "externalId": "new", "active": True}
+    path, successor = (
+        scim.create(userName=jid, externalId="old"),
+        {"userName": jid, "externalId": "new", "active": True},
+    )
     assert scim.replace(path, active=False) == 200
     assert scim.request("PUT", path, successor).status == 409
     total = scim.get("/Users", count=0)["totalResults"]
@@ -112,6 +115,18 @@ def test_it_enables_only_what_it_has_disabled(provider, scim, operator_is_first)
     scim.api.put(f"/v1/users/{jid}", {"disabled": True})
     assert [scim.replace(path, active=active) for active in (False, True)] == [200, 200]
     assert user(scim, jid)["disabled"]
+
+
+def test_a_bad_attribute_or_a_help_desk_does_not_let_a_leaver_in(provider, scim):
+    jid = provider.add().jid
+    path = scim.create(userName=jid, externalId=jid)
+    assert scim.replace(path, title=7, active=False) == 400 and user(scim, jid)["disabled"]
+    scim.api.put(f"/v1/users/{jid}", {"disabled": False})
+    assert user(scim, jid)["sign_on"]["suspended"]
+    assert scim.request("PUT", path, {"userName": jid, "title": "x" * 6000, "active": False}).status == 413
+    assert user(scim, jid)["disabled"]
+    # Okta can rename a person in this way.
+    assert scim.create(userName=f"new-{jid}", externalId=jid) == path and not user(scim, jid)["disabled"]
 
 
 def test_earlier_and_renamed_people_are_found(provider, scim, browser):

@@ -88,14 +88,18 @@ def test_adopt_replaces_a_password_or_a_token_holder(node, provider):
 
 
 def test_adopt_moves_a_domain_to_a_new_issuer(tmp_path, provider):
-    with Provider() as new, Node(tmp_path, provider.config()) as node:
+    with Provider() as new, Node(tmp_path, CONFIG + provider.config()) as node:
         bot, ann = node.add_user(), new.add("ann")
         assert enters(node, provider, provider.add("ann"))
+        scim, suspended = Scim(node), provider.add()
+        assert enters(node, provider, suspended)
+        assert scim.replace(scim.create(userName=suspended.jid, active=False), active=True) == 200
         node.configure(new.config())
         node.run("reload")
         assert not enters(node, new, ann)
         for adopted in (1, 0):
-            assert node.run("directory", "adopt", "--all", DOMAIN).count("adopted") == adopted
+            report = node.execute("directory", "adopt", "--all", DOMAIN, code=1).stdout
+            assert report.count("adopted") == adopted and f"{suspended.jid} is suspended" in report
             assert enters(node, new, ann)
         Client(node).open().log_in(bot)
 
@@ -164,7 +168,9 @@ def test_a_deleted_account_frees_its_person_and_names(node, provider, scim, comm
 
 
 def test_a_purged_domain_frees_its_people(node, tmp_path):
-    bindings = {"oidc": {"revision": 0, "person": {"issuer": "https://a.test", "id": "1"}, "is_open": False, "name": ""}}
+    bindings = {
+        "oidc": {"revision": 0, "person": {"issuer": "https://a.test", "id": "1"}, "is_open": False, "name": ""}
+    }
     account = f"<account xmlns='urn:althing:export:0'><bindings>{json.dumps(bindings)}</bindings></account>"
     for name in ("ann", "anna"):
         host = f"<host jid='purged.test'><user name='{name}'>{account}</user></host>"

@@ -1,7 +1,7 @@
 """PyPI's `scim2-tester` checks everything that the plug-in `scim` advertises. `make test-api` runs this."""
 
-import httpx
-from scim2_client.engines.httpx import SyncSCIMClient
+import httpx2
+from scim2_client.engines.httpx2 import SyncSCIMClient
 from scim2_tester import Status, check_server
 
 from harness.node import Node
@@ -13,7 +13,7 @@ def test_all_checks_succeed(tmp_path):
     with Provider() as provider, Node(tmp_path, CONFIG + provider.config()) as node:
         scim = Scim(node)
         headers = {"Authorization": f"Bearer {scim.token}", "X-Forwarded-Proto": "http"}
-        with httpx.Client(base_url=scim.url, headers=headers, timeout=60, trust_env=False) as client:
+        with httpx2.Client(base_url=scim.url, headers=headers, timeout=60, trust_env=False) as client:
             results = check_server(SyncSCIMClient(client), seed=1)
         assert [(result.title, result.reason) for result in results if result.status != Status.SUCCESS] == []
         assert len(results) > 100

@@ -79,7 +79,7 @@ struct ChangePerson {
     user_name: Option<String>,
     /// The id at the provider; empty for none.
     external_id: Option<String>,
-    /// False disables the account. True undoes only that, and suspends the account until its person logs in.
+    /// False disables the account. True undoes only that; the account stays suspended until its person logs in.
     active: Option<bool>,
     /// Disables the account, and hides it from these operations. Its data is kept.
     #[serde(default)]
@@ -302,8 +302,8 @@ impl<'a> People<'a> {
         if is_active && account.binding.as_ref().is_none_or(|binding| binding.deactivated.is_none()) {
             return Ok(());
         }
-        if is_active && account.is_deactivated() {
-            // Providers match by name, so this may be a successor, who must not revive the leaver's devices.
+        if !is_active || account.is_deactivated() {
+            // A provider or help desk may enable the account for a successor. That must not revive the leaver's devices.
             sign_on::update(node, user, &mut |state| {
                 state
                     .binding
@@ -442,7 +442,7 @@ impl Operation for CreatePerson {
         if account.is_deactivated() && !is_identified {
             return Err(account.leaver_error());
         }
-        if account.provisioning.user_name.is_some() {
+        if account.provisioning.user_name.is_some() && !account.is_deactivated() {
             return Err(Error::conflict(format!("{} is already provisioned", account.user)));
         }
         let (user_name, active) = (Some(user_name), active.or(Some(true)));

@@ -19,7 +19,8 @@ use crate::operations::users::{need_bindings, permit};
 pub struct ResetBinding {
     /// The address: `name@domain`.
     pub user: String,
-    /// Only if the account is bound at an issuer that is no longer configured, and that has not refused the person.
+    /// Only if the account is bound at an issuer that is no longer configured. An account that was refused, or whose login is overdue,
+    /// is then a conflict.
     #[serde(default)]
     pub former_issuer: bool,
 }
@@ -67,10 +68,10 @@ impl Operation for ResetBinding {
         let suspension = bindings.oidc.and_then(|binding| binding.suspension);
         if opens_binding
             && self.former_issuer
-            && suspension.is_some_and(|it| it.reason == SuspensionReason::Refused)
+            && suspension.is_some_and(|it| it.reason != SuspensionReason::Unconfirmed)
         {
             return Err(Error::conflict(format!(
-                "the provider has refused {user}, who may have left: adopt the account by name, or disable it"
+                "{user} is suspended, and may have left: adopt the account by name, or disable it"
             )));
         }
         let holder = bindings.jwt.zip(jwt);

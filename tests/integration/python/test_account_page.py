@@ -5,6 +5,7 @@ import json
 import pathlib
 import re
 import subprocess
+import time
 from urllib.parse import parse_qs, urlencode, urlsplit
 from xml.etree import ElementTree
 
@@ -202,6 +203,33 @@ def test_the_redirect_uri_is_public_and_never_plain_http_off_loopback(node, brow
     finally:
         node.configure()
         node.run("reload")
+
+
+def test_an_old_provider_session_opens_the_chat_but_not_the_account_page(provider, browser, monkeypatch):
+    assert "max_age=300" in browser.begin("account")
+    monkeypatch.setattr(provider, "id_token", {"auth_time": time.time() - 3600})
+    assert "too old" in browser.log_in(person := provider.add(), "account").text
+    browser.log_in(person)
+    assert browser.ticket()
+
+
+@pytest.mark.gate
+def test_a_provider_cannot_obtain_the_code_of_another(tmp_path):
+    with Provider() as first, Provider("tenant.test") as second:
+        for provider in (first, second):
+            provider.metadata, provider.callback = (
+                {"authorization_response_iss_parameter_supported": None},
+                {"iss": None},
+            )
+        config = f'xmpp.domains = ["{DOMAIN}", "tenant.test"]\nsources.oidc = [{first.table()}, {second.table()}]'
+        with Node(tmp_path, config) as node:
+            for dishonest, honest in [(first, second), (second, first)]:
+                victim = Browser(node, dishonest)
+                state = re.search(r"state=[^&]+", victim.begin("account"))[0]
+                forwarded = re.sub(r"state=[^&]+", state, Browser(node, honest).begin("account"))
+                assert "wrong redirect URI" in victim.get(honest.authorize(forwarded, honest.add())).text
+                assert not dishonest.seen("token")
+            assert "Create password" in Browser(node, second).log_in(second.add(), "account").text
 
 
 def check(node, browser, person, *options):

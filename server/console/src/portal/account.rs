@@ -54,7 +54,9 @@ impl Session {
             Some(state) => self.provider_login.is_some() && state.binding.suspension.is_none(),
             None => self.provider_login.is_none() && !sign_on::refuses_passwords(node, &self.user),
         };
-        Ok(is_accepted && has_page(node, &self.user) && access.is_some_and(|it| it.check(&self.grant).is_ok()))
+        Ok(is_accepted
+            && has_page(node, &self.user)
+            && access.is_some_and(|it| it.check(&self.grant).is_ok()))
     }
 }
 
@@ -82,7 +84,12 @@ pub(super) async fn authorize(exchange: &Exchange) -> Result<Session, Error> {
     Ok(session)
 }
 
-pub(super) fn begin_session(exchange: &mut Exchange, user: &BareJid, grant: AccessGrant, is_by_provider: bool) -> Answer {
+pub(super) fn begin_session(
+    exchange: &mut Exchange,
+    user: &BareJid,
+    grant: AccessGrant,
+    is_by_provider: bool,
+) -> Answer {
     let provider_login = is_by_provider.then(|| exchange.node.now());
     let session = Session { user: user.clone(), grant, provider_login, token: new_secret(&exchange.node)? };
     exchange.cookies.set(COOKIE, &session, SESSION_LIFETIME)?;
@@ -136,7 +143,9 @@ pub(super) async fn revoke(exchange: &Exchange) -> Answer {
     let revoked = revoked?;
     tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by their user");
     if revoked.unanswered > 0 {
-        return Err(Error::unavailable("Access was revoked, but a device may still be connected. Reload this page to check."));
+        return Err(Error::unavailable(
+            "Access was revoked, but a device may still be connected. Reload this page to check.",
+        ));
     }
     Ok(redirect(&url(PATH, &[("done", views::REVOKED), ("user", user.as_str())])))
 }
@@ -144,7 +153,9 @@ pub(super) async fn revoke(exchange: &Exchange) -> Answer {
 pub(super) async fn create_password(exchange: &Exchange) -> Answer {
     let (session, node) = (authorize(exchange).await?, &exchange.node);
     if !session.is_fresh(node.now()) {
-        return Err(forbidden("A device password needs a recent login with single sign-on. Reload this page, and log in again."));
+        return Err(forbidden(
+            "A device password needs a recent login with single sign-on. Reload this page, and log in again.",
+        ));
     }
     let name = exchange.fields.get("name").trim();
     let issued = device_passwords::issue(node, &session.user, session.grant.identity, name).await;

@@ -36,8 +36,9 @@ fn prefix(is_https: bool) -> &'static str {
 
 impl Cookies {
     pub(super) fn new(node: Arc<NodeContext>, headers: &HeaderMap, is_https: bool) -> Self {
-        let own = cookies(headers)
-            .filter_map(|(name, value)| Some((name.strip_prefix(prefix(is_https))?.to_owned(), value.to_owned())));
+        let own = cookies(headers).filter_map(|(name, value)| {
+            Some((name.strip_prefix(prefix(is_https))?.to_owned(), value.to_owned()))
+        });
         Cookies { node, is_https, received: Fields(own.collect()), changes: Vec::new() }
     }
 
@@ -46,7 +47,12 @@ impl Cookies {
         serde_json::from_slice(&self.open(name)?).ok()
     }
 
-    pub(super) fn set(&mut self, name: &str, value: &impl Serialize, lifetime: Duration) -> Result<(), Error> {
+    pub(super) fn set(
+        &mut self,
+        name: &str,
+        value: &impl Serialize,
+        lifetime: Duration,
+    ) -> Result<(), Error> {
         let sealed = self.seal(name, &serde_json::to_vec(value).map_err(unavailable)?, lifetime);
         self.change(name, &sealed.ok_or_else(|| unavailable("the node has no cookie key yet"))?, lifetime);
         Ok(())
@@ -73,7 +79,8 @@ impl Cookies {
     fn change(&mut self, name: &str, value: &str, lifetime: Duration) {
         let (prefix, age) = (prefix(self.is_https), lifetime.as_secs());
         let secure = if self.is_https { "; Secure" } else { "" };
-        self.changes.push(format!("{prefix}{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Lax{secure}"));
+        self.changes
+            .push(format!("{prefix}{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Lax{secure}"));
     }
 
     /// Each name has its own key, so one cookie cannot stand in for another.
@@ -85,7 +92,9 @@ impl Cookies {
     fn seal(&self, name: &str, value: &[u8], lifetime: Duration) -> Option<String> {
         let nonce = self.node.random::<NONCE_LEN>()?;
         let mut bytes = [&self.node.now().after(lifetime).as_millis().to_be_bytes(), value].concat();
-        self.key(name)?.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes).ok()?;
+        self.key(name)?
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
+            .ok()?;
         Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), &bytes].concat()))
     }
 
@@ -93,7 +102,8 @@ impl Cookies {
         let [text] = self.received.all(name)[..] else { return None };
         let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk_mut()?;
-        let plain = self.key(name)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
+        let plain =
+            self.key(name)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
         let (expires, value) = plain.split_first_chunk()?;
         (u64::from_be_bytes(*expires) > self.node.now().as_millis()).then(|| value.to_vec())
     }

@@ -48,7 +48,9 @@ struct Download {
 pub(super) async fn start(exchange: &mut Exchange) -> Answer {
     let session = authorize(exchange).await?;
     let (node, limits) = (Arc::clone(&exchange.node), &exchange.console.portal.exports);
-    let permit = Arc::clone(&limits.permits).try_acquire_owned().map_err(|_| unavailable("too many exports are running"))?;
+    let permit = Arc::clone(&limits.permits)
+        .try_acquire_owned()
+        .map_err(|_| unavailable("too many exports are running"))?;
     if !limits.users.admit(&session.user, USER_RATE) {
         return Err(too_many("You have downloaded your data several times. Try again in an hour."));
     }

@@ -114,11 +114,18 @@ pub(crate) async fn respond(
 }
 
 impl Exchange {
-    fn new(console: Arc<Console>, node: Arc<NodeContext>, client: IpAddr, request: &Request<Incoming>) -> Self {
+    fn new(
+        console: Arc<Console>,
+        node: Arc<NodeContext>,
+        client: IpAddr,
+        request: &Request<Incoming>,
+    ) -> Self {
         let is_console = request.uri().path().starts_with(HOME);
         let transport = match request.extensions().get::<Transport>() {
             // The operator has declared a proxy with TLS, and the cookies will work only through it.
-            _ if is_console && console_origin().is_some_and(|it| it.starts_with("https://")) => Transport::Tls,
+            _ if is_console && console_origin().is_some_and(|it| it.starts_with("https://")) => {
+                Transport::Tls
+            }
             found => found.copied().unwrap_or(Transport::Exposed),
         };
         let authority = request.uri().authority().map(|it| it.as_str()).or(text(request.headers(), "host"));
@@ -174,7 +181,7 @@ impl Exchange {
         }
         match (head.method.as_str(), path) {
             ("GET", "/sso/login") => Box::pin(sign_on::begin(self)).await,
-            ("GET", "/sso/callback") => Box::pin(sign_on::finish(self)).await,
+            ("GET", _) if path.starts_with("/sso/callback") => Box::pin(sign_on::finish(self, path)).await,
             ("POST", "/sso/link") => Box::pin(sign_on::link(self)).await,
             ("POST", "/sso/ticket") => sign_on::take_ticket(self),
             ("GET" | "HEAD", "/account") => Box::pin(account::show(self)).await,

@@ -42,7 +42,9 @@ pub(super) async fn verify(exchange: &Exchange, user: &BareJid) -> Result<Access
             Ok(grant)
         }
         (PasswordVerdict::Unavailable, _) => Err(unavailable("the password cannot be checked")),
-        (PasswordVerdict::Barred(_), _) => Err(forbidden("This account is disabled. Ask your administrator.")),
+        (PasswordVerdict::Barred(_), _) => {
+            Err(forbidden("This account is disabled. Ask your administrator."))
+        }
         _ => {
             // An unknown name may be a password that was typed into the wrong field.
             tracing::info!(peer = %client, jid = check.is_known.then(|| user.as_str()), "web login failed");

@@ -14,13 +14,14 @@ use serde_json::{Value, json};
 
 use althing_admin::operations::Error;
 use althing_admin::operations::console::{hash_of, new_secret};
-use althing_admin::operations::server::check_sign_on::{TrialLogin, send_result};
+use althing_admin::operations::server::check_sign_on::{TrialLogin, callback_path, send_result};
 use althing_cluster::feature::Feature;
 use althing_engine::auth::sign_on::tickets;
 use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified, provider_of};
 use althing_engine::auth::sources::{Step, StepResult};
 use althing_net::web::portal::{Transport, has_host, public_origins};
 use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
 use althing_services::deployment::console_origin;
 use althing_services::sign_on::{self, Admission};
 use althing_storage::{AccessGrant, Identity, Person};
@@ -34,6 +35,8 @@ use crate::{login, session};
 const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// Each tab has its own cookie. Abandoned ones must not fill the request head.
 const MAX_ATTEMPTS: usize = 4;
+/// The account page issues lasting credentials, so a provider session that was left open is not enough (Core §3.1.2.1).
+const MAX_AUTHENTICATION_AGE: Duration = Duration::from_secs(5 * 60);
 const MAX_CHECK_ID_BYTES: usize = 80;
 
 const ATTEMPT_COOKIES: &str = "sso-";
@@ -99,7 +102,9 @@ fn provider(exchange: &Exchange) -> Result<Arc<Provider>, Error> {
         .ok_or_else(|| Error::not_found("This domain has no single sign-on. Log in with your password."))?;
     if !exchange.node.storage.engine.supports(Feature::SignOn) {
         log_failure(exchange, "single sign-on is available once all nodes run this release");
-        return Err(Error::unavailable("Single sign-on will be available when the server's upgrade is complete."));
+        return Err(Error::unavailable(
+            "Single sign-on will be available when the server's upgrade is complete.",
+        ));
     }
     Ok(provider)
 }
@@ -108,7 +113,8 @@ fn provider(exchange: &Exchange) -> Result<Arc<Provider>, Error> {
 pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
     let (config, domain) = (exchange.node.config(), exchange.domain.clone());
     let check = exchange.fields.get("check").to_owned();
-    let is_valid = check.len() <= MAX_CHECK_ID_BYTES && ["", &domain].contains(&exchange.fields.get("domain"));
+    let is_valid =
+        check.len() <= MAX_CHECK_ID_BYTES && ["", &domain].contains(&exchange.fields.get("domain"));
     let target = match exchange.fields.get("to") {
         "" if exchange.is_console => Some(Target::Console),
         _ if exchange.is_console => None,
@@ -116,7 +122,8 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         "" | "account" => Some(Target::Account),
         _ => None,
     };
-    let target = target.filter(|_| is_valid).ok_or_else(|| Error::not_found("This login link is not valid."))?;
+    let target =
+        target.filter(|_| is_valid).ok_or_else(|| Error::not_found("This login link is not valid."))?;
     exchange.back = target.page(&domain);
     let provider = provider(exchange)?;
     let (scheme, origins) = match exchange.transport {
@@ -124,7 +131,8 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         Transport::Tls => ("https", public_origins(&config, &domain)),
         Transport::Loopback | Transport::Exposed => ("http", Vec::new()),
     };
-    let origin = match (origins.iter().find(|origin| has_host(origin, &exchange.authority)), origins.first()) {
+    let origin = match (origins.iter().find(|origin| has_host(origin, &exchange.authority)), origins.first())
+    {
         // The cookie must be set on the callback's host. The browser moves only once, because a proxy may rewrite `Host`.
         (None, Some(public)) if exchange.fields.get("moved").is_empty() => {
             let path = url(&target.login_url(&domain), &[("check", &check), ("moved", "1")]);
@@ -134,33 +142,46 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         // A forged host achieves nothing: the provider accepts only registered URIs (RFC 9700 §4.1.3).
         (None, None) => format!("{scheme}://{}", exchange.authority),
     };
-    let begun = provider.begin(&exchange.node, format!("{origin}{}/sso/callback", exchange.prefix())).await;
+    let redirect_uri = format!("{origin}{}{}", exchange.prefix(), callback_path(&config, &domain));
+    let begun = provider.begin(&exchange.node, redirect_uri).await;
     let (location, attempt) = begun.map_err(|step| refuse(exchange, &step))?;
     let pending = PendingLogin { domain, target, check: (!check.is_empty()).then_some(check), attempt };
     exchange.cookies.keep_newest(ATTEMPT_COOKIES, MAX_ATTEMPTS - 1);
     exchange.cookies.set(&attempt_cookie(&pending.attempt.state), &pending, LOGIN_LIFETIME)?;
-    Ok(redirect(&location))
+    Ok(redirect(&match target {
+        Target::Account => url(&location, &[("max_age", &MAX_AUTHENTICATION_AGE.as_secs().to_string())]),
+        Target::Chat | Target::Console => location,
+    }))
 }
 
 /// Receives the browser from the provider.
-pub(super) async fn finish(exchange: &mut Exchange) -> Answer {
+pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     let cookie = attempt_cookie(exchange.fields.get("state"));
     let pending = exchange.cookies.get::<PendingLogin>(&cookie);
-    // Cookies reach all ports of a host, but a response counts only at its own redirect URI (RFC 9700 §4.4.2.2).
-    let pending = pending.filter(|it| matches!(it.target, Target::Console) == exchange.is_console);
     let PendingLogin { domain, target, check, attempt } = pending.ok_or_else(|| expire(exchange))?;
     exchange.cookies.remove(&cookie);
     exchange.back = target.page(&domain);
     exchange.domain = domain;
+    if path != callback_path(&exchange.node.config(), &exchange.domain)
+        || matches!(target, Target::Console) != exchange.is_console
+    {
+        let cure = "register only the redirect URIs that `althing check sso` prints";
+        return Err(refuse(exchange, &Step::refused("callback", "it came to the wrong redirect URI", cure)));
+    }
     let [state, code, iss, error, error_description] =
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
     let (callback, mut steps) = (Callback { state, code, iss, error, error_description }, Vec::new());
     let verified = Box::pin(provider(exchange)?.finish(&exchange.node, &attempt, callback, &mut steps)).await;
+    let verified = verified.and_then(|verified| match target {
+        Target::Account => check_age(&verified, exchange.node.now()).map(|()| verified),
+        Target::Chat | Target::Console => Ok(verified),
+    });
     if let Some(id) = check {
         return Box::pin(report_trial(exchange, id, steps, verified)).await;
     }
     let verified = verified.map_err(|step| refuse(exchange, &step))?;
-    let admission = Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, None, exchange.client)).await;
+    let admission =
+        Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, None, exchange.client)).await;
     match admission.map_err(unavailable)? {
         Admission::Admitted { user, identity } => Box::pin(enter(exchange, target, &user, identity)).await,
         Admission::Refused(step) => Err(advise(&step)),
@@ -173,12 +194,30 @@ pub(super) async fn finish(exchange: &mut Exchange) -> Answer {
     }
 }
 
+/// Core §3.1.3.7, with time for a consent page and clock skew. Some providers omit `auth_time`, or send 0.
+fn check_age(verified: &Verified, now: Timestamp) -> Result<(), Step> {
+    let seconds = verified.claims.get("auth_time").and_then(Value::as_f64).filter(|seconds| *seconds > 0.0);
+    let time = seconds.map(|seconds| Timestamp::from_millis((seconds * 1e3) as u64));
+    if time.is_some_and(|time| now.since(time) > 2 * MAX_AUTHENTICATION_AGE) {
+        let text = "your session at the provider is too old, so log out there first";
+        return Err(Step::refused(
+            "auth_time",
+            text,
+            "check the clocks, and that the provider honours max_age",
+        ));
+    }
+    Ok(())
+}
+
 async fn enter(exchange: &mut Exchange, target: Target, user: &BareJid, identity: Identity) -> Answer {
     match target {
-        Target::Account => account::begin_session(exchange, user, AccessGrant { identity, stamp: None }, true),
+        Target::Account => {
+            account::begin_session(exchange, user, AccessGrant { identity, stamp: None }, true)
+        }
         Target::Chat => {
             let ticket = tickets::issue(&exchange.node, user, identity).await.map_err(unavailable)?;
-            let ticket = ticket.ok_or_else(|| unavailable("the account's credentials were revoked during its login"))?;
+            let ticket = ticket
+                .ok_or_else(|| unavailable("the account's credentials were revoked during its login"))?;
             // A ticket in a link would stay in the history, and could log a victim in to an attacker's account.
             let login = json!({ "user": user.as_str(), "ticket": ticket.expose() });
             exchange.cookies.set(TICKET_COOKIE, &login, tickets::LIFETIME)?;
@@ -202,7 +241,8 @@ pub(super) fn take_ticket(exchange: &mut Exchange) -> Answer {
 
 /// Binds an existing account, given its password. The browser then logs in again, so no cookie ever holds a provider's token.
 pub(super) async fn link(exchange: &mut Exchange) -> Answer {
-    let pending = exchange.cookies.get::<PendingLink>(LINK_COOKIE).filter(|it| account::has_token(exchange, &it.token));
+    let pending =
+        exchange.cookies.get::<PendingLink>(LINK_COOKIE).filter(|it| account::has_token(exchange, &it.token));
     let PendingLink { user, person, target, token } = pending.ok_or_else(|| expire(exchange))?;
     exchange.domain = user.domain().to_string();
     exchange.back = target.page(&exchange.domain);
@@ -218,13 +258,19 @@ pub(super) async fn link(exchange: &mut Exchange) -> Answer {
 }
 
 /// The browser learns nothing, because anyone can make up a check's id.
-async fn report_trial(exchange: &Exchange, id: String, steps: Vec<Step>, verified: Result<Verified, Step>) -> Answer {
+async fn report_trial(
+    exchange: &Exchange,
+    id: String,
+    steps: Vec<Step>,
+    verified: Result<Verified, Step>,
+) -> Answer {
     let mut login = TrialLogin { domain: exchange.domain.clone(), steps, ..TrialLogin::default() };
     match verified {
         Ok(verified) => {
-            let decisions = sign_on::explain(&exchange.node, &exchange.domain, &verified).await.map_err(unavailable)?;
-login.works = decisions.iter().all(|step| step.result == StepResult::Passed);
-login.steps.extend(decisions);
+            let decisions =
+                sign_on::explain(&exchange.node, &exchange.domain, &verified).await.map_err(unavailable)?;
+            login.works = decisions.iter().all(|step| step.result == StepResult::Passed);
+            login.steps.extend(decisions);
             login.claims = verified.claims;
         }
         Err(step) => login.steps.push(step),
@@ -247,16 +293,23 @@ fn advise(step: &Step) -> Error {
     let advice = "Try again, and tell your administrator if this continues.";
     match step.result {
         // This text can name internal hosts.
-        StepResult::Unavailable => Error::unavailable(format!("Single sign-on is not working right now. {advice}")),
+        StepResult::Unavailable => {
+            Error::unavailable(format!("Single sign-on is not working right now. {advice}"))
+        }
         _ => forbidden(format!("The login was refused: {}. {advice}", step.text.trim_end_matches('.'))),
     }
 }
 
 /// As [`refuse`], for a request without its cookie. The login's target is then unknown.
 fn expire(exchange: &mut Exchange) -> Error {
-    log_failure(exchange, "no cookie matches the state: the login has expired, was used, or began in another browser or on another host");
+    log_failure(
+        exchange,
+        "no cookie matches the state: the login has expired, was used, or began in another browser or on another host",
+    );
     if !exchange.is_console && exchange.node.config().web.chat {
         exchange.back = Target::Chat.page(&exchange.domain);
     }
-    forbidden("This login has expired or was started in another browser. Allow cookies for this site, and log in again.")
+    forbidden(
+        "This login has expired or was started in another browser. Allow cookies for this site, and log in again.",
+    )
 }

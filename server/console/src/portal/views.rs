@@ -60,7 +60,12 @@ pub(super) fn forward(exchange: &Exchange, path: &str) -> Response<Bytes> {
 }
 
 pub(super) fn trial_done(exchange: &Exchange) -> Response<Bytes> {
-    dialog(exchange, "Check complete", None, &html! { p { "The result is in your terminal. You can close this tab." } })
+    dialog(
+        exchange,
+        "Check complete",
+        None,
+        &html! { p { "The result is in your terminal. You can close this tab." } },
+    )
 }
 
 fn password_field() -> Markup {
@@ -75,7 +80,12 @@ fn notice(exchange: &Exchange) -> Markup {
     html! { @if exchange.fields.get("done") == REVOKED { (ui::notice(Tone::Good, "Access was revoked.")) } }
 }
 
-pub(super) fn link(exchange: &Exchange, user: &BareJid, token: &str, error: Option<&Error>) -> Response<Bytes> {
+pub(super) fn link(
+    exchange: &Exchange,
+    user: &BareJid,
+    token: &str,
+    error: Option<&Error>,
+) -> Response<Bytes> {
     let form = html! {
         p { "The account " strong { (user) } " already exists. Enter its chat password once to use it with single sign-on." }
         form method="post" action={ (exchange.prefix()) "/sso/link" } {
@@ -88,7 +98,8 @@ pub(super) fn link(exchange: &Exchange, user: &BareJid, token: &str, error: Opti
 }
 
 pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Bytes> {
-    let domain = named_user(exchange).map_or_else(|| exchange.domain.clone(), |user| user.domain().to_string());
+    let domain =
+        named_user(exchange).map_or_else(|| exchange.domain.clone(), |user| user.domain().to_string());
     let action = match exchange.fields.get("domain") {
         "" => "/account/login".to_owned(),
         _ => url("/account/login", &[("domain", &domain)]),

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use althing_base::config::Config;
+use althing_base::tls::a_label;
 use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::added::ReportTrialLogin;
@@ -92,8 +93,9 @@ struct Trial {
 impl Operation for CheckSignOn {
     type Output = SignOnReport;
 
-    const SPEC: Spec =
-        Spec::post("check_sign_on", "/v1/check/sso", Scope::All).errors(&[ErrorKind::Conflict]).long_running();
+    const SPEC: Spec = Spec::post("check_sign_on", "/v1/check/sso", Scope::All)
+        .errors(&[ErrorKind::Conflict])
+        .long_running();
 
     async fn run(self, call: &Call<'_>) -> Result<SignOnReport, Error> {
         let Some(id) = self.id else { return start(call.node, self.domain.as_deref()).await };
@@ -115,7 +117,9 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
     let domain = match (domain, config.extensions().sources.oidc.as_slice()) {
         (Some(domain), _) => domain,
         (None, [only]) => &only.domain,
-        (None, []) => return Err(Error::conflict("single sign-on is off: add [[sources.oidc]] to the configuration")),
+        (None, []) => {
+            return Err(Error::conflict("single sign-on is off: add [[sources.oidc]] to the configuration"));
+        }
         (None, _) => return Err(Error::invalid("several domains have a provider: name one")),
     };
     let provider = provider_of(node, domain)
@@ -125,25 +129,38 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
     }
     let bases = base_urls(&config, domain);
     let base = bases.first().ok_or_else(|| {
-        Error::conflict("browsers cannot reach this server: set listen.web_tls, or invitations.url behind a proxy")
+        Error::conflict(
+            "browsers cannot reach this server: set listen.web_tls, or invitations.url behind a proxy",
+        )
     })?;
+    let callback = callback_path(&config, domain);
     let id = format!("{}.{}", node.node_id.get(), new_secret(node)?);
     let mut report = SignOnReport {
         url: format!("{base}/sso/login?domain={domain}&check={id}"),
-        redirect_uris: bases.iter().map(|base| format!("{base}/sso/callback")).collect(),
+        redirect_uris: bases.iter().map(|base| format!("{base}{callback}")).collect(),
         domain: domain.to_owned(),
         id,
         waiting_for: Some("a login in the browser".to_owned()),
         ..SignOnReport::default()
     };
     // A wrong issuer shows without a browser.
-    if let Err(step) = Box::pin(provider.begin(node, format!("{base}/sso/callback"))).await {
+    if let Err(step) = Box::pin(provider.begin(node, format!("{base}{callback}"))).await {
         report.complete(TrialLogin { steps: vec![step], ..TrialLogin::default() });
     }
     let mut trials = node.state::<Trials>().0.lock();
     trials.insert(0, Trial { started: Instant::now(), report: report.clone() });
     trials.truncate(MAX_TRIALS);
     Ok(report)
+}
+
+/// The path of the redirect URI. Issuers never share one, or a provider could obtain another's codes (RFC 9700 §4.4.2.2). The first
+/// keeps its path when others are added.
+#[must_use]
+pub fn callback_path(config: &Config, domain: &str) -> String {
+    match config.extensions().sources.oidc.first().zip(config.oidc(domain)) {
+        Some((first, own)) if first.issuer == own.issuer => "/sso/callback".to_owned(),
+        _ => format!("/sso/callback/{}", a_label(domain)),
+    }
 }
 
 /// The URLs below which browsers find `/sso`.

@@ -88,6 +88,22 @@ def test_a_person_joins_leaves_and_returns(node, provider, scim, browser):
     Client(node).open().log_in(device)
 
 
+def test_a_person_renamed_before_their_first_login_leaves_no_account_to_a_namesake(provider, scim, browser):
+    namesake = provider.add()
+    assert scim.replace(scim.create(userName=namesake.jid), userName=provider.add().jid) == 200
+    assert "belongs to another person" in browser.log_in(namesake, "account").text
+
+
+def test_a_claim_with_other_groups_does_not_undo_provisioned_memberships(node, provider, scim, browser):
+    ann = provider.add(groups=["an object id"])
+    scim.create(userName=ann.jid)
+    node.execute("group", "create", "Staff", "--domain", DOMAIN, code=None)
+    node.run("group", "add", "Staff", ann.jid, "--domain", DOMAIN)
+    assert browser.log_in(ann, "account").status == 200
+    assert ann.jid in node.run("group", "show", "Staff", "--domain", DOMAIN)
+    node.run("group", "delete", "Staff", "--domain", DOMAIN)
+
+
 def test_a_leavers_account_is_kept_and_not_revived_by_a_successor(provider, scim):
     jid = provider.add().jid
     path, successor = (

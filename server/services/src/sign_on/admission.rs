@@ -9,14 +9,15 @@ use althing_base::config::OidcSource;
 use althing_cluster::feature::Feature;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::sign_on::{refuses_passwords, remove_password, state_of, update};
-use althing_engine::auth::sources::oidc::Verified;
+use althing_engine::auth::sources::oidc::{Verified, account_named};
 use althing_engine::auth::sources::{Step, StepResult, source_of};
 use althing_engine::core::context::NodeContext;
 use althing_modules::reserved::is_reserved_address;
 use althing_modules::{AccountLimitError, AccountPermit, permit_account};
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    Access, BindAccount, BindOutcome, FindPerson, GetAccess, GetTokenHolder, Identity, Person, StorageError,
+    Access, BindAccount, BindOutcome, FindPerson, GetAccess, GetBindings, GetTokenHolder, Identity, Person,
+    StorageError,
 };
 
 use super::{claims, notices, policy};
@@ -124,12 +125,38 @@ async fn choose(
     let access = read_access(node, &user).await?;
     let claim = match binding {
         // Unlike `directory adopt`, provisioning opens a binding without a last login.
-        Some(binding) if binding.last_login.is_some() || is_claimable(node, &user) => Claim::Open,
+        Some(binding) if binding.last_login.is_some() || is_claimable(node, &user) => {
+            claim_open(node, source, verified, &user).await?
+        }
         Some(_) => return Err(needs_adoption(&user, "is a reserved name")),
         None if proof.is_some() && proof == access.as_ref().map(|it| it.identity) => Claim::Existing(proof),
         None => Box::pin(claim_unbound(node, source, verified, &user, access.as_deref())).await?,
     };
     Ok((user, claim))
+}
+
+/// Decides about an account that is waiting for the person with its name.
+async fn claim_open(
+    node: &NodeContext,
+    source: &OidcSource,
+    verified: &Verified,
+    user: &BareJid,
+) -> Result<Claim, Obstacle> {
+    let is_name = |name: &str| account_named(source, name).as_ref() == Some(user);
+    let has_name = |claim: &str| verified.claims.get(claim).and_then(|it| it.as_str()).is_some_and(is_name);
+    let is_confirmed = verified.claims.get("email_verified").is_none_or(|it| *it == true || *it == "true");
+    // At some providers, anybody can choose their `preferred_username`.
+    if !(source.user_claim.is_some() || has_name("sub") || (has_name("email") && is_confirmed)) {
+        let cure = "Set user_claim in sources.oidc to a claim that users cannot edit at the provider.";
+        return Err(refused(user, "already exists, and the provider does not vouch for this name", cure));
+    }
+    let known = node.storage.ask(GetBindings { user: user.clone() }).await?.provisioning.unwrap_or_default();
+    let is_renamed =
+        known.user_name.and_then(|name| account_named(source, &name)).is_some_and(|named| named != *user);
+    if is_renamed || known.logged_in_as.is_some() {
+        return Err(needs_adoption(user, "belongs to another person, who has been renamed"));
+    }
+    Ok(Claim::Open)
 }
 
 /// Decides about a name without a binding, whose password the person has not entered.

@@ -13,7 +13,7 @@ use althing_modules::pubsub::profile::PublishError;
 use althing_modules::rooms::operator::RoomError;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
-use althing_storage::{GroupName, ListRoomsOfUser, LoadOwnRoster, StorageError};
+use althing_storage::{GetBindings, GroupName, ListRoomsOfUser, LoadOwnRoster, StorageError};
 
 use crate::directory::memberships::{affiliate, read_room};
 use crate::directory::profiles::{copy_name, one_line};
@@ -47,9 +47,16 @@ pub(super) async fn apply(
     if let Some(name) = &verified.name {
         Box::pin(set_name(node, user, name)).await.unwrap_or_else(postpone);
     }
-    // Without the claim, SCIM may manage the memberships. But some providers omit it once the last group is removed.
-    let has_claim = verified.claims.contains_key(&source.groups_claim) || !before.groups.is_empty();
-    let is_applied = match verified.groups.as_ref().filter(|groups| has_claim || !groups.is_empty()) {
+    // Some providers omit the claim once the last group is removed, so the previous groups count too.
+    let mut named = verified.groups.iter().flatten().chain(&before.groups);
+    let is_mapped =
+        named.any(|group| source.roster_groups.values().chain(source.rooms.values()).any(|it| it == group));
+    // Otherwise SCIM may manage the memberships, while a claim only grants roles.
+    let has_claim = verified.claims.contains_key(&source.groups_claim)
+        || verified.groups.as_ref().is_some_and(|it| !it.is_empty());
+    let decides = is_mapped
+        || (has_claim && node.storage.ask(GetBindings { user: user.clone() }).await?.provisioning.is_none());
+    let is_applied = match verified.groups.as_ref().filter(|_| decides) {
         Some(groups) => Box::pin(set_groups(node, user, groups)).await.map_err(postpone).is_ok(),
         None => false,
     };

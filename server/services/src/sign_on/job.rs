@@ -297,11 +297,12 @@ impl Round<'_> {
 
     async fn refresh(&self, user: &BareJid, listed: &SignOn) -> Result<(), StorageError> {
         let (node, watch, now, before) = (self.node, self.watch, self.node.now(), &listed.binding);
-        let mut token = None;
+        let (mut token, mut groups) = (None, Vec::new());
         let taken = update(node, user, &mut |state| {
             let grant = ensure_grant(state);
             (token, grant.attempted) = (grant.refresh_token.take(), now);
             grant.unconfirmed_since.get_or_insert(now);
+            groups.clone_from(&grant.groups);
             token.is_some() && state.binding.revision == before.revision
         })
         .await;
@@ -321,8 +322,8 @@ impl Round<'_> {
         let next_token = match &outcome {
             Refreshed::Confirmed { refresh_token, .. } => refresh_token.clone().or(Some(token)),
             Refreshed::ClientRejected(_) | Refreshed::Unreachable(_) => Some(token),
-            Refreshed::Refused(_) if watch.allowance.get() > 0 => {
-                watch.allowance.set(watch.allowance.get() - 1);
+            Refreshed::Refused(_) if watch.allowance.get() > 0 || is_privileged(node, user, &groups) => {
+                watch.allowance.set(watch.allowance.get().saturating_sub(1));
                 None
             }
             Refreshed::Refused(step) => {
@@ -382,6 +383,15 @@ type Change<'a> = dyn FnMut(&mut SignOn) -> bool + Send + 'a;
 
 fn decide(node: &NodeContext, policy: Policy<'_>, user: &BareJid, state: &SignOn) -> Option<Action> {
     policy.decide(state, !node.routes.locate_account(user).is_empty())
+}
+
+/// The safeguard never spares these accounts, because a dismissed administrator could use the time to create an API key.
+fn is_privileged(node: &NodeContext, user: &BareJid, groups: &[String]) -> bool {
+    let config = node.config();
+    let of_roles = config.role_groups(user.domain().as_str());
+    node.is_any_admin(user)
+        || config.has_console_role(user)
+        || groups.iter().any(|group| of_roles.contains(&group.as_str()))
 }
 
 /// If this misses a node, that node's periodic check of its sessions ends them.

@@ -1,7 +1,7 @@
 //! The login, by a password, by single sign-on or by a link of `althing console`, and the logout.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use maud::{Markup, html};
@@ -10,6 +10,7 @@ use tracing::{debug, info};
 
 use althing_admin::operations::console::{hash_of, new_secret};
 use althing_admin::operations::{Error, ErrorKind, Roles};
+use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_engine::auth::slowdown::{Attempt, record_login};
 use althing_engine::auth::{check_password, sign_on};
 use althing_engine::core::context::NodeContext;
@@ -28,6 +29,10 @@ pub(crate) const LOGOUT_PATH: &str = "/console/logout";
 
 /// How long a login may take, with the delay after wrong passwords.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// All sessions share a bounded table, so a role's holder could otherwise evict those of the administrators.
+const SESSIONS_PER_ACCOUNT: Rate = Rate::per_hour(4, 20);
+static NEW_SESSIONS: LazyLock<Limiter> = LazyLock::new(Limiter::default);
 
 /// The page. A link needs a click, so that a program that fetches a preview does not use it up.
 pub(crate) fn page(node: &NodeContext, link: &str, error: Option<&Error>) -> Markup {
@@ -109,6 +114,11 @@ async fn store(
     link: Option<[u8; 32]>,
 ) -> Result<(), Error> {
     let name = login.name.clone();
+    let is_limited = login.user.as_ref().is_some_and(|user| !node.is_admin(user));
+    if is_limited && !NEW_SESSIONS.admit(&name, SESSIONS_PER_ACCOUNT) {
+        let detail = "this account has logged in too often: try again in 15 minutes";
+        return Err(Error::new(ErrorKind::TooManyRequests, detail));
+    }
     if !node.storage.run(PutConsoleLogin { hash: hash_of(secret), login, link, now: node.now() }).await? {
         return Err(used_link());
     }

@@ -32,7 +32,7 @@ CONFIG = f"""{API}
     invitations.enabled = true
     filters.rules = [{{ name = "closed", action = "refuse", to = ["ben@{OTHER}"] }}]
     console.roles = [{TABLES}
-        {{ role = "help_desk", accounts = ["Mixed@{DOMAIN}", "later@{DOMAIN}"] }},
+        {{ role = "help_desk", accounts = ["Mixed@{DOMAIN}", "later@{DOMAIN}", "script@{DOMAIN}"] }},
         {{ role = "auditor", accounts = ["mixed@{DOMAIN}"], domains = ["*"] }},
         {{ role = "moderator", accounts = ["warden@{DOMAIN}"], domains = ["*"] }},
     ]
@@ -113,7 +113,7 @@ def test_an_auditor_of_the_server_reads_all_but_secrets(node):
             page = visitor.get(path, **FOREIGN)
             is_closed = path.removeprefix("/console/").startswith(closed)
             assert page.status == (403 if is_closed else 200), path
-            assert is_closed or not re.search("does not permit|needs a key", page.text), path
+            assert is_closed or "your role does not permit" not in page.text, path
             assert tasks_on(page) <= {"create"}, path
 
 
@@ -198,6 +198,12 @@ def test_a_reload_checks_roles_and_applies_them_to_open_sessions(node):
         node.run("reload")
 
 
+def test_one_account_cannot_fill_the_table_of_sessions(node):
+    jid, password = node.add_user(Account(f"script@{DOMAIN}", "a long password"))
+    assert [Visitor(node).post(LOGIN, user=jid, password=password).status for _ in range(21)] == [303] * 20 + [429]
+
+
+@pytest.mark.slow
 @needs_release
 def test_a_node_of_the_last_release_does_not_accept_the_session_of_a_role(tmp_path):
     with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:

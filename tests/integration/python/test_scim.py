@@ -3,6 +3,7 @@
 import concurrent.futures
 import random
 import secrets
+from urllib.parse import quote
 
 import pytest
 
@@ -54,7 +55,7 @@ def phone(browser, person):
 
 
 def user(scim, jid):
-    return scim.api.get(f"/v1/users/{jid}")
+    return scim.api.get(f"/v1/users/{quote(jid)}")
 
 
 def id_of(path):

@@ -1,6 +1,5 @@
 """Bindings follow their accounts through reassignment, exports, restores and deletion. Credentials do not."""
 
-import hmac
 import json
 import time
 
@@ -10,13 +9,13 @@ from harness import postgres
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import Node
-from harness.oidc import Browser, Provider, base64url
+from harness.oidc import Browser, Provider
 from harness.scim import CONFIG, Scim
 from harness.sources import attempt, domains
 
 pytestmark = pytest.mark.gate
 
-APP, APP_SECRET = "app.test", "0123456789abcdef" * 2
+APP = "app.test"
 
 
 @pytest.fixture(scope="module")
@@ -26,10 +25,8 @@ def provider():
 
 
 @pytest.fixture(scope="module")
-def config(provider, tmp_path_factory):
-    secret = tmp_path_factory.mktemp("jwt") / "secret"
-    secret.write_text(APP_SECRET)
-    jwt = f'domain = "{APP}", issuer = "app", audience = "chat", user_claim = "email", secret_file = "{secret}"'
+def config(provider):
+    jwt = f'domain = "{APP}", issuer = "app", audience = "chat", user_claim = "email", keys_url = "{provider.issuer}/jwks"'
     return f'{CONFIG}{domains(APP)}\nxmpp.admins = ["boss@{DOMAIN}"]\n{provider.config()}sources.jwt = [{{ {jwt} }}]\n'
 
 
@@ -56,11 +53,9 @@ def enters(node, provider, person, jid=None):
     return page.status == 200 and (jid or person.jid) in page.text
 
 
-def accepts_token(node, jid, sub):
+def accepts_token(node, provider, jid, sub):
     claims = {"iss": "app", "aud": "chat", "exp": int(time.time()) + 300, "email": jid, "sub": sub}
-    signed = ".".join(base64url(json.dumps(part).encode()) for part in ({"alg": "HS256"}, claims))
-    signature = base64url(hmac.digest(APP_SECRET.encode(), signed.encode(), "sha256"))
-    return attempt(node, jid, f"{signed}.{signature}") == "success"
+    return attempt(node, jid, provider.key.sign(claims)) == "success"
 
 
 @pytest.mark.quick
@@ -80,9 +75,9 @@ def test_adopt_gives_an_account_to_the_next_person(node, provider, scim):
 
 def test_adopt_replaces_a_password_or_a_token_holder(node, provider):
     account, jid = node.add_user(), f"adopted@{APP}"
-    assert accepts_token(node, jid, "1") and not accepts_token(node, jid, "2")
+    assert accepts_token(node, provider, jid, "1") and not accepts_token(node, provider, jid, "2")
     node.run("directory", "adopt", account.jid, jid)
-    assert accepts_token(node, jid, "2") and not accepts_token(node, jid, "1")
+    assert accepts_token(node, provider, jid, "2") and not accepts_token(node, provider, jid, "1")
     assert attempt(node, account.jid, account.password) == "not-authorized"
     assert enters(node, provider, provider.add(account.user))
 
@@ -109,7 +104,7 @@ def test_an_export_has_bindings_but_no_credentials(node, provider, scim, config,
     device, *_ = (phone(node, provider, person) for person in people)
     path, holder = scim.create(userName=ben.jid, externalId="ben"), f"exported@{APP}"
     assert [scim.replace(path, active=active) for active in (False, True, False)] == [200] * 3
-    assert accepts_token(node, holder, "1")
+    assert accepts_token(node, provider, holder, "1")
     node.run("export", "--domain", DOMAIN, tmp_path / "domain.xml")
     node.run("export", "--user", holder, tmp_path / "user.xml")
     assert "refresh-" not in (tmp_path / "domain.xml").read_text()
@@ -128,7 +123,7 @@ def test_an_export_has_bindings_but_no_credentials(node, provider, scim, config,
             assert moved.api.get(f"/v1/users/{jid}")["sign_on"] == scim.api.get(f"/v1/users/{jid}")["sign_on"]
         assert attempt(new, ann.jid, device.password) == "not-authorized"
         assert not enters(new, provider, provider.add(device.user)) and enters(new, provider, ann)
-        assert not accepts_token(new, holder, "2") and accepts_token(new, holder, "1")
+        assert not accepts_token(new, provider, holder, "2") and accepts_token(new, provider, holder, "1")
         assert moved.find(externalId="ben") == [path] and not enters(new, provider, ben)
         assert moved.replace(path, active=True) == 200 and enters(new, provider, ben)
 

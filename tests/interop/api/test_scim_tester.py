@@ -15,5 +15,7 @@ def test_all_checks_succeed(tmp_path):
         headers = {"Authorization": f"Bearer {scim.token}", "X-Forwarded-Proto": "http"}
         with httpx2.Client(base_url=scim.url, headers=headers, timeout=60, trust_env=False) as client:
             results = check_server(SyncSCIMClient(client), seed=1)
-        assert [(result.title, result.reason) for result in results if result.status != Status.SUCCESS] == []
+        problems = [result.reason for result in results if result.status != Status.SUCCESS]
+        # A search across resource types is optional (RFC 7644 §3.4.2.1).
+        assert [reason for reason in problems if "several resource types at once is not supported" not in reason] == []
         assert len(results) > 100

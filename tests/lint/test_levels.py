@@ -19,6 +19,7 @@ RUN_BY = {
     "tests/deploy/image/inside.py": "tests/deploy/image/run.py",
     "tests/interop/clients/test_ldap.py": "tests/interop/clients/run",
     "tests/interop/clients/test_slidge.py": "tests/interop/clients/run",
+    "tests/interop/clients/test_sso.py": "tests/interop/clients/run",
     "tests/interop/servers/run.py": "tests/interop/clients/run",
 }
 RUST_TEST = r"#\[(?:\w+::)?test\b.*\]\s*(?:async )?fn "

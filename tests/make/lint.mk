@@ -47,6 +47,7 @@ lint-scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy an
 	$(MYPY) --disallow-untyped-defs tests/interop/comparison
 	$(MYPY) --disallow-untyped-defs tests/interop/proxies
 	$(MYPY) --disallow-untyped-defs tests/interop/calls/network.py
+	$(MYPY) --disallow-untyped-defs tests/interop/clients/test_sso.py
 	$(MYPY) tests/deploy/package
 	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
 	$(MYPY) tests/benches

@@ -35,8 +35,8 @@ export class Browser {
   /** Everything that the page has sent by WebSocket. */
   sent = [];
 
-  /** Starts it. Of all certificates that no authority has signed, it trusts the one in the file `certificate`. */
-  static async start({ address, webTls, certificate }) {
+  /** Starts it. It also trusts the certificate in the file `certificate`. `rules` precede the usual host resolver rules. */
+  static async start({ address, webTls, certificate, rules = [] }) {
     const browser = new Browser();
     const key = new X509Certificate(readFileSync(certificate)).publicKey.export({ type: "spki", format: "der" });
     const pin = createHash("sha256").update(key).digest("base64");
@@ -49,7 +49,7 @@ export class Browser {
         // A page that is not fetched from a network counts as public, and may not reach loopback.
         "--disable-features=LocalNetworkAccessChecks",
         // Clients ask https://DOMAIN/ for host-meta, and take the port from there.
-        `--host-resolver-rules=MAP ${DOMAIN}:443 ${address}:${webTls},MAP ${DOMAIN}:${webTls} ${address}:${webTls},` +
+        `--host-resolver-rules=${[...rules, ...[443, webTls].map((port) => `MAP ${DOMAIN}:${port} ${address}:${webTls}`)]},` +
           "MAP * ~NOTFOUND",
       ],
     });

@@ -65,7 +65,7 @@ def install(packages: dict[str, str] = PACKAGES) -> None:
         environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
         for words in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
             subprocess.run(["apt-get", "-qq", *words], check=True, stdout=subprocess.DEVNULL, env=environment)
-    for service in {"prosody", "ejabberd", "slapd", "nginx", "haproxy"}.intersection(missing):
+    for service in {"prosody", "ejabberd", "slapd", "nginx", "haproxy", "glewlwyd"}.intersection(missing):
         subprocess.run(["update-rc.d", service, "disable"], check=True)
 
 

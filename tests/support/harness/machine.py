@@ -36,6 +36,21 @@ def recipe(page: str, first_line: str) -> str:
     return textwrap.dedent(found[0])
 
 
+def nginx_arguments(directory: pathlib.Path, site: str) -> list[str]:
+    """Writes a configuration with `site` as its `http` block. Returns the arguments that run it in the foreground."""
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    (directory / "nginx.conf").write_text(
+        f"""
+        daemon off; master_process off; user root; pid {directory}/nginx.pid; events {{}}
+        http {{
+            access_log off; {" ".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)}
+            {site}
+        }}
+        """
+    )
+    return ["-e", "stderr", "-c", str(directory / "nginx.conf")]
+
+
 def isolate(directory: pathlib.Path) -> pathlib.Path:
     """Moves this process into new namespaces. Returns the file that is their /etc/hosts."""
     if ctypes.CDLL(None).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
@@ -117,17 +132,7 @@ class Machine:
 
     def nginx(self, site: str) -> None:
         """Runs nginx with this content of its `http` block."""
-        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        (self.directory / "nginx.conf").write_text(
-            f"""
-            daemon off; master_process off; user root; pid {self.directory}/nginx.pid; events {{}}
-            http {{
-                access_log off; {" ".join(f"{kind}_temp_path {self.directory}/{kind};" for kind in kinds)}
-                {self.localize(site)}
-            }}
-            """
-        )
-        self.spawn("nginx", (OWN, 443), "-e", "stderr", "-c", str(self.directory / "nginx.conf"))
+        self.spawn("nginx", (OWN, 443), *nginx_arguments(self.directory, self.localize(site)))
 
     def coturn(self, settings: str, address: str = OWN) -> None:
         """Runs coturn with Debian's defaults and these settings."""

@@ -200,8 +200,9 @@ def test_linking_by_name_locks_out_whoever_has_the_password(node, providers):
 
 @pytest.mark.parametrize("domain", [STAFF, WEB])
 def test_a_device_password_is_never_forwarded(node, providers, directory, domain):
-    browser = sign_on(node, providers[domain])
-    phone = new_app(browser)
+    # A first login would ask the web service whether the name is taken.
+    with configured(node, "sources.http = []"):
+        phone = new_app(sign_on(node, providers[domain]))
     directory.add_user(phone.user, PASSWORD)
     directory.passwords.clear()
     assert attempt_token(node, phone.jid, get_token(node, phone)) == OK

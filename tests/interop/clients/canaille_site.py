@@ -20,7 +20,8 @@ app = create_app(
         "SECRET_KEY": secrets.token_hex(),
         "SERVER_NAME": url.netloc,
         "PREFERRED_URL_SCHEME": "http",
-        "CANAILLE": {"DATABASE": "sql"},
+        # Its scripts replace a field while the test is submitting it.
+        "CANAILLE": {"DATABASE": "sql", "JAVASCRIPT": False, "HTMX": False},
         "CANAILLE_SQL": {"DATABASE_URI": f"sqlite:///{site['directory']}/canaille.sqlite"},
         "CANAILLE_SCIM": {"ENABLE_CLIENT": bool(scim)},
         # Its SCIM client sends this id as `externalId`, and provisions trusted clients before any login.

@@ -48,9 +48,10 @@ async function logIn(url, landmark) {
   await page.waitForURL(({ origin }) => site.issuer.startsWith(origin));
   await page.fill(form.user, site.user);
   switchBackend();
-  if (form.hasTwoPages) await page.keyboard.press("Enter");
-  await page.fill("[type=password]:visible", site.password);
-  await page.keyboard.press("Enter");
+  if (form.hasTwoPages) await page.press(form.user, "Enter");
+  const password = page.locator("[type=password]:visible");
+  await password.fill(site.password);
+  await password.press("Enter");
   const consent = page.getByRole("button", { name: form.consent });
   await consent.or(landmark(page)).waitFor();
   if (await consent.isVisible()) await consent.click();

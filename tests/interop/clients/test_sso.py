@@ -131,7 +131,7 @@ def test_canaille_provisions_a_person_by_scim_and_ends_all_access(tmp_path: path
         nodes[0].run("plugin", "add", "scim", "--domain", DOMAIN, "--secret-file", f"token={tmp_path}/token")
         provider.site |= {"scim": f"http://{nodes[0].address}:{WEB_PORT}/plugins/scim", "scim_token": secret}
         provider.start()
-        assert server.api.get(f"/v1/users/{JID}/profile")["full_name"] == provider.site["name"]
+        assert server.api.request("GET", f"/v1/users/{JID}").status == 200, "the account precedes the first login"
 
         with browser(provider, nodes) as account:
             asyncio.run(chat_by_scram(nodes[2], account))

@@ -1,6 +1,7 @@
 """Single sign-on: which account a person gets, and how their access ends (promise 24)."""
 
 import contextlib
+import pathlib
 import threading
 import time
 
@@ -8,7 +9,7 @@ import pytest
 
 from harness import push_server
 from harness.client import Client
-from harness.clock import FakeClock
+from harness.clock import FAKETIME, FakeClock
 from harness.endpoint import DOMAIN, Account
 from harness.health import until_condition
 from harness.ldap import MockDirectory
@@ -35,6 +36,8 @@ class Site(contextlib.ExitStack):
 
     def __init__(self, directory, kind="embedded", config="", has_clock=False, **settings):
         super().__init__()
+        if has_clock and not any(pathlib.Path("/").glob(FAKETIME)):
+            pytest.skip("libfaketime is not installed: apt install libfaketime")
         self.provider = self.enter_context(Provider())
         self.services = self.enter_context(PushServices(directory / "push-ca"))
         self.config = f"{config}\n{NAMES}{push_server.config(self.services)}web.chat = true\n"
@@ -198,7 +201,7 @@ def test_names_and_groups_follow_the_provider(site):
     assert (name(), site.memberships(ann)) == ("Ann Lee", (True, True))
     # Some providers omit an empty claim.
     del ann.claims["groups"]
-    ann.claims["name"] = "Ann\x00 Kim"
+    ann.claims["name"] = "Ann\x00Kim"
     site.until_refreshed(ann)
     assert (name(), site.memberships(ann)) == ("Ann Kim", (False, False))
 
@@ -311,7 +314,7 @@ def test_the_next_node_does_not_retry_the_request_of_a_killed_one(tmp_path):
 
         provider.responses["refresh"] = kill
         assert killed.wait(TIMEOUT_S)
-        site.node.until_metric(SUSPENDED)
+        until(lambda: any(node.process and node.metric(SUSPENDED) for node in site.nodes), "another node takes over")
         assert "/account" in online(site.node, phone).body()
         site.log_in(ann)
         site.until_refreshed(ann)
@@ -385,9 +388,11 @@ def test_a_restore_calls_nobody_and_gives_three_days(tmp_path):
         site.provider.requests.clear()
         with site.node:
             site.until_day(0)
-            site.until_day(2.9)
             assert not site.provider.requests and not device.attempts
             client = online(site.node, phone)
             assert "/account" in client.body()
+            device.next()
+            site.until_day(2.9)
+            assert site.works(phone)
             site.until_day(3.1)
             assert_suspended(client)

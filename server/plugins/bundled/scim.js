@@ -1,7 +1,7 @@
 // SCIM 2.0 for one single sign-on domain, at /plugins/scim. Section numbers refer to RFC 7644.
 //
 // The server keeps each person's names and state. A user's store has the other attributes, and the names of the user's groups.
-// The shared store has "group/ID", and "member/ID/USER" with the group's names as they were last applied to that user.
+// The shared store has "group/ID", and "members/ID/BUCKET" with user ids by the group's names as they were last applied to them.
 export const manifest = {
   api: 1,
   description: "Lets an identity provider manage users and groups with SCIM 2.0",
@@ -19,6 +19,8 @@ const MAX_RESOURCE_CHARS = 5000;
 const MAX_MEMBER_CHANGES = 500;
 const MAX_MEMBER_LINKS = 1000;
 const MEMBER_CHANGES_MS = 5000;
+// Reading one value for each member would take too much CPU time. Changing this number loses the stored members.
+const BUCKETS = 61;
 const CONCURRENCY = 16;
 const API_ERRORS = { conflict: [409, "uniqueness"], full: [409], invalid: [400, "invalidValue"], "not-found": [404], "too-large": [413] };
 
@@ -98,13 +100,13 @@ const writable = (parent, name) => parent.subAttributes?.find((it) => lower(it.n
 /** Checks a value, and returns it with the schema's spelling. */
 function clean(definition, value, isList = definition.multiValued) {
   if (value === null || value === undefined) return undefined;
+  // A group can have thousands of members, so only their ids are read.
+  if (definition === MEMBERS) return [].concat(value).map((it) => (typeof it?.value === "string" ? it.value : fail(400, "invalidValue", "a member needs a value")));
   if (isList) return [value].flat().flatMap((item) => clean(definition, item, false) ?? []);
   // Entra ID sends "False".
   if (definition.type === "boolean" && typeof value !== "object" && ["true", "false"].includes(lower(value))) return lower(value) === "true";
   if (["string", "reference"].includes(definition.type) && typeof value === "string") return value;
   if (definition.type !== "complex" || !isObject(value)) fail(400, "invalidValue", `${definition.name} must have the type ${definition.type}`);
-  // A group can have thousands of members.
-  if (definition === MEMBERS) return typeof value.value === "string" ? value.value : fail(400, "invalidValue", "a member needs a value");
   const result = {};
   for (const [key, item] of Object.entries(value)) {
     const child = writable(definition, withoutSchema(key));
@@ -188,17 +190,20 @@ function applyStep(resource, { op, definition, terms, part, value }) {
   resource[name] = items.length > 0 ? items : undefined;
 }
 
-/** Returns whether each named user is a member afterwards, and whether all others leave. */
+/** Returns the ids that join and leave, and whether all others leave. */
 function memberChanges(steps) {
-  const changes = { wanted: new Map(), replaces: false };
+  const removed = new Set();
+  let [added, replaces] = [new Set(), false];
   for (const { op, terms, part, value } of steps) {
     if (part || (terms && (op !== "remove" || terms[0][0] !== "value"))) fail(400, "invalidPath", "members can only be added, replaced and removed by value");
     // Okta names a leaving member in the path, and Entra ID in the value.
     const ids = terms ? [terms[0][1]] : clean(MEMBERS, value);
-    if (op === "replace" || (op === "remove" && !ids)) Object.assign(changes, { wanted: new Map(), replaces: true });
-    for (const id of ids ?? []) changes.wanted.set(id, op !== "remove");
+    if (op === "replace" || (op === "remove" && !ids)) [added, replaces] = [new Set(), true];
+    const [to, from] = op === "remove" ? [removed, added] : [added, removed];
+    ids?.forEach(to.add, to);
+    if (from.size > 0) ids?.forEach(from.delete, from);
   }
-  return changes;
+  return { added: [...added], removed: [...removed], replaces };
 }
 
 function check(resource, required) {
@@ -232,6 +237,20 @@ async function applyGroups({ api, store, domains: [domain] }, { id, user }) {
   for (let applied, groups; !isEqual(applied, (groups = await store.user(user).get("groups"))); applied = groups) {
     await api.changePerson({ domain, id, groups: Object.values(groups ?? {}).flat() });
   }
+}
+
+/** An id begins with the account's name in hexadecimal. */
+const bucketKey = (group, id) => `members/${group}/${BigInt(`0x0${/^[\da-f]*/.exec(id)[0]}`) % BigInt(BUCKETS)}`;
+const idsIn = (texts) => texts.join("").split(" ").slice(0, -1);
+
+/** Records a member with the group's names, or removes it without them. Each id is followed by a space. */
+function recordMember(store, group, id, names) {
+  return store.update(bucketKey(group, id), (old = {}) => {
+    const lists = Object.entries(old).map(([key, ids]) => [key, ` ${ids}`.replace(` ${id} `, " ").slice(1)]);
+    const bucket = Object.fromEntries(lists.filter(([, ids]) => ids));
+    if (names) bucket[names] = `${bucket[names] ?? ""}${id} `;
+    return Object.keys(bucket).length > 0 ? bucket : undefined;
+  });
 }
 
 function users(plugin) {
@@ -292,7 +311,7 @@ function users(plugin) {
     patch: (id, steps) => update(id, steps.findLast((step) => step.definition === ACTIVE)?.value, () => patched(id, steps)),
     async delete(id) {
       const { user } = await api.changePerson({ domain, id, removed: true, groups: [] });
-      for (const group of Object.keys((await store.user(user).get("groups")) ?? {})) await store.delete(`member/${group}/${id}`);
+      for (const group of Object.keys((await store.user(user).get("groups")) ?? {})) await recordMember(store, group, id);
       for (const key of ["groups", "attributes"]) await store.user(user).delete(key);
     },
   };
@@ -302,43 +321,50 @@ function groups(plugin) {
   const { api, store } = plugin;
   const find = async (id) => (await store.get(`group/${id}`)) ?? notFound();
   const namesOf = (group) => JSON.stringify([group.displayName, group.externalId || group.displayName]);
+  // The CPU limit applies between two requests to the server.
+  const pause = () => store.get("");
+  const readBucket = async (group, id) => idsIn(Object.values((await store.get(bucketKey(group, id))) ?? {}));
 
   async function read(prefix) {
-    const found = new Map();
-    for await (const [key, value] of store.entries(prefix)) found.set(key.slice(prefix.length), value);
+    const found = [];
+    for await (const [, value] of store.entries(prefix)) found.push(value);
     return found;
   }
 
   /** The membership is recorded last, so that a retry repeats what has failed. */
   async function setMember(group, id, names) {
-    const key = `member/${group.id}/${id}`;
     const [person] = (await api.listPeople({ domain: plugin.domains[0], id })).items;
     if (person) {
       await store.user(person.user).update("groups", (old) => ({ ...old, [group.id]: parseJson(names) }));
       // One unlinked account must not block its group. It joins at its next update.
       await applyGroups(plugin, person).catch((error) => (error.type === "conflict" ? console.warn(error.message) : Promise.reject(error)));
     } else if (names) console.warn(`the group ${group.displayName} has an unknown member, who is ignored: ${id}`);
-    await (person && names ? store.set(key, names) : store.delete(key));
+    await recordMember(store, group.id, id, person && names);
   }
 
-  async function setMembers(group, { wanted, replaces }, isRenamed) {
+  async function setMembers(group, { added = [], removed = [], replaces }, isRenamed) {
     const [names, deadline] = [namesOf(group), Date.now() + MEMBER_CHANGES_MS];
-    let changes = [...wanted];
-    if (replaces || isRenamed || wanted.size > CONCURRENCY) {
-      const current = await read(`member/${group.id}/`);
-      for (const id of current.keys()) if (!wanted.has(id)) changes.push([id, !replaces]);
-      changes = changes.filter(([id, isMember]) => current.get(id) !== (isMember ? names : undefined));
+    if (replaces || isRenamed || added.length + removed.length > CONCURRENCY) {
+      const buckets = await read(`members/${group.id}/`);
+      await pause();
+      const [current, named] = [idsIn(buckets.flatMap(Object.values)), new Set(replaces ? added : removed)];
+      removed = current.filter((id) => named.has(id) !== replaces);
+      if (isRenamed && !replaces) added = added.concat(current.filter((id) => !named.has(id)));
+      await pause();
+      const applied = new Set(idsIn(buckets.map((bucket) => bucket[names])));
+      added = added.filter((id) => !applied.has(id));
     }
+    const changes = removed.concat(added);
     for (let done = 0; done < changes.length; done += CONCURRENCY) {
       if (done >= MAX_MEMBER_CHANGES || (done > 0 && Date.now() > deadline)) fail(503, undefined, `${changes.length - done} memberships are not changed yet: retry to continue`);
-      await Promise.all(changes.slice(done, done + CONCURRENCY).map(([id, isMember]) => setMember(group, id, isMember ? names : undefined)));
+      await Promise.all(changes.slice(done, done + CONCURRENCY).map((id, at) => setMember(group, id, done + at < removed.length ? undefined : names)));
     }
   }
 
   async function save(old, attributes, changes) {
     const group = { ...check(attributes, "displayName"), id: old?.id ?? crypto.randomUUID(), isPartial: undefined };
     if (group.displayName !== old?.displayName) {
-      const other = [...(await read("group/")).values()].find((it) => it.id !== group.id && lower(it.displayName) === lower(group.displayName));
+      const other = (await read("group/")).find((it) => it.id !== group.id && lower(it.displayName) === lower(group.displayName));
       if (other && (old || !other.isPartial)) fail(409, "uniqueness", "another group has this displayName");
       // A retry continues an unfinished creation.
       group.id = other?.id ?? group.id;
@@ -352,20 +378,23 @@ function groups(plugin) {
   return {
     get: find,
     async put(id, body) {
-      const { members = [], ...attributes } = clean(TYPES.Groups, body);
-      return save(id && (await find(id)), attributes, { wanted: new Map(members.map((member) => [member, true])), replaces: true });
+      await pause();
+      const { members, ...attributes } = clean(TYPES.Groups, body);
+      return save(id && (await find(id)), attributes, { added: members, replaces: true });
     },
     async list(terms, offset, count) {
       needFilterBy(terms, ["id", "displayName", "externalId", "members"]);
       const [{ members }, others, found] = [Object.fromEntries(terms), terms.filter(([name]) => name !== "members"), []];
-      for (const group of (await read("group/")).values()) {
-        if (matches(group, others) && (members === undefined || (await store.get(`member/${group.id}/${members}`)))) found.push(group);
+      for (const group of await read("group/")) {
+        if (matches(group, others) && (members === undefined || (await readBucket(group.id, members)).includes(members))) found.push(group);
       }
       return { total: found.length, page: found.slice(offset, offset + count) };
     },
     async members(id, base) {
-      const ids = [...(await read(`member/${id}/`)).keys()];
-      return ids.map((value) => (ids.length > MAX_MEMBER_LINKS ? { value } : { value, type: "User", $ref: `${base}/Users/${value}` }));
+      const ids = idsIn((await read(`members/${id}/`)).flatMap(Object.values));
+      const members = ids.map((value) => (ids.length > MAX_MEMBER_LINKS ? { value } : { value, type: "User", $ref: `${base}/Users/${value}` }));
+      await pause();
+      return members;
     },
     async patch(id, steps) {
       const old = await find(id);
@@ -374,15 +403,15 @@ function groups(plugin) {
       await save(old, group, memberChanges(steps.filter((step) => step.definition === MEMBERS)));
     },
     async delete(id) {
-      await setMembers(await find(id), { wanted: new Map(), replaces: true });
+      await setMembers(await find(id), { replaces: true });
       await store.delete(`group/${id}`);
     },
     /** Removes a deleted account's memberships, unless its address has a new holder in the same group. */
     async forget(user) {
       const prefix = encodeURIComponent(user.split("@")[0]).replace(/%(..)|./g, (text, code) => lower(code ?? text.charCodeAt(0).toString(16)));
       const current = await store.user(user).get("groups");
-      for (const id of (await read("group/")).keys()) {
-        for await (const [key] of store.entries(`member/${id}/${prefix}-`)) if (!current?.[id]) await store.delete(key);
+      for (const { id } of await read("group/")) {
+        for (const member of await readBucket(id, prefix)) if (member.startsWith(`${prefix}-`) && !current?.[id]) await recordMember(store, id, member);
       }
     },
   };

@@ -246,9 +246,8 @@ def test_ten_thousand_users_stay_within_the_limits_of_a_plugin(tmp_path, provide
         page = scim.get("/Users", startIndex=9_901, count=1_000)
         assert page["totalResults"] == 10_000
         assert [each["id"] for each in page["Resources"]] == list(map(id_of, paths[-100:]))
-        group = {"displayName": "all", "members": [{"value": id_of(path)} for path in paths]}
-        responses = (scim.request("POST", "/Groups", group) for _ in paths)
-        created = next(response for response in responses if response.status != 503).json
-        assert created["members"] == group["members"]
-        path = f"/Groups/{created['id']}"
-        assert len(scim.request("PUT", path, group | {"members": created["members"][1:]}).json["members"]) == 9_999
+        group, members = scim.create("/Groups", displayName="all"), [{"value": id_of(path)} for path in paths]
+        # Small batches, because a debug build's JavaScript engine is not optimized.
+        for start in range(0, len(members), 50):
+            assert scim.patch(group, {"op": "add", "path": "members", "value": members[start : start + 50]}) == 204
+        assert len(scim.request("PUT", group, {"displayName": "all", "members": members[1:]}).json["members"]) == 9_999

@@ -26,7 +26,8 @@ def provider():
 
 @pytest.fixture(scope="module")
 def config(provider):
-    jwt = f'domain = "{APP}", issuer = "app", audience = "chat", user_claim = "email", keys_url = "{provider.issuer}/jwks"'
+    keys = f"{provider.issuer}/jwks"
+    jwt = f'domain = "{APP}", issuer = "app", audience = "chat", user_claim = "email", keys_url = "{keys}"'
     return f'{CONFIG}{domains(APP)}\nxmpp.admins = ["boss@{DOMAIN}"]\n{provider.config()}sources.jwt = [{{ {jwt} }}]\n'
 
 
@@ -155,8 +156,8 @@ def test_only_a_full_restore_keeps_device_passwords(node, provider, config, tmp_
 @pytest.mark.parametrize("command", ["delete", "erase"])
 def test_a_deleted_account_frees_its_person_and_names(node, provider, scim, command):
     ann = provider.add()
-    assert scim.replace(scim.create(userName=ann.jid, externalId=command), userName=f"new-{ann.jid}") == 200
     assert enters(node, provider, ann)
+    assert scim.replace(scim.create(userName=ann.jid, externalId=command), userName=f"new-{ann.jid}") == 200
     node.run("user", command, ann.jid)
     scim.create(userName=f"new-{ann.jid}", externalId=command)
     assert enters(node, provider, provider.add(sub=ann.claims["sub"]))

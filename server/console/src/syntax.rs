@@ -39,10 +39,9 @@ pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
 
 /// The names and values of a request's cookies.
 pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-        let cookies =
-            headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        // Each is decoded by itself: the cookies of other applications on the host need not be in UTF-8.
-        cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='))
+    let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    // Each is decoded by itself: the cookies of other applications on the host need not be in UTF-8.
+    cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='))
 }
 
 /// The secret of a request. A second cookie with the same name comes from another port or domain, so neither counts.

@@ -295,7 +295,8 @@ impl Exchange {
             return self.finish(Answer::not_found(), client);
         };
         let _held = self.progress.hold();
-        respond(Arc::clone(&self.node), client.address, Transport::attach(request, &self.accepted, client)).await
+        respond(Arc::clone(&self.node), client.address, Transport::attach(request, &self.accepted, client))
+            .await
     }
 
     async fn answer_bosh(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {

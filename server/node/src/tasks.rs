@@ -545,7 +545,9 @@ impl NodeExecutor {
 /// Executes a task of `cluster/src/task/added.rs`.
 async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
     Ok(Begun::Done(match task {
-        AddedTask::ReportTrialLogin(task) => AddedReply::ReportTrialLogin(check_sign_on::receive_result(node, &task)),
+        AddedTask::ReportTrialLogin(task) => {
+            AddedReply::ReportTrialLogin(check_sign_on::receive_result(node, &task))
+        }
         AddedTask::CheckReception(task) => {
             AddedReply::CheckReception(reception::check_here(node, &task.sessions))
         }

@@ -179,7 +179,12 @@ impl Drop for Record {
 }
 
 /// Records what a user has done on the account page.
-pub async fn record_own_action(node: &Arc<NodeContext>, user: &BareJid, operation: &str, failure: Option<&Error>) {
+pub async fn record_own_action(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    operation: &str,
+    failure: Option<&Error>,
+) {
     let action = AuditedAction {
         operation: operation.to_owned(),
         role: "user".to_owned(),
@@ -187,7 +192,8 @@ pub async fn record_own_action(node: &Arc<NodeContext>, user: &BareJid, operatio
         node: node.config().node.name.clone(),
         targets: Vec::new(),
     };
-    let record = Record(Mutex::new(Some(Draft { node: Arc::clone(node), action, cause: None, is_forced: false })));
+    let record =
+        Record(Mutex::new(Some(Draft { node: Arc::clone(node), action, cause: None, is_forced: false })));
     record.name_target(user);
     record.finish(failure.map_or(Outcome::Done, |error| Outcome::Failed(error.kind))).await;
 }

@@ -124,10 +124,10 @@ async fn no_role_reaches_another_domain_even_beside_a_role_that_reads_it() {
             refusal(&operations, entry, &holder(&operations, kim, entry)).await;
         }
         grant_roles(&operations, &json!([own, {"role": "auditor", "accounts": [kim], "domains": ["*"]}]));
-        for entry in
-            entries().filter(|entry| entry.spec.method != Method::Get
-        && entry.spec.scope != Scope::All || entry.spec.scope == Scope::All)
-        {
+        for entry in entries().filter(|entry| {
+            entry.spec.method != Method::Get && entry.spec.scope != Scope::All
+                || entry.spec.scope == Scope::All
+        }) {
             refusal(&operations, entry, &holder(&operations, kim, entry)).await;
         }
     }

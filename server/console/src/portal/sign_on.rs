@@ -45,7 +45,7 @@ const TICKET_COOKIE: &str = "ticket";
 
 /// Where a login ends.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Target {
+pub(super) enum Target {
     Chat,
     Account,
     Console,
@@ -60,7 +60,7 @@ impl Target {
         }
     }
 
-    fn login_url(self, domain: &str) -> String {
+    pub(super) fn login_url(self, domain: &str) -> String {
         let path = match self {
             Target::Chat => "/sso/login?to=chat",
             Target::Account => "/sso/login?to=account",
@@ -87,10 +87,6 @@ struct PendingLink {
     person: Person,
     target: Target,
     token: String,
-}
-
-pub(super) fn account_login_url(domain: &str) -> String {
-    Target::Account.login_url(domain)
 }
 
 fn attempt_cookie(state: &str) -> String {
@@ -181,7 +177,7 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     }
     let verified = verified.map_err(|step| refuse(exchange, &step))?;
     let admission =
-        Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, None, exchange.client)).await;
+        Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, exchange.client)).await;
     match admission.map_err(unavailable)? {
         Admission::Admitted { user, identity } => Box::pin(enter(exchange, target, &user, identity)).await,
         Admission::Refused(step) => Err(advise(&step)),

@@ -12,7 +12,7 @@ use althing_proto::time::Timestamp;
 
 use super::Exchange;
 use super::account::{PATH, Session, named_user};
-use super::sign_on::account_login_url;
+use super::sign_on::Target;
 use crate::router::{HOME, page, status_of};
 use crate::syntax::url;
 use crate::ui::{self, Tone};
@@ -107,7 +107,7 @@ pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Byte
     let form = html! {
         (notice(exchange))
         @if exchange.node.config().oidc(&domain).is_some() {
-            p { a.button href=(account_login_url(&domain)) { "Log in with single sign-on" } }
+            p { a.button href=(Target::Account.login_url(&domain)) { "Log in with single sign-on" } }
         }
         form method="post" action=(action) {
             label { "User name" input name="user" value=(exchange.fields.get("user")) required autocomplete="username"
@@ -148,7 +148,7 @@ pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList)
                 button type="submit" { "Create password" }
             }
         } @else {
-            p { a href=(account_login_url(session.user.domain().as_str())) { "Log in with single sign-on" } " to create one." }
+            p { a href=(Target::Account.login_url(session.user.domain().as_str())) { "Log in with single sign-on" } " to create one." }
         }
     };
     let data = html! {
@@ -183,7 +183,7 @@ fn device(device: &ListedDevice, token: &Markup) -> Markup {
                 strong { bdi { (name) } } " "
                 @if device.state == DeviceState::Connected { (ui::badge(Tone::Good, "connected")) }
                 small.muted {
-                    @if DeviceId::parse(&device.id).is_some_and(|id| id.is_password()) { "Device password · " }
+                    @if DeviceId::parse(&device.id).is_some_and(DeviceId::is_password) { "Device password · " }
                     @if let Some(software) = device.software.as_deref().filter(|it| *it != name) { bdi { (software) } " · " }
                     @if let Some(time) = time(&device.first_login) { "Added " (time) }
                 }

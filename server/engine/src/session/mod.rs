@@ -16,6 +16,7 @@
 //! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
 //! | `member_lists` | the members of shared roster groups, once for all sessions |
 //! | `reception` | whether devices have received their alerts, for the push policy |
+//! | `sign_on` | whether single sign-on has suspended an account, or ended its password |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
 
 pub mod account_rates;
@@ -43,6 +44,7 @@ pub mod pressure;
 #[doc(hidden)]
 pub mod reception;
 pub mod recheck;
+pub(crate) mod sign_on;
 pub mod sleepers;
 pub mod state;
 pub mod stream;

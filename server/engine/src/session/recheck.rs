@@ -17,12 +17,10 @@ use althing_storage::{
     Access, GetAccess, GetApiKey, GetTokenDevice, IsStreamClosed, StorageError, StreamKey,
 };
 
-use crate::auth::sign_on;
-use crate::auth::sources::source_of;
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
-use crate::session::ending;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
+use crate::session::{ending, sign_on};
 
 /// The delay between two passes over all sessions.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
@@ -90,7 +88,9 @@ async fn sign_on_refusal(
             .ask(GetTokenDevice { user: user.clone(), device })
             .await?
             .is_none_or(|status| status.device.is_none()),
-        None => has_password && sign_on::refuses_passwords(node, &user) && source_of(node, &user).is_none(),
+        None => {
+            has_password && sign_on::refuses_passwords(node, &user) && !node.config().sources.manages(&user)
+        }
     };
     if is_revoked { Ok(Some(ending::revoked())) } else { sign_on::suspension(node, &user).await }
 }

@@ -126,9 +126,12 @@ fn is_privileged(node: &NodeContext, creator: Option<&BareJid>) -> bool {
 /// or to the console needs a server administrator.
 fn may_give_away(node: &NodeContext, creator: Option<&BareJid>, user: &BareJid) -> bool {
     !is_reserved_address(node, user)
-        || creator.is_none_or(|creator| match node.is_admin(user) || readers(node).contains(user) || node.config().has_console_role(user) {
-            true => node.is_admin(creator),
-            false => node.is_admin_of(creator, user.domain().as_str()),
+        || creator.is_none_or(|creator| {
+            match node.is_admin(user) || readers(node).contains(user) || node.config().has_console_role(user)
+            {
+                true => node.is_admin(creator),
+                false => node.is_admin_of(creator, user.domain().as_str()),
+            }
         })
 }
 

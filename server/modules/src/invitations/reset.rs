@@ -51,7 +51,9 @@ pub(super) async fn find_open(
         return Err(InvitationRefusal::Unknown.into());
     }
     let has_own_password = |link: &ResetLink| {
-        node.serves(link.user.domain().as_str()) && !node.config().sources.manages(&link.user) && node.config().oidc_of(&link.user).is_none()
+        node.serves(link.user.domain().as_str())
+            && !node.config().sources.manages(&link.user)
+            && node.config().oidc_of(&link.user).is_none()
     };
     let found = node.storage.ask(GetResetLink { hash }).await?;
     let link = found.filter(has_own_password).ok_or(InvitationRefusal::Unknown)?;

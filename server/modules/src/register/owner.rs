@@ -88,7 +88,10 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
 /// §3.1: answers that the account is registered, with its user name. There is a password field only if the user can change it.
 fn registration(account: &BareJid, can_change: bool) -> Element {
     let name = account.node().map_or("", |node| node.as_str());
-    let text = match can_change { true => "You are registered. A new password replaces the old one.", false => "You are registered. Your password cannot be changed here." };
+    let text = match can_change {
+        true => "You are registered. A new password replaces the old one.",
+        false => "You are registered. Your password cannot be changed here.",
+    };
     Element::builder("query", ns::REGISTER)
         .append(Element::builder("instructions", ns::REGISTER).append(text))
         .append(Element::bare("registered", ns::REGISTER))

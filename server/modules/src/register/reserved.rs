@@ -40,7 +40,8 @@ fn configured_addresses(config: &Config) -> impl Iterator<Item = BareJid> {
     let unfiltered = passing_rules.flat_map(|rule| rule.from.iter().chain(&rule.to).flatten());
     let directory_rooms = config.sources.synchronized().flat_map(|(_, sync)| sync.rooms.keys());
     let provider_rooms = config.extensions().sources.oidc.iter().flat_map(|source| source.rooms.keys());
-    let listed = unfiltered.chain(directory_rooms).chain(provider_rooms).filter_map(|text| BareJid::new(text).ok());
+    let listed =
+        unfiltered.chain(directory_rooms).chain(provider_rooms).filter_map(|text| BareJid::new(text).ok());
     contacts.filter_map(|uri| address_of_uri(uri)).chain(list_owners).chain(listed)
 }
 

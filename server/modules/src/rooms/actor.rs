@@ -547,7 +547,8 @@ impl Actor<'_> {
         let is_privileged = config.privileges_of(jid.domain().as_str()).is_some_and(|privileges| {
             config.rooms_host(self.jid.domain().as_str()).is_some_and(|host| privileges.has_domain(host))
         });
-        let may_create = may_create || is_privileged || self.node.is_admin_of(&user, self.jid.domain().as_str());
+        let may_create =
+            may_create || is_privileged || self.node.is_admin_of(&user, self.jid.domain().as_str());
         Sender { jid: jid.clone(), user, session, is_operator, may_create }
     }
 

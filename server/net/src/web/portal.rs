@@ -35,7 +35,11 @@ pub enum Transport {
 }
 
 impl Transport {
-    pub(super) fn attach(mut request: Request<Incoming>, accepted: &Accepted, client: Client) -> Request<Incoming> {
+    pub(super) fn attach(
+        mut request: Request<Incoming>,
+        accepted: &Accepted,
+        client: Client,
+    ) -> Request<Incoming> {
         // The API port of a container is published on the host's loopback address, and its peer is then a gateway.
         let is_near = accepted.peer.is_loopback() || accepted.is_api;
         let transport = if accepted.is_tls || client.secured {
@@ -61,7 +65,8 @@ pub fn domain_of<'a, B>(config: &'a Config, request: &Request<B>) -> Option<&'a 
 #[must_use]
 pub fn public_origins(config: &Config, domain: &str) -> Vec<String> {
     let pages = config.invitations.url.as_deref().map(|url| url.trim_end_matches('/').to_owned());
-    let socket = config.web.websocket_url.as_deref().and_then(|url| url.strip_prefix("wss://")?.split('/').next());
+    let socket =
+        config.web.websocket_url.as_deref().and_then(|url| url.strip_prefix("wss://")?.split('/').next());
     // Both keys apply to the whole server, but each of several domains has the web chat under its own name.
     let has_own = config.xmpp.domains.len() > 1 && (pages.is_some() || socket.is_some());
     let own = a_label(domain);

@@ -41,7 +41,7 @@ pub enum Admission {
 enum Claim {
     Own,
     New(AccountPermit),
-    Open,
+    /// Without an identity if the binding is open, or only a directory has the user.
     Existing(Option<Identity>),
 }
 
@@ -71,7 +71,7 @@ fn changed_meanwhile() -> Step {
 /// Whether the name alone may get a person this account.
 #[must_use]
 pub fn is_claimable(node: &NodeContext, user: &BareJid) -> bool {
-    is_bindable(node, user) && !is_reserved_address(node, user) && !node.config().has_console_role(user)
+    is_bindable(node, user) && !is_reserved_address(node, user)
 }
 
 fn is_bindable(node: &NodeContext, user: &BareJid) -> bool {
@@ -108,7 +108,6 @@ async fn choose(
     node: &NodeContext,
     source: &OidcSource,
     verified: &Verified,
-    proof: Option<Identity>,
 ) -> Result<(BareJid, Claim), Obstacle> {
     let person = &verified.person;
     if let Some(user) =
@@ -129,7 +128,6 @@ async fn choose(
             claim_open(node, source, verified, &user).await?
         }
         Some(_) => return Err(needs_adoption(&user, "is a reserved name")),
-        None if proof.is_some() && proof == access.as_ref().map(|it| it.identity) => Claim::Existing(proof),
         None => Box::pin(claim_unbound(node, source, verified, &user, access.as_deref())).await?,
     };
     Ok((user, claim))
@@ -156,10 +154,10 @@ async fn claim_open(
     if is_renamed || known.logged_in_as.is_some() {
         return Err(needs_adoption(user, "belongs to another person, who has been renamed"));
     }
-    Ok(Claim::Open)
+    Ok(Claim::Existing(None))
 }
 
-/// Decides about a name without a binding, whose password the person has not entered.
+/// Decides about a name without a binding.
 async fn claim_unbound(
     node: &NodeContext,
     source: &OidcSource,
@@ -230,18 +228,16 @@ async fn log_in(
     node: &Arc<NodeContext>,
     domain: &str,
     verified: &Verified,
-    proof: Option<Identity>,
 ) -> Result<(BareJid, Identity), Obstacle> {
     let (source, person) = (source_for(node, domain).map_err(Obstacle::Refused)?, &verified.person);
-    let (user, claim) = choose(node, &source, verified, proof).await?;
+    let (user, claim) = choose(node, &source, verified).await?;
     match claim {
         Claim::Own => {}
         Claim::New(_permit) => bind(node, &user, person.clone(), None).await?,
-        Claim::Open => bind(node, &user, person.clone(), None).await?,
         Claim::Existing(identity) => {
             bind(node, &user, person.clone(), identity).await?;
             // Someone else may have registered the name, and would keep their access forever.
-            if proof != identity && source.passwords_until.is_none() {
+            if identity.is_some() && source.passwords_until.is_none() {
                 Box::pin(remove_password(node, &user)).await?;
             }
         }
@@ -268,26 +264,24 @@ async fn log_in(
     Ok((user, access.identity))
 }
 
-/// Logs a person in, and lifts a suspension. `proof` identifies the account whose old password they have entered.
+/// Logs a person in, and lifts a suspension.
 pub async fn admit(
     node: &Arc<NodeContext>,
     domain: &str,
     verified: &Verified,
-    proof: Option<Identity>,
     client: IpAddr,
 ) -> Result<Admission, StorageError> {
-    match Box::pin(log_in(node, domain, verified, proof)).await {
+    match Box::pin(log_in(node, domain, verified)).await {
         Ok((user, identity)) => {
             info!(jid = %user, peer = %client, "logged in with single sign-on");
             Ok(Admission::Admitted { user, identity })
         }
         Err(Obstacle::Password(user)) => Ok(Admission::NeedsPassword(user)),
-        Err(Obstacle::Refused(step)) => {
-            let reason = format!("{}. {}", step.text, step.cure);
-            warn!(domain, peer = %client, reason, "single sign-on refused");
-            Ok(Admission::Refused(step))
-        }
         Err(Obstacle::Storage(error)) => Err(error),
+        Err(obstacle) => {
+            warn!(domain, peer = %client, reason = obstacle.to_string(), "single sign-on refused");
+            obstacle.into_step().map(Admission::Refused)
+        }
     }
 }
 
@@ -340,7 +334,7 @@ pub async fn explain(
         Ok(source) => source,
         Err(step) => return Ok(vec![step]),
     };
-    let account = match Box::pin(choose(node, &source, verified, None)).await {
+    let account = match Box::pin(choose(node, &source, verified)).await {
         Ok((user, Claim::Own)) => Step::passed(STEP, format!("{user} belongs to this person")),
         Ok((user, Claim::New(_))) => Step::passed(STEP, format!("the first login creates {user}")),
         Ok((user, _)) => Step::passed(STEP, format!("the first login gets the existing account {user}")),

@@ -217,7 +217,7 @@ impl Round<'_> {
             return true;
         }
         let nobody = Person { issuer: self.provider.config().issuer.clone(), id: String::new() };
-        let outcome = self.provider.refresh(self.node, &nobody, PROBE_TOKEN).await;
+        let outcome = Box::pin(self.provider.refresh(self.node, &nobody, PROBE_TOKEN)).await;
         let Some(last_loss) = watch.last_loss.get().filter(|_| has_token) else {
             self.observe(&outcome);
             return false;

@@ -48,7 +48,7 @@ impl Operation for ResetBinding {
         let oidc = config.oidc_of(&user).filter(|_| !is_anonymous(&user));
         let jwt = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str());
         if oidc.is_none() && jwt.is_none() {
-            if has_directory || self.former_issuer && config.oidc(user.domain().as_str()).is_some() {
+            if has_directory || (self.former_issuer && config.oidc(user.domain().as_str()).is_some()) {
                 return Ok(BindingReset { changed: false, has_directory });
             }
             return Err(Error::conflict(format!(

@@ -8,43 +8,22 @@ pub mod tickets;
 
 use std::sync::Arc;
 
-use althing_base::config::Config;
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 use althing_proto::stream::PasswordVerdict;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{
-    Access, AccessGrant, GetAccount, GetSignOn, LifeCycle, SetCredentials, SignOn, StorageError, SwapSignOn,
-    TokenBasis,
+    Access, AccessGrant, GetAccount, LifeCycle, SetCredentials, SignOn, StorageError, SwapSignOn, TokenBasis,
 };
 
 use super::{PasswordCheck, devices, life_cycle, login_bar, sources};
 use crate::core::context::NodeContext;
 use crate::session::ending::{self, Ended, Ending};
+use crate::session::sign_on::suspension_text;
+pub use crate::session::sign_on::{applies_to, login_advice, refuses_passwords, state_of, suspension};
 
 /// How often a change is tried while others keep changing the same account.
 const MAX_SWAPS: usize = 8;
-
-/// Whether `user` can have a binding: its domain has a provider, and all nodes are upgraded.
-#[must_use]
-pub fn applies_to(node: &NodeContext, user: &BareJid) -> bool {
-    node.config().oidc_of(user).is_some() && node.storage.engine.supports(Feature::SignOn)
-}
-
-/// Whether ordinary passwords, and the device tokens obtained with them, have ended for `user`.
-#[must_use]
-pub fn refuses_passwords(node: &NodeContext, user: &BareJid) -> bool {
-    node.config().oidc_of(user).is_some_and(|source| source.refuses_passwords(node.now()))
-}
-
-/// The state of `user`, if the account is bound to a person.
-pub async fn state_of(node: &NodeContext, user: &BareJid) -> Result<Option<Box<SignOn>>, StorageError> {
-    if !applies_to(node, user) {
-        return Ok(None);
-    }
-    Box::pin(node.storage.ask(GetSignOn { user: user.clone() })).await
-}
 
 /// Whether `user` must not get a new password, which would bypass the provider.
 pub async fn forbids_new_password(node: &NodeContext, user: &BareJid) -> Result<bool, StorageError> {
@@ -85,26 +64,6 @@ pub async fn update(
         }
     }
     Err(StorageError::Unknown)
-}
-
-/// Tells a user where to log in at the provider.
-#[must_use]
-pub fn login_advice(config: &Config, user: &BareJid) -> String {
-    match config.invitation_url(user.domain().as_str()) {
-        Some(url) => format!("log in with single sign-on at {url}/account"),
-        None => "log in with single sign-on on your account page".to_owned(),
-    }
-}
-
-fn suspension_text(node: &NodeContext, user: &BareJid) -> String {
-    format!("your access is suspended: {}", login_advice(&node.config(), user))
-}
-
-/// The error for the streams of `user`, if the account is suspended. Apps retry after a stream error, and keep their credentials.
-/// After a SASL failure they would give up.
-pub async fn suspension(node: &NodeContext, user: &BareJid) -> Result<Option<StreamError>, StorageError> {
-    let suspension = state_of(node, user).await?.and_then(|state| state.binding.suspension);
-    Ok(suspension.map(|_| ending::with_reason(suspension_text(node, user))))
 }
 
 /// Why a client that has shown a valid credential cannot log in now.

@@ -489,9 +489,7 @@ pub async fn explain_login(
         else {
             return Ok(steps);
         };
-        if source.takes_as_token(&password)
-            && matches!(holder::compare(node, user, &password).await?, Holder::Other)
-        {
+        if is_token && matches!(holder::compare(node, user, &password).await?, Holder::Other) {
             let cure = format!(
                 "{OTHER_ENTRY_CURE} If `sub` changes with each token, add the issuer to sources.unbound_issuers."
             );

@@ -173,7 +173,7 @@ impl Session {
                 None | Some(Err(Denial::Disabled)) => Some(StreamError::from(StreamCondition::NotAuthorized)),
                 Some(Err(Denial::Revoked)) => Some(ending::revoked()),
                 Some(Ok(())) if is_revoked => Some(ending::revoked()),
-                Some(Ok(())) => crate::auth::sign_on::suspension(&node, &account).await?,
+                Some(Ok(())) => crate::session::sign_on::suspension(&node, &account).await?,
             };
             Ok::<_, StorageError>((login, shared, last, refusal))
         };

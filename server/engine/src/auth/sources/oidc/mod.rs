@@ -48,12 +48,12 @@ pub struct Attempt {
     pub state: String,
     nonce: String,
     verifier: String,
-    pub redirect_uri: String,
+    redirect_uri: String,
     issuer: String,
 }
 
 /// The parameters with which the browser returns. Absent ones are empty.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub struct Callback<'a> {
     pub state: &'a str,
     pub code: &'a str,
@@ -63,7 +63,6 @@ pub struct Callback<'a> {
 }
 
 /// A person for whom the provider vouches.
-#[derive(Clone, Serialize, Deserialize)]
 pub struct Verified {
     pub person: Person,
     /// The account that the claims name. Only a first login needs it.
@@ -72,7 +71,6 @@ pub struct Verified {
     /// `None` if they are unknown.
     pub groups: Option<Vec<String>>,
     pub refresh_token: Option<String>,
-    #[serde(skip)]
     pub claims: Claims,
 }
 
@@ -179,21 +177,6 @@ impl Provider {
         callback: Callback<'_>,
         steps: &mut Vec<Step>,
     ) -> Result<Verified, Step> {
-        boxed::future(self.redeem_code(node, attempt, callback, steps)).await
-    }
-
-    /// Asks whether `person` still has access (Core §12). The token is sent at most once.
-    pub async fn refresh(&self, node: &NodeContext, person: &Person, refresh_token: &str) -> Refreshed {
-        boxed::future(self.redeem_refresh_token(node, person, refresh_token)).await
-    }
-
-    async fn redeem_code(
-        &self,
-        node: &NodeContext,
-        attempt: &Attempt,
-        callback: Callback<'_>,
-        steps: &mut Vec<Step>,
-    ) -> Result<Verified, Step> {
         let metadata = self.metadata(METADATA_AGE).await?;
         metadata.check_callback(&self.config.issuer, attempt, &callback)?;
         let _permit = timeout(self.time_limit, self.logins.acquire()).await.map_err(|_| {
@@ -231,7 +214,8 @@ impl Provider {
         Ok(verified)
     }
 
-    async fn redeem_refresh_token(&self, node: &NodeContext, person: &Person, token: &str) -> Refreshed {
+    /// Asks whether `person` still has access (Core §12). The token is sent at most once.
+    pub async fn refresh(&self, node: &NodeContext, person: &Person, token: &str) -> Refreshed {
         if person.issuer != self.config.issuer {
             let cure = "Run `althing directory adopt USER`. The user must then log in again.";
             return Refreshed::Unknown(Step::refused(

@@ -60,8 +60,8 @@ impl Reference {
 /// Specifications that no module implements, because they apply before a stanza reaches the modules: name, title, source file.
 const CORE: &[(&str, &str, &str)] = &[
     ("RFC 4616", "SASL PLAIN, over TLS only", "proto/src/sasl/plain.rs"),
-    ("RFC 4511", "LDAP, as a client that checks passwords", "server/engine/src/auth/sources/ldap.rs"),
-    ("RFC 7519", "JSON Web Tokens in place of passwords", "server/engine/src/auth/sources/jwt.rs"),
+    ("RFC 4511", "LDAP, as a client that checks passwords", "server/sources/src/ldap.rs"),
+    ("RFC 7519", "JSON Web Tokens in place of passwords", "server/sources/src/jwt.rs"),
     ("RFC 7628", "SASL OAUTHBEARER, with JSON Web Tokens", "proto/src/sasl/oauth.rs"),
     ("RFC 4505", "SASL ANONYMOUS, as in XEP-0175; off by default", "server/engine/src/auth/anonymous.rs"),
     (

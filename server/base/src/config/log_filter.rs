@@ -17,6 +17,7 @@ const SERVER_ALIASES: &[(&str, &str)] = &[
     ("::routing", "althing_engine::routing"),
     ("::session", "althing_engine::session"),
     ("::auth", "althing_engine::auth"),
+    ("::auth", "althing_sources"),
     ("::modules", "althing_modules"),
     ("::net", "althing_net"),
     ("::net::login", "althing_engine::session::bind"),

@@ -17,7 +17,8 @@ use althing_admin::operations::console::{hash_of, new_secret};
 use althing_admin::operations::server::check_sign_on::{TrialLogin, callback_path, send_result};
 use althing_cluster::feature::Feature;
 use althing_engine::auth::sign_on::tickets;
-use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified, provider_of};
+use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified};
+use althing_engine::auth::sources::provider_of;
 use althing_engine::auth::sources::{Step, StepResult};
 use althing_net::web::portal::{Transport, has_host, public_origins};
 use althing_proto::jid::BareJid;
@@ -139,7 +140,7 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         (None, None) => format!("{scheme}://{}", exchange.authority),
     };
     let redirect_uri = format!("{origin}{}{}", exchange.prefix(), callback_path(&config, &domain));
-    let begun = provider.begin(&exchange.node, redirect_uri).await;
+    let begun = provider.begin(redirect_uri).await;
     let (location, attempt) = begun.map_err(|step| refuse(exchange, &step))?;
     let pending = PendingLogin { domain, target, check: (!check.is_empty()).then_some(check), attempt };
     exchange.cookies.keep_newest(ATTEMPT_COOKIES, MAX_ATTEMPTS - 1);
@@ -167,7 +168,7 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     let [state, code, iss, error, error_description] =
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
     let (callback, mut steps) = (Callback { state, code, iss, error, error_description }, Vec::new());
-    let verified = Box::pin(provider(exchange)?.finish(&exchange.node, &attempt, callback, &mut steps)).await;
+    let verified = Box::pin(provider(exchange)?.finish(&attempt, callback, &mut steps)).await;
     let verified = verified.and_then(|verified| match target {
         Target::Account => check_age(&verified, exchange.node.now()).map(|()| verified),
         Target::Chat | Target::Console => Ok(verified),

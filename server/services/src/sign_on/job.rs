@@ -16,7 +16,8 @@ use tracing::{info, warn};
 use althing_cluster::feature::Feature;
 use althing_engine::auth::sign_on::{end_suspended_sessions, login_advice, update};
 use althing_engine::auth::sources::Step;
-use althing_engine::auth::sources::oidc::{Provider, Refreshed, provider_of};
+use althing_engine::auth::sources::oidc::{Provider, Refreshed};
+use althing_engine::auth::sources::provider_of;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::jid::BareJid;
@@ -217,7 +218,7 @@ impl Round<'_> {
             return true;
         }
         let nobody = Person { issuer: self.provider.config().issuer.clone(), id: String::new() };
-        let outcome = Box::pin(self.provider.refresh(self.node, &nobody, PROBE_TOKEN)).await;
+        let outcome = Box::pin(self.provider.refresh(&nobody, PROBE_TOKEN)).await;
         let Some(last_loss) = watch.last_loss.get().filter(|_| has_token) else {
             self.observe(&outcome);
             return false;
@@ -317,7 +318,7 @@ impl Round<'_> {
             return Err(error);
         }
 
-        let outcome = Box::pin(self.provider.refresh(node, &before.person, &token)).await;
+        let outcome = Box::pin(self.provider.refresh(&before.person, &token)).await;
         self.observe(&outcome);
         let next_token = match &outcome {
             Refreshed::Confirmed { refresh_token, .. } => refresh_token.clone().or(Some(token)),

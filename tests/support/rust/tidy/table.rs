@@ -52,6 +52,7 @@ pub const CODE: &[&str] = &[
     "server/services/src/",
     "server/check/src/",
     "server/plugins/src/",
+    "server/sources/src/",
     "server/transfer/src/",
     "server/admin/src/",
     "server/node/src/",

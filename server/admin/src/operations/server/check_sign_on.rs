@@ -10,7 +10,7 @@ use althing_base::tls::a_label;
 use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::added::ReportTrialLogin;
-use althing_engine::auth::sources::oidc::provider_of;
+use althing_engine::auth::sources::provider_of;
 use althing_engine::auth::sources::{Step, StepResult};
 use althing_engine::core::context::NodeContext;
 use althing_net::web::portal::public_origins;
@@ -144,7 +144,7 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
         ..SignOnReport::default()
     };
     // A wrong issuer shows without a browser.
-    if let Err(step) = Box::pin(provider.begin(node, format!("{base}{callback}"))).await {
+    if let Err(step) = Box::pin(provider.begin(format!("{base}{callback}"))).await {
         report.complete(TrialLogin { steps: vec![step], ..TrialLogin::default() });
     }
     let mut trials = node.state::<Trials>().0.lock();

@@ -3,35 +3,9 @@
 //! The store still has an account for each user, with all data but without keys. It is created at the first login, when a
 //! message for the user arrives (`server/engine/src/routing/new_accounts.rs`), when an operation names the user, or by the
 //! synchronization of a directory (`server/services/src/directory/mod.rs`).
-//!
-//! | file       | content                                                |
-//! |------------|--------------------------------------------------------|
-//! | `ldap`     | LDAP directories                                       |
-//! | `entry`    | their entries                                          |
-//! | `reader`   | searches for many of them                              |
-//! | `jwt`      | JSON Web Tokens                                        |
-//! | `holder`   | the person to whom such tokens bind an account         |
-//! | `keys`     | the keys of their issuers                              |
-//! | `pem`      | such keys in PEM                                       |
-//! | `oidc`     | OpenID providers, for single sign-on                   |
-//! | `callback` | web services                                           |
-//! | `name`     | whether a name from a source is that of an account     |
-//! | `steps`    | the steps of a request, for the log and the operator   |
-//! | `web`      | TLS, HTTP and files with secrets                       |
+//! The clients that ask these systems are in `server/sources`.
 
-mod callback;
-mod entry;
 mod holder;
-mod jwt;
-mod keys;
-mod ldap;
-mod name;
-#[doc(hidden)]
-pub mod oidc;
-mod pem;
-mod reader;
-mod steps;
-mod web;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +26,9 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::oauth::unverified_claims;
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stream::{AccountRestriction, PasswordVerdict};
+use althing_sources::callback::Callback;
+use althing_sources::jwt::{self, Issuer};
+use althing_sources::ldap::{Directory, Found};
 use althing_storage::{
     Account, CreateAccount, GetAccess, GetAccount, GetEntryLink, LifeCycle, LinkAccount, SetTokenHolder,
     StorageError, TokenBasis,
@@ -61,13 +38,11 @@ use super::anonymous::is_anonymous;
 use super::{PasswordCheck, life_cycle, login_bar, sign_on};
 use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
-use callback::Callback;
-pub use entry::{Entry, user_attributes};
 use holder::Holder;
-use jwt::Issuer;
-use ldap::Directory;
-pub use reader::Reader;
-pub use steps::{Step, StepResult};
+
+#[doc(hidden)]
+pub use althing_sources::oidc;
+pub use althing_sources::{Entry, Reader, Step, StepResult, user_attributes};
 
 /// Lookups of recipients that one source gets at the same time. Strangers can cause them, so logins have their own limit.
 const LOOKUPS_AT_ONCE: usize = 4;
@@ -89,14 +64,6 @@ pub const OTHER_ENTRY_CURE: &str = "For a new person, run `althing user delete U
 enum Backend {
     Ldap(Arc<Directory>),
     Http(Box<Callback>),
-}
-
-/// What a source knows about a user whom it accepts.
-#[derive(Default)]
-struct Found {
-    /// The id of the user's entry; empty if the source shows none.
-    entry: Vec<u8>,
-    password_version: Option<[u8; 8]>,
 }
 
 /// The source of one domain.
@@ -158,7 +125,7 @@ impl AccountSources {
             if let Some(old) = self.find(&source.domain)
                 && let (Some(issuer), Some(before)) = (&source.issuer, &old.issuer)
             {
-                issuer.verifier.keys.inherit(&before.verifier.keys);
+                issuer.inherit_keys(before);
             }
         }
         self.sources.store(sources);
@@ -178,6 +145,14 @@ pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
     node.state::<AccountSources>()
         .find(user.domain().as_str())
         .filter(|_| node.config().sources.manages(user))
+}
+
+/// The OpenID provider of `domain`, if it has one.
+#[doc(hidden)]
+#[must_use]
+pub fn provider_of(node: &NodeContext, domain: &str) -> Option<Arc<oidc::Provider>> {
+    let providers = node.state::<AccountSources>().providers.load();
+    providers.iter().find(|provider| provider.config().domain == domain).cloned()
 }
 
 impl Source {

@@ -249,3 +249,30 @@ fn golden_bytes() {
     ];
     assert_golden!(Reply, outcomes.map(|(text, outcome)| (hex(text), crate::Outcome::into_reply(outcome))));
 }
+
+#[test]
+fn golden_bytes_of_provisioning() {
+    let user = || jid("j@d");
+    let provisioning = Provisioning {
+        user_name: Some("n".to_owned()),
+        external_id: None,
+        is_removed: true,
+        logged_in_as: Some(person("1")),
+    };
+    let bindings =
+        Box::new(Bindings { oidc: None, jwt: Some(person("1")), provisioning: Some(provisioning.clone()) });
+    let commands: [(&str, Command); 3] = [
+        (
+            "0460036a406401016e00010101690131",
+            SetProvisioning { user: user(), provisioning: Box::new(provisioning) }.into(),
+        ),
+        ("0461036a40640105", ReleaseAccount { user: user(), opens_binding: true, now: NOW }.into()),
+        ("0462036a40640001016901310101016e00010101690131", ImportBindings { user: user(), bindings }.into()),
+    ];
+    assert_golden!(Command, commands);
+    let queries: [(&str, Query); 2] = [
+        ("0460036a4064", GetBindings { user: user() }.into()),
+        ("046101640009", ListBoundAccounts { list: ListAccounts::of("d", None, 9) }.into()),
+    ];
+    assert_golden!(Query, queries);
+}

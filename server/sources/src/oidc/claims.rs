@@ -10,9 +10,9 @@ use althing_proto::sasl::oauth::claimed_name;
 use althing_storage::Person;
 
 use super::metadata::GOOGLE;
-use crate::auth::sources::jwt::{Claims, EXPIRY, LEEWAY_S, check_time, describe, is_email_unverified};
-use crate::auth::sources::name::{self, local_part};
-use crate::auth::sources::steps::{Step, quote};
+use crate::jwt::{Claims, EXPIRY, LEEWAY_S, check_time, describe, is_email_unverified};
+use crate::name::{self, local_part};
+use crate::steps::{Step, quote};
 
 /// Core §2.
 const MAX_ID_BYTES: usize = 255;

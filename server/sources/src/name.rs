@@ -10,7 +10,7 @@ const PLACEHOLDER: &str = "{user}";
 ///
 /// Directories match loosely, and the preparation of JIDs maps further characters, such as the Kelvin sign to `k`. A source
 /// may hold two users whose names differ only so, and one of them must not get the account of the other.
-pub(super) fn is_name_of(name: &str, user: &BareJid, pattern: Option<&str>) -> bool {
+pub(crate) fn is_name_of(name: &str, user: &BareJid, pattern: Option<&str>) -> bool {
     let Some(name) = without_pattern(name, pattern) else { return false };
     let own = if name.contains('@') { user.as_str() } else { local_part(user) };
     let is_same = |(given, own): (char, char)| given == own || own.to_uppercase().eq([given]);
@@ -21,13 +21,13 @@ pub(super) fn is_name_of(name: &str, user: &BareJid, pattern: Option<&str>) -> b
 }
 
 /// The account of `domain` for which [`is_name_of`] holds, if any.
-pub(super) fn account_named(name: &str, domain: &str, pattern: Option<&str>) -> Option<BareJid> {
+pub(crate) fn account_named(name: &str, domain: &str, pattern: Option<&str>) -> Option<BareJid> {
     let user = BareJid::new(&format!("{}@{domain}", name.split('@').next()?)).ok()?;
     (user.domain().as_str() == domain && is_name_of(name, &user, pattern)).then_some(user)
 }
 
 /// The names that a source can have for `user`.
-pub(super) fn names_of(user: &BareJid, pattern: Option<&str>) -> Vec<String> {
+pub(crate) fn names_of(user: &BareJid, pattern: Option<&str>) -> Vec<String> {
     match pattern {
         Some(pattern) => vec![pattern.replacen(PLACEHOLDER, local_part(user), 1)],
         None => vec![local_part(user).to_owned(), user.as_str().to_owned()],
@@ -42,7 +42,7 @@ fn without_pattern<'a>(name: &'a str, pattern: Option<&str>) -> Option<&'a str> 
 }
 
 /// The user name of an account.
-pub(super) fn local_part(user: &BareJid) -> &str {
+pub(crate) fn local_part(user: &BareJid) -> &str {
     user.node().map_or("", |node| node.as_str())
 }
 

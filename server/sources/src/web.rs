@@ -19,7 +19,7 @@ use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, ful
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
 
 /// A client that trusts the authorities of the system and those in the file `ca`.
-pub(super) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
+pub(crate) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
     let Some(file) = ca else { return Ok(HttpClient::new(None)?) };
     let client = HttpClient::new(ca).with_context(|| format!("ca: {} cannot be read", file.display()))?;
     let pem = read_pem(file)?;
@@ -28,14 +28,14 @@ pub(super) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
 }
 
 /// Reads the file that the configuration key `key` names.
-pub(super) fn read_secret(key: &'static str, file: Option<&Path>) -> anyhow::Result<Option<Hidden>> {
+pub(crate) fn read_secret(key: &'static str, file: Option<&Path>) -> anyhow::Result<Option<Hidden>> {
     let secret = Hidden::read(None, file).context(key)?;
     ensure!(secret.as_ref().is_none_or(|secret| !secret.expose().is_empty()), "{key}: the file is empty");
     Ok(secret)
 }
 
 /// Sends a request and returns the body of an answer with status 200. Redirections are not followed.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     client: &HttpClient,
     mut request: Request<RequestBody>,
     time_limit: Duration,
@@ -47,7 +47,7 @@ pub(super) async fn fetch(
 }
 
 /// Sends a form at most once, and returns the response with any status.
-pub(super) async fn submit_once(
+pub(crate) async fn submit_once(
     client: &HttpClient,
     request: Builder,
     form: String,

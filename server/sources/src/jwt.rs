@@ -18,14 +18,14 @@ use super::name::is_name_of;
 use super::steps::{Step, quote};
 
 /// The tolerated difference between the clocks of issuer and node, in seconds.
-pub(super) const LEEWAY_S: u64 = 60;
+pub(crate) const LEEWAY_S: u64 = 60;
 /// Maximum number of keys that are tried for one token.
 const MAX_KEYS_TRIED: usize = 8;
 
 /// The step that refuses a token of which only the time is wrong.
-pub(super) const EXPIRY: &str = "expiry";
+pub const EXPIRY: &str = "expiry";
 
-pub(super) type Claims = Map<String, Value>;
+pub(crate) type Claims = Map<String, Value>;
 
 /// The header of a token (RFC 7515 §4.1). Keys and URLs in it are never used.
 #[derive(Deserialize)]
@@ -44,15 +44,15 @@ impl Header {
 }
 
 /// Checks that tokens are from one issuer, and for this server.
-pub(super) struct Verifier {
-    pub(super) issuer: String,
-    pub(super) audience: String,
-    pub(super) keys: KeySet,
+pub(crate) struct Verifier {
+    pub(crate) issuer: String,
+    pub(crate) audience: String,
+    pub(crate) keys: KeySet,
 }
 
 impl Verifier {
     /// Returns the claims of a token with a valid signature, issuer and audience.
-    pub(super) async fn check(
+    pub(crate) async fn check(
         &self,
         token: &str,
         time_limit: Duration,
@@ -85,6 +85,7 @@ impl Verifier {
 
     /// Checks all but the time and the user. Returns `None` if no key verifies the signature.
     fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Option<Claims>, Step> {
+        crate::signatures::install();
         let mut validation = Validation::new(header.alg);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         validation.set_issuer(&[&self.issuer]);
@@ -105,14 +106,19 @@ impl Verifier {
 }
 
 /// Checks the tokens of one `sources.jwt`.
-pub(super) struct Issuer {
+pub struct Issuer {
     config: JwtSource,
-    pub(super) verifier: Verifier,
+    verifier: Verifier,
 }
 
 impl Issuer {
+    /// Takes over the keys that `old` has fetched from the same URL.
+    pub fn inherit_keys(&self, old: &Issuer) {
+        self.verifier.keys.inherit(&old.verifier.keys);
+    }
+
     /// Reads the files of the source.
-    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
+    pub fn load(config: &JwtSource) -> anyhow::Result<Self> {
         let verifier = Verifier {
             issuer: config.issuer.clone(),
             audience: config.audience.clone(),
@@ -122,7 +128,7 @@ impl Issuer {
     }
 
     /// Checks that `token` is valid now, and is for `user`.
-    pub(super) async fn check(
+    pub async fn check(
         &self,
         user: &BareJid,
         token: &str,
@@ -151,14 +157,14 @@ impl Issuer {
 }
 
 /// Whether the user may have entered any address (OpenID Connect Core §5.1). Entra ID omits the claim.
-pub(super) fn is_email_unverified(claims: &Claims) -> bool {
+pub(crate) fn is_email_unverified(claims: &Claims) -> bool {
     claims
         .get("email_verified")
         .is_some_and(|value| value.as_bool() != Some(true) && value.as_str() != Some("true"))
 }
 
 /// RFC 7519 §4.1.4, §4.1.5. `now` is in seconds since 1970.
-pub(super) fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
+pub(crate) fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
     let (earliest, latest) = (now.saturating_sub(LEEWAY_S) as f64, now.saturating_add(LEEWAY_S) as f64);
     if claims.get("exp").and_then(Value::as_f64).is_none_or(|end| end < earliest) {
         let cure = "The token has expired. Get a new one, and check the clocks.";
@@ -174,7 +180,7 @@ pub(super) fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
     Ok(())
 }
 
-pub(super) fn describe(claims: &Claims, name: &str) -> String {
+pub(crate) fn describe(claims: &Claims, name: &str) -> String {
     match claims.get(name) {
         Some(value) => format!("{name} is {}", quote(&value.to_string())),
         None => format!("the token has no {name}"),

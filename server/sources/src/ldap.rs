@@ -20,7 +20,6 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::x509;
 
-use super::Found;
 use super::entry::{Entry, PASSWORD_VERSIONS, user_attributes};
 use super::name::{is_name_of, names_of};
 use super::reader::{Reader, guarded};
@@ -28,20 +27,20 @@ use super::steps::{Step, StepResult, quote};
 use super::web;
 
 // Result codes (RFC 4511 §4.1.9).
-pub(super) const SUCCESS: u32 = 0;
-pub(super) const SIZE_LIMIT_EXCEEDED: u32 = 4;
+pub(crate) const SUCCESS: u32 = 0;
+pub(crate) const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const REFERRAL: u32 = 10;
-pub(super) const ADMIN_LIMIT_EXCEEDED: u32 = 11;
-pub(super) const NO_SUCH_OBJECT: u32 = 32;
+pub(crate) const ADMIN_LIMIT_EXCEEDED: u32 = 11;
+pub(crate) const NO_SUCH_OBJECT: u32 = 32;
 /// The codes of a bind with a wrong password, or as an entry that is locked or has no password: `constraintViolation`,
 /// `noSuchObject`, `inappropriateAuthentication`, `invalidCredentials`, `insufficientAccessRights`, `unwillingToPerform`.
 const BIND_REFUSALS: [u32; 6] = [19, NO_SUCH_OBJECT, 48, 49, 50, 53];
 
-pub(super) const CHECK_SERVER: &str =
+pub(crate) const CHECK_SERVER: &str =
     "Check that the directory is running, and that servers in sources.ldap has its port and scheme.";
 
 /// The client for one directory.
-pub(super) struct Directory {
+pub struct Directory {
     config: LdapSource,
     bind_password: Option<Hidden>,
     tls: Arc<ClientConfig>,
@@ -49,9 +48,17 @@ pub(super) struct Directory {
     preferred: AtomicUsize,
 }
 
+/// What a source knows about a user whom it accepts.
+#[derive(Default)]
+pub struct Found {
+    /// The id of the user's entry; empty if the source shows none.
+    pub entry: Vec<u8>,
+    pub password_version: Option<[u8; 8]>,
+}
+
 impl Directory {
     /// Reads the files of the source.
-    pub(super) fn load(config: &LdapSource) -> anyhow::Result<Self> {
+    pub fn load(config: &LdapSource) -> anyhow::Result<Self> {
         Ok(Directory {
             config: config.clone(),
             bind_password: web::read_secret("bind_password_file", config.bind_password_file.as_deref())?,
@@ -61,7 +68,7 @@ impl Directory {
     }
 
     /// Asks whether `password` is that of `user`; without a password, whether the user exists.
-    pub(super) async fn ask(
+    pub async fn ask(
         &self,
         user: &BareJid,
         password: Option<&Secret>,
@@ -85,7 +92,7 @@ impl Directory {
     }
 
     /// Connects to the first server that answers, and binds as `bind_dn`. `time_limit` also applies to each later request.
-    pub(super) async fn open_reader(self: &Arc<Self>, time_limit: Duration) -> Result<Reader, Step> {
+    pub async fn open_reader(self: &Arc<Self>, time_limit: Duration) -> Result<Reader, Step> {
         let mut last_failure = None;
         for (index, url) in self.servers() {
             let attempt = async {
@@ -116,7 +123,7 @@ impl Directory {
     }
 
     /// Prefers the server after one that has failed. Returns the failure with its URL.
-    pub(super) fn pass_over(&self, index: usize, failure: Step) -> Step {
+    pub(crate) fn pass_over(&self, index: usize, failure: Step) -> Step {
         let url = self.config.servers.get(index).map_or("", String::as_str);
         self.preferred.store(index + 1, Ordering::Relaxed);
         Step { text: format!("{url}: {}", failure.text), ..failure }
@@ -262,7 +269,7 @@ fn no_server() -> Step {
     Step::unavailable("connect", "there is no server", CHECK_SERVER)
 }
 
-pub(super) fn describe(result: &LdapResult) -> String {
+pub(crate) fn describe(result: &LdapResult) -> String {
     quote(&result.to_string())
 }
 
@@ -289,6 +296,6 @@ fn not_connected(error: LdapError) -> Step {
     Step::unavailable("connect", quote(&error.to_string()), cure)
 }
 
-pub(super) fn interrupted(error: LdapError) -> Step {
+pub(crate) fn interrupted(error: LdapError) -> Step {
     Step::unavailable("answer", format!("the connection has ended: {error}"), CHECK_SERVER)
 }

@@ -29,7 +29,7 @@ pub struct Reader {
     directory: Arc<Directory>,
     /// The index of the server.
     server: usize,
-    pub(super) ldap: Ldap,
+    pub(crate) ldap: Ldap,
     driver: JoinHandle<()>,
     /// The time for each request.
     time_limit: Duration,
@@ -44,7 +44,7 @@ impl Drop for Reader {
 }
 
 /// Bounds the time of a request. The library panics at some malformed answers.
-pub(super) async fn guarded<T>(
+pub(crate) async fn guarded<T>(
     time_limit: Duration,
     request: impl Future<Output = Result<T, Step>>,
 ) -> Result<T, Step> {
@@ -59,7 +59,7 @@ pub(super) async fn guarded<T>(
 }
 
 impl Reader {
-    pub(super) fn new(
+    pub(crate) fn new(
         directory: Arc<Directory>,
         server: usize,
         connection: LdapConnAsync,

@@ -10,8 +10,8 @@ use althing_base::config::OidcSource;
 
 use super::claims::text;
 use super::{Attempt, Callback};
-use crate::auth::sources::jwt::Claims;
-use crate::auth::sources::steps::{Step, quote};
+use crate::jwt::Claims;
+use crate::steps::{Step, quote};
 
 pub(super) const GOOGLE: &str = "https://accounts.google.com";
 pub(super) const CONNECTION_CURE: &str =

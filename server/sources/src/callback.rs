@@ -17,7 +17,7 @@ use super::steps::{Step, quote};
 use super::web;
 
 /// The client for one service.
-pub(super) struct Callback {
+pub struct Callback {
     url: Uri,
     authorization: Option<HeaderValue>,
     client: HttpClient,
@@ -42,7 +42,7 @@ struct Answer {
 
 impl Callback {
     /// Reads the files of the source.
-    pub(super) fn load(config: &HttpSource) -> anyhow::Result<Self> {
+    pub fn load(config: &HttpSource) -> anyhow::Result<Self> {
         let secret = web::read_secret("secret_file", config.secret_file.as_deref())?;
         let header = secret.map(|secret| HeaderValue::from_str(&format!("Bearer {}", secret.expose())));
         Ok(Callback {
@@ -67,7 +67,7 @@ impl Callback {
     }
 
     /// Asks whether `password` is that of `user`; without a password, whether the user exists.
-    pub(super) async fn ask(
+    pub async fn ask(
         &self,
         user: &BareJid,
         password: Option<&Secret>,

@@ -8,8 +8,8 @@ use althing_base::runtime::http_client::HttpError;
 
 use super::claims::text;
 use super::metadata::CONNECTION_CURE;
-use crate::auth::sources::jwt::Claims;
-use crate::auth::sources::steps::{Step, quote};
+use crate::jwt::Claims;
+use crate::steps::{Step, quote};
 
 const STEP: &str = "token request";
 /// Maximum size of [`Doubts`]. The errors of additional people count as the client's.

@@ -15,7 +15,7 @@ const P_384: &str = "1.3.132.0.34";
 const ED25519: &str = "1.3.101.112";
 
 /// The keys in `text`. Blocks of other kinds are skipped. Of a certificate, only the key counts.
-pub(super) fn read_keys(text: &[u8]) -> Vec<Value> {
+pub(crate) fn read_keys(text: &[u8]) -> Vec<Value> {
     Pem::iter_from_buffer(text).map_while(Result::ok).filter_map(|block| key_of(&block)).collect()
 }
 

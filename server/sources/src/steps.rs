@@ -48,6 +48,6 @@ impl Step {
 }
 
 /// Shortens a text of another program, and replaces its control characters.
-pub(super) fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     text.chars().take(QUOTED_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

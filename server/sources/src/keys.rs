@@ -34,10 +34,10 @@ const MIN_RSA_BYTES: usize = 256;
 const MIN_SECRET_BYTES: usize = 32;
 
 /// A key with the algorithms that it verifies. They are all of its own type (RFC 8725 §3.1).
-pub(super) struct Key {
-    pub(super) id: Option<String>,
-    pub(super) algorithms: Vec<Algorithm>,
-    pub(super) material: DecodingKey,
+pub(crate) struct Key {
+    pub(crate) id: Option<String>,
+    pub(crate) algorithms: Vec<Algorithm>,
+    pub(crate) material: DecodingKey,
 }
 
 impl Key {
@@ -68,7 +68,7 @@ impl Key {
             ("OKP", Some("Ed25519")) => (vec![EdDSA], DecodingKey::from_ed_components(encoded("x")?).ok()?),
             ("oct", _) if may_be_secret => {
                 let secret = bytes("k").filter(|secret| secret.len() >= MIN_SECRET_BYTES)?;
-                (vec![HS256, HS384, HS512], DecodingKey::from_secret(&secret))
+                (vec![HS256, HS384, HS512], DecodingKey::from_secret(&secret).ok()?)
             }
             _ => return None,
         };
@@ -80,7 +80,7 @@ impl Key {
     }
 
     /// Whether a token with this `kid` may be signed by the key.
-    pub(super) fn has_id(&self, id: Option<&str>) -> bool {
+    pub(crate) fn has_id(&self, id: Option<&str>) -> bool {
         id.is_none() || self.id.is_none() || self.id.as_deref() == id
     }
 }
@@ -175,7 +175,7 @@ impl Cache {
 }
 
 /// The keys of one issuer.
-pub(super) struct KeySet {
+pub(crate) struct KeySet {
     location: KeyLocation,
     cache: Mutex<Cache>,
     /// Permits one read at a time.
@@ -184,7 +184,7 @@ pub(super) struct KeySet {
 
 impl KeySet {
     /// Reads the files of the source. A URL is read at the first login, so a node starts while the issuer is down.
-    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
+    pub(crate) fn load(config: &JwtSource) -> anyhow::Result<Self> {
         let mut cache = Cache::default();
         let location = match &config.keys_file {
             Some(file) => {
@@ -211,13 +211,13 @@ impl KeySet {
     }
 
     /// The keys that the OpenID configuration at `url` names.
-    pub(super) fn discovered(url: Uri, issuer: String, client: HttpClient) -> Self {
+    pub(crate) fn discovered(url: Uri, issuer: String, client: HttpClient) -> Self {
         let location = KeyLocation::Url(KeyUrl::Discovery { url, issuer }, client);
         KeySet { location, cache: Mutex::default(), reading: tokio::sync::Mutex::new(()) }
     }
 
     /// Takes over the keys from the same URL, so that logins go on if a reload happens while the issuer is down.
-    pub(super) fn inherit(&self, old: &KeySet) {
+    pub(crate) fn inherit(&self, old: &KeySet) {
         if matches!((&self.location, &old.location), (KeyLocation::Url(new, _), KeyLocation::Url(old, _)) if new == old)
         {
             let keys = old.cache.lock().keys.clone();
@@ -230,7 +230,7 @@ impl KeySet {
     }
 
     /// Returns the keys if one of them has the id of a token, and `None` if the issuer has no such key.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         id: Option<&str>,
         time_limit: Duration,
@@ -264,7 +264,7 @@ impl KeySet {
 
     /// Returns keys that were read after the `old` ones, which do not verify a token. Everybody can send such a token, so the reads
     /// are as rare as for an unknown key.
-    pub(super) async fn find_newer(
+    pub(crate) async fn find_newer(
         &self,
         old: &Arc<[Key]>,
         time_limit: Duration,

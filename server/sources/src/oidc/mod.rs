@@ -18,12 +18,14 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hyper::header::AUTHORIZATION;
 use hyper::{Request, Uri};
 use parking_lot::Mutex;
+use ring::rand;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use althing_base::config::{Config, Hidden, OidcSource};
+use althing_base::runtime::clock;
 use althing_base::runtime::http_client::{HttpClient, empty};
 use althing_cluster::boxed;
 use althing_proto::jid::BareJid;
@@ -31,8 +33,7 @@ use althing_storage::Person;
 
 use super::jwt::{Claims, Verifier};
 use super::keys::KeySet;
-use super::{AccountSources, Step, StepResult, web};
-use crate::core::context::NodeContext;
+use super::{Step, StepResult, web};
 pub use claims::account_named;
 use metadata::{CONNECTION_CURE, Metadata};
 use response::{Cause, Doubts, Failure, Tokens};
@@ -115,20 +116,9 @@ pub struct Provider {
     logins: Semaphore,
 }
 
-/// The provider of `domain`, if it has one.
-#[must_use]
-pub fn provider_of(node: &NodeContext, domain: &str) -> Option<Arc<Provider>> {
-    node.state::<AccountSources>()
-        .providers
-        .load()
-        .iter()
-        .find(|provider| provider.config.domain == domain)
-        .cloned()
-}
-
 impl Provider {
     /// Only reads files, so a node starts while the provider is down.
-    pub(super) fn load(source: &OidcSource, config: &Config) -> anyhow::Result<Self> {
+    pub fn load(source: &OidcSource, config: &Config) -> anyhow::Result<Self> {
         let client = web::client(source.ca.as_deref())?;
         let secret = web::read_secret("client_secret_file", Some(&source.client_secret_file))?;
         // OpenID Connect Discovery §4.1.
@@ -155,13 +145,14 @@ impl Provider {
     }
 
     /// Begins a login. Returns the URL to which the browser goes.
-    pub async fn begin(&self, node: &NodeContext, redirect_uri: String) -> Result<(String, Attempt), Step> {
+    pub async fn begin(&self, redirect_uri: String) -> Result<(String, Attempt), Step> {
         let metadata = boxed::future(self.metadata(METADATA_AGE)).await?;
         let random = || {
             let failure = || {
                 Step::unavailable("state", "the system provides no random numbers", "See the system's log.")
             };
-            node.random::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes)).ok_or_else(failure)
+            let bytes = rand::generate::<[u8; 32]>(&rand::SystemRandom::new());
+            bytes.map(|bytes| URL_SAFE_NO_PAD.encode(bytes.expose())).map_err(|_| failure())
         };
         let issuer = self.config.issuer.clone();
         let attempt =
@@ -172,7 +163,6 @@ impl Provider {
     /// Finishes a login. `steps` gets every step except the one that is returned as the error.
     pub async fn finish(
         &self,
-        node: &NodeContext,
         attempt: &Attempt,
         callback: Callback<'_>,
         steps: &mut Vec<Step>,
@@ -198,7 +188,7 @@ impl Provider {
                 "Allow the scope `openid` at the provider.",
             )
         })?;
-        let mut claims = self.check_id_token(node, id_token, Some(&attempt.nonce)).await?;
+        let mut claims = self.check_id_token(id_token, Some(&attempt.nonce)).await?;
         steps.push(Step::passed("token", "signature, issuer, audience, nonce and expiry are valid"));
         let person = claims::person(&self.config, &claims, metadata.is_entra)?;
         self.doubts.lock().record_success(&person.id);
@@ -215,7 +205,7 @@ impl Provider {
     }
 
     /// Asks whether `person` still has access (Core §12). The token is sent at most once.
-    pub async fn refresh(&self, node: &NodeContext, person: &Person, token: &str) -> Refreshed {
+    pub async fn refresh(&self, person: &Person, token: &str) -> Refreshed {
         if person.issuer != self.config.issuer {
             let cure = "Run `althing directory adopt USER`. The user must then log in again.";
             return Refreshed::Unknown(Step::refused(
@@ -237,7 +227,7 @@ impl Provider {
         self.doubts.lock().record_success(&person.id);
         let mut claims = match &tokens.id {
             None => Claims::from_iter([("sub".to_owned(), person.id.as_str().into())]),
-            Some(id_token) => match self.check_id_token(node, id_token, None).await {
+            Some(id_token) => match self.check_id_token(id_token, None).await {
                 // Core §12.2.
                 Ok(claims)
                     if claims::person(&self.config, &claims, metadata.is_entra).as_ref() == Ok(person) =>
@@ -340,12 +330,7 @@ impl Provider {
         response::parse(response.status(), response.body(), &[secret, grant])
     }
 
-    async fn check_id_token(
-        &self,
-        node: &NodeContext,
-        token: &str,
-        nonce: Option<&str>,
-    ) -> Result<Claims, Step> {
+    async fn check_id_token(&self, token: &str, nonce: Option<&str>) -> Result<Claims, Step> {
         let mut steps = Vec::new();
         let checked = self.verifier.check(token, self.time_limit, &mut steps).await;
         for step in steps.iter().filter(|step| step.result == StepResult::Unavailable) {
@@ -354,7 +339,7 @@ impl Provider {
         // The verifier's own advice is for `sources.jwt`.
         let cure = "The provider must sign ID tokens with a key that this node can read from its jwks_uri (RS256, for example, but not HS256), and not encrypt them. Their `iss` and `aud` must match issuer and client_id in sources.oidc.";
         let claims = checked.map_err(|step| Step { cure: cure.to_owned(), ..step })?;
-        claims::check_id_token(&self.config, &claims, nonce, node.now().as_millis() / 1_000)?;
+        claims::check_id_token(&self.config, &claims, nonce, clock::now().as_millis() / 1_000)?;
         Ok(claims)
     }
 

@@ -19,7 +19,7 @@ const ACCOUNT_LOCK: &str = "nsAccountLock";
 const LOCKED_TIME: &str = "pwdAccountLockedTime";
 
 /// The attributes that change with the password, the most exact first. `entryCSN` also shows two changes within one second.
-pub(super) const PASSWORD_VERSIONS: [&str; 4] =
+pub(crate) const PASSWORD_VERSIONS: [&str; 4] =
     ["pwdChangedTime", "pwdLastSet", "entryCSN", "modifyTimestamp"];
 
 /// The flag `ACCOUNTDISABLE` of `userAccountControl`.
@@ -89,7 +89,7 @@ impl Entry {
     }
 
     /// A digest that changes with the password, and differs for another entry. `None` if the directory shows no such attribute.
-    pub(super) fn password_version(&self, config: &LdapSource) -> Option<[u8; 8]> {
+    pub(crate) fn password_version(&self, config: &LdapSource) -> Option<[u8; 8]> {
         let version = PASSWORD_VERSIONS.iter().find_map(|attribute| self.values(attribute).first())?;
         digest(&SHA256, &[version.as_slice(), &[0], &self.id(config)].concat())
             .as_ref()
@@ -115,7 +115,7 @@ impl Entry {
 
     /// Adds the values of `part`. Active Directory sends a long attribute in ranges, such as `member;range=0-1499`, of which the
     /// last ends with `*` (MS-ADTS §3.1.1.3.1.3.3). Returns the ranges that have to be requested next.
-    pub(super) fn add_ranges(&mut self, part: Entry) -> Vec<String> {
+    pub(crate) fn add_ranges(&mut self, part: Entry) -> Vec<String> {
         let mut missing = Vec::new();
         for (name, values) in part.attributes {
             let (attribute, range) = name.split_once(";range=").unwrap_or((&name, ""));

@@ -1,0 +1,38 @@
+//! Clients for the systems that decide who may log in. They know neither the node nor its accounts; `althing_engine::auth::sources`
+//! connects them, and is the interface for other programs.
+//!
+//! | file         | content                                              |
+//! |--------------|------------------------------------------------------|
+//! | `ldap`       | LDAP directories                                     |
+//! | `entry`      | their entries                                        |
+//! | `reader`     | searches for many of them                            |
+//! | `jwt`        | JSON Web Tokens                                      |
+//! | `signatures` | their signatures                                     |
+//! | `keys`       | the keys of their issuers                            |
+//! | `pem`        | such keys in PEM                                     |
+//! | `oidc`       | OpenID providers, for single sign-on                 |
+//! | `callback`   | web services                                         |
+//! | `name`       | whether a name from a source is that of an account   |
+//! | `steps`      | the steps of a request, for the log and the operator |
+//! | `web`        | TLS, HTTP and files with secrets                     |
+
+#[doc(hidden)]
+pub mod callback;
+mod entry;
+#[doc(hidden)]
+pub mod jwt;
+mod keys;
+#[doc(hidden)]
+pub mod ldap;
+mod name;
+#[doc(hidden)]
+pub mod oidc;
+mod pem;
+mod reader;
+mod signatures;
+mod steps;
+mod web;
+
+pub use entry::{Entry, user_attributes};
+pub use reader::Reader;
+pub use steps::{Step, StepResult};

@@ -65,14 +65,16 @@ def published_keys():
 
 
 def sign(alg, key, data):
-    if alg.startswith("RS"):
-        return key.sign(data, padding.PKCS1v15(), getattr(hashes, f"SHA{alg[2:]}")())
-    if alg == "ES256":
-        numbers = utils.decode_dss_signature(key.sign(data, ec.ECDSA(hashes.SHA256())))
-        return b"".join(number.to_bytes(32, "big") for number in numbers)
-    if alg == "HS256":
-        return hmac.digest(key, data, "sha256")
-    return key.sign(data) if alg == "EdDSA" else b""
+    if alg in ("EdDSA", "none"):
+        return key.sign(data) if alg == "EdDSA" else b""
+    digest = getattr(hashes, f"SHA{alg[2:]}")()
+    if alg.startswith("ES"):
+        numbers = utils.decode_dss_signature(key.sign(data, ec.ECDSA(digest)))
+        return b"".join(number.to_bytes(digest.digest_size, "big") for number in numbers)
+    if alg.startswith("HS"):
+        return hmac.digest(key, data, digest.name)
+    pss = padding.PSS(padding.MGF1(digest), digest.digest_size)
+    return key.sign(data, pss if alg.startswith("PS") else padding.PKCS1v15(), digest)
 
 
 def token(user, alg="RS256", kid="rsa", key=RSA, header=None, **claims):
@@ -284,6 +286,23 @@ def use_keys(node, place):
     reload(
         node, f'{sources(node)}[[sources.jwt]]\ndomain = "{OPENID}"\nissuer = "{ISSUER}"\naudience = "chat"\n{place}'
     )
+
+
+def test_each_algorithm_accepts_only_its_own_signature(node):
+    p384 = ec.generate_private_key(ec.SECP384R1())
+    point = p384.public_key().public_numbers()
+    x, y = (url64(number.to_bytes(48, "big")) for number in (point.x, point.y))
+    keys = [*published_keys(), {"kty": "EC", "crv": "P-384", "x": x, "y": y}]
+    (node.directory / "all.json").write_text(json.dumps({"keys": keys}))
+    use_keys(node, 'keys_file = "all.json"')
+    signers = {"ES256": EC, "ES384": p384, "EdDSA": OLD_ED}
+    for bits in (256, 384, 512):
+        signers |= {f"RS{bits}": RSA, f"PS{bits}": RSA, f"HS{bits}": SHARED}
+    for alg, key in signers.items():
+        good, other = (token(user, alg, None, key, header={"ver": 1}) for user in ("kim", "lou"))
+        assert attempt(node, f"kim@{OPENID}", good) == "success", alg
+        forged = f"{good.rpartition('.')[0]}.{other.rpartition('.')[2]}"
+        assert failing_step(node, f"kim@{OPENID}", forged) == "signature", alg
 
 
 def test_keys_are_discovered_and_replaced_under_their_old_id(node):

@@ -314,16 +314,17 @@ impl<'a> People<'a> {
             .await?;
         }
         let is_changed = node.storage.run(SetPersonActive { user: user.clone(), is_active, now }).await?;
+        let role = &self.call.caller.role;
         // A deactivation is always announced: an earlier request may have failed before the sessions ended.
         if !is_active {
-            tracing::info!(jid = %user, "account deactivated by {}", self.call.caller.role);
+            tracing::info!(jid = %user, "account deactivated by {role}");
             if life_cycle::announce(node, user, LifeCycle::Disabled, None).await?.unanswered > 0 {
                 return Err(Error::unavailable(format!(
                     "{user} is disabled, but a node with its sessions did not respond: retry"
                 )));
             }
         } else if is_changed {
-            tracing::info!(jid = %user, "account reactivated by {}", self.call.caller.role);
+            tracing::info!(jid = %user, "account reactivated by {role}");
             life_cycle::announce(node, user, LifeCycle::Enabled, None).await?;
         }
         Ok(())

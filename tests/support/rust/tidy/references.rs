@@ -111,6 +111,7 @@ fn is_metric(word: &str) -> bool {
         "althing_proto",
         "althing_cluster",
         "althing_base",
+        "althing_sources",
         "althing_engine",
         "althing_modules",
         "althing_net",

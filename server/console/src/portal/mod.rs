@@ -11,7 +11,7 @@ mod sign_on;
 mod views;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use althing_admin::operations::{Error, ErrorKind};
 use althing_base::runtime::rate_limit::{Limiter, Rate, network};
+use althing_base::runtime::shares::Shares;
 use althing_base::runtime::web_body::{WebBody, whole};
 use althing_engine::core::context::NodeContext;
 use althing_net::web::portal::{PortalHandler, Transport, domain_of};
@@ -50,6 +51,7 @@ type Answer = Result<Response<Bytes>, Error>;
 #[derive(Default)]
 pub(crate) struct Limits {
     addresses: Limiter,
+    callbacks: OnceLock<Shares>,
     changes: Limiter,
     exports: export::Limits,
 }

@@ -2,6 +2,7 @@
 //!
 //! A login ends at one of the fixed [`Target`]s, so there is no open redirector (RFC 9700 §4.11).
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use serde_json::{Value, json};
 use althing_admin::operations::Error;
 use althing_admin::operations::console::{hash_of, new_secret};
 use althing_admin::operations::server::check_sign_on::{TrialLogin, callback_path, send_result};
+use althing_base::runtime::rate_limit::network;
+use althing_base::runtime::shares::{Holder, Shares};
 use althing_cluster::feature::Feature;
 use althing_engine::auth::sign_on::tickets;
 use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified};
@@ -168,7 +171,13 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     let [state, code, iss, error, error_description] =
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
     let (callback, mut steps) = (Callback { state, code, iss, error, error_description }, Vec::new());
+    // Anyone can send made-up codes. An address gets an eighth of the shares: enough to keep the provider busy, but not to fill its queue.
+    let at_once = exchange.node.config().extensions().sources.logins_at_once;
+    let shares = exchange.console.portal.callbacks.get_or_init(|| Shares::new(8 * at_once));
+    let sender = BuildHasherDefault::<DefaultHasher>::default().hash_one(network(exchange.client));
+    let share = shares.take(Holder { sender, group: None }).await;
     let verified = Box::pin(provider(exchange)?.finish(&attempt, callback, &mut steps)).await;
+    drop(share);
     let verified = verified.and_then(|verified| match target {
         Target::Account => check_age(&verified, exchange.node.now()).map(|()| verified),
         Target::Chat | Target::Console => Ok(verified),

@@ -180,7 +180,7 @@ impl Provider {
             ("code_verifier", &attempt.verifier),
         ];
         let tokens = self.request_tokens(&metadata, form, callback.code).await.map_err(Failure::step)?;
-        steps.push(Step::passed("token request", "the provider accepts the client and the code"));
+        steps.push(Step::passed("grant", "the provider accepts the client and the code"));
         let id_token = tokens.id.as_deref().ok_or_else(|| {
             Step::unavailable(
                 "token",

@@ -11,7 +11,7 @@ use super::metadata::CONNECTION_CURE;
 use crate::jwt::Claims;
 use crate::steps::{Step, quote};
 
-const STEP: &str = "token request";
+const STEP: &str = "grant";
 /// Maximum size of [`Doubts`]. The errors of additional people count as the client's.
 const MAX_DOUBTS: usize = 10_000;
 

@@ -271,6 +271,8 @@ class Provider:
         methods = dict.fromkeys(("do_GET", "do_POST"), lambda handler: self._serve(handler))
         kind = type("Handler", (http.server.BaseHTTPRequestHandler,), methods)
         self._server = http.server.ThreadingHTTPServer(self.address, kind)
+        # The default backlog of five drops concurrent logins.
+        self._server.socket.listen(128)
         threading.Thread(target=self._server.serve_forever, args=(0.1,), daemon=True).start()
 
     def stop(self) -> None:

@@ -29,6 +29,9 @@ class Scim:
             connection.request(method, f"/plugins/scim{path}", None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             content = response.read()
+        # After a limit, the server responds instead of the plug-in.
+        if response.status == 503 and not content.startswith(b"{"):
+            return Response(response.status, response.headers, None)
         assert response.headers["Content-Type"] == "application/scim+json", (content, path, str(body)[:500])
         return Response(response.status, response.headers, json.loads(content or "null"))
 

@@ -143,14 +143,14 @@ def test_a_session_resumed_on_another_node_keeps_its_device_password(tmp_path, p
         assert attempt(first, *phone) == "not-authorized"
 
 
-def test_the_end_of_old_passwords_leaves_open_sessions_to_the_operator(node, provider):
+def test_the_end_of_old_passwords_also_ends_their_sessions(node, provider):
     old, browser = node.add_user(), Browser(node, provider)
     browser.submit(browser.log_in(provider.add(old.user), "account").form(password=""), password=old.password)
     client = session(node, old, bind2(xmpp.ENABLE))
     reconfigure(node, provider.config(passwords_until="2020-01-01", refresh_interval_s=1))
     assert attempt(node, *old) == "not-authorized"
-    client.sync()
-    node.run("session", "kick", old.jid)
+    # Sessions are checked once a minute.
+    client.timeout_s += 90
     client.wait_for(STREAM_ERROR)
 
 

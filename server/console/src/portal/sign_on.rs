@@ -172,7 +172,7 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
     let (callback, mut steps) = (Callback { state, code, iss, error, error_description }, Vec::new());
     // Anyone can send made-up codes. An address gets an eighth of the shares: enough to keep the provider busy, but not to fill its queue.
-    let at_once = exchange.node.config().extensions().sources.logins_at_once;
+    let at_once = exchange.node.config().sources.logins_at_once;
     let shares = exchange.console.portal.callbacks.get_or_init(|| Shares::new(8 * at_once));
     let sender = BuildHasherDefault::<DefaultHasher>::default().hash_one(network(exchange.client));
     let share = shares.take(Holder { sender, group: None }).await;

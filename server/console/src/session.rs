@@ -83,7 +83,7 @@ pub(crate) fn cookie(secret: &str, is_https: bool) -> String {
     format!("{name}={secret}; Path=/console; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
 }
 
-/// What the store has about a valid session.
+/// The stored state of a valid session.
 #[derive(Clone)]
 pub(crate) struct Stored {
     login: ConsoleLogin,

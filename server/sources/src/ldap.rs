@@ -48,7 +48,7 @@ pub struct Directory {
     preferred: AtomicUsize,
 }
 
-/// What a source knows about a user whom it accepts.
+/// The attributes of a user that a source has accepted.
 #[derive(Default)]
 pub struct Found {
     /// The id of the user's entry; empty if the source shows none.

@@ -61,7 +61,7 @@ impl Call<'_> {
         grant.map_or(Ok(()), |grant| self.protect_role(user, &grant.groups))
     }
 
-    /// Whoever controls an account gets its console roles. Being a contact or a member gives no control, so this is not a part of
+    /// Control of an account includes its console roles. Being a contact or a member gives no control, so this is not a part of
     /// [`need_account`](Self::need_account).
     pub(super) fn protect_role(&self, user: &BareJid, groups: &[String]) -> Result<(), Error> {
         if self.may_act_on_role_holders() || self.node.config().console_roles(user, groups).is_empty() {

@@ -26,7 +26,7 @@ macro_rules! scopes {
                 match self { $(Scope::$scope => $name,)* }
             }
 
-            /// What it permits.
+            /// The level of access.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self { $(Scope::$scope => $about,)* }

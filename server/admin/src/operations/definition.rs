@@ -29,7 +29,7 @@ pub trait Operation: DeserializeOwned + JsonSchema + Send + 'static {
     /// their domains, before anything else is done.
     fn run(self, call: &Call<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
-    /// What a console role must list to make this call. A use that more roles may make has a name of its own.
+    /// The name that a console role must list to make this call. A use that more roles may make has a name of its own.
     #[doc(hidden)]
     fn permission(&self) -> &'static str {
         Self::SPEC.name

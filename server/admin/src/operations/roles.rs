@@ -11,7 +11,7 @@ use super::{Caller, Scope};
 /// operation, needs an administrator of the whole server.
 type Permissions = &'static [(&'static [ConsoleRole], &'static str)];
 
-/// What a role may do in its domains.
+/// The operations that a role may call in its domains.
 pub(super) const IN_DOMAINS: Permissions = &[
     (
         &[Administrator, HelpDesk, Moderator, Auditor],
@@ -36,7 +36,7 @@ pub(super) const IN_DOMAINS: Permissions = &[
     ),
 ];
 
-/// What a role for the whole server may do in addition.
+/// The additional operations of a role for the whole server.
 pub(super) const ON_SERVER: Permissions = &[
     (&[Moderator, Auditor], "list_bans list_spam_sources list_blocked_servers get_statistics"),
     (&[Moderator], "add_ban remove_ban block_server unblock_server"),

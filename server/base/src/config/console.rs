@@ -57,7 +57,7 @@ impl Described for Vec<RoleGrant> {
 /// A role that an account has.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldRole {
-    /// What it permits.
+    /// The level of access.
     pub role: ConsoleRole,
     /// Where it applies; `None` for the whole server.
     pub domain: Option<String>,

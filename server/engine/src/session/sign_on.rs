@@ -1,4 +1,4 @@
-//! What sessions need to know about single sign-on: whether passwords have ended, and whether an account is suspended.
+//! The single sign-on state that sessions check: whether passwords have ended, and whether an account is suspended.
 
 use althing_base::config::Config;
 use althing_cluster::feature::Feature;

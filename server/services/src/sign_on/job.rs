@@ -46,7 +46,7 @@ const MAX_LOSS_BACKOFF: Duration = Duration::from_secs(3_600);
 /// A real token is risked after this time even if the probe fails, in case the provider mishandles only the probe.
 const MAX_PROBE_TIME: Duration = Duration::from_secs(6 * 3_600);
 
-/// What the node that runs the job knows about a domain. Its successor learns it again.
+/// A domain's state on the node that runs the job. A successor rebuilds it.
 #[derive(Default)]
 struct Watch {
     /// The start of the last complete round.

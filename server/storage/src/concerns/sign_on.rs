@@ -90,7 +90,7 @@ pub enum SuspensionReason {
     LoginDue,
 }
 
-/// What the provider has granted. `Debug` does not show the token.
+/// The provider's grant. `Debug` does not show the token.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderGrant {

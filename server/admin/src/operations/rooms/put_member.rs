@@ -44,7 +44,7 @@ impl Operation for PutRoomMember {
         .errors(&[ErrorKind::Conflict, ErrorKind::Full])
         .example(r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#);
 
-    /// Whoever can add members can read the room.
+    /// Adding members gives access to the room's messages.
     fn permission(&self) -> &'static str {
         if self.affiliation == RoomAffiliation::Outcast { "ban_from_room" } else { Self::SPEC.name }
     }

@@ -26,7 +26,7 @@ macro_rules! scopes {
                 match self { $(Scope::$scope => $name,)* }
             }
 
-            /// The level of access.
+            /// What it permits.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self { $(Scope::$scope => $about,)* }

@@ -47,6 +47,7 @@ static FILES: &[File] = files![
     "page/element.js",
     "page/icon.svg",
     "page/index.html",
+    "page/language.js",
     "page/main.js",
     "page/mentions.js",
     "page/message.js",

@@ -1,8 +1,8 @@
 // The user's bookmarks of groups (XEP-0402), and the notification settings in them (XEP-0492).
 
 import { parse } from "./parser.js";
-import { ChatError, retry, takeTurns, tolerate } from "./util.js";
-import { NS, attr, child, children, copy, privateItem, xml } from "./xml.js";
+import { ChatError, keep, retry, takeTurns, tolerate } from "./util.js";
+import { NS, attr, child, children, copy, privateItem, text, xml } from "./xml.js";
 
 /** @import { Notify } from "../althing.js" */
 /** @import { Element } from "./parser.js" */
@@ -13,28 +13,39 @@ const VALUES = /** @type {const} */ (["always", "on-mention", "never"]);
 const SCOPES = ["client/web/", "//web", "client//", "//"];
 
 /** @param {Element | undefined} bookmark */
-const findNotify = (bookmark) => VERSIONS.map((version) => child(child(bookmark, "extensions"), "notify", version)).find(Boolean);
+const findNotify = (bookmark) =>
+  VERSIONS.map((version) => child(child(bookmark, "extensions"), "notify", version)).find(Boolean);
 
 /** The settings that apply to this client, most specific first. @param {Element | undefined} notify */
 function findSettings(notify) {
   const settings = VALUES.flatMap((value) => children(notify, value));
-  const scopeOf = (/** @type {Element} */ it) => ["identity-category", "identity-type", "client-type"].map((name) => attr(it, name)).join("/");
+  const scopeOf = (/** @type {Element} */ it) =>
+    ["identity-category", "identity-type", "client-type"].map((name) => attr(it, name)).join("/");
   return SCOPES.flatMap((scope) => settings.filter((setting) => scopeOf(setting) === scope));
 }
 
-/** The bookmark with a new general setting, and with everything else that other clients have stored. @param {Element} bookmark @param {Notify} value */
+/** Changes the general setting, and keeps other clients' data. @param {Element} bookmark @param {Notify} value */
 function withSetting(bookmark, value) {
   /** @param {Element | undefined} parent @param {(Element | undefined)[]} omitted */
-  const others = (parent, ...omitted) => children(parent, "*", "*").filter((it) => !omitted.includes(it)).map((it) => copy(it));
+  const others = (parent, ...omitted) =>
+    children(parent, "*", "*").filter((it) => !omitted.includes(it)).map((it) => copy(it));
   const [extensions, notify] = [child(bookmark, "extensions"), findNotify(bookmark)];
   const replaced = findSettings(notify);
   return copy(bookmark, xml`${others(bookmark, extensions)}<extensions>${others(extensions, notify)}
-    <notify xmlns="${notify?.namespaceURI ?? VERSIONS[0]}"><${value}>${others(replaced[0])}</${value}>${others(notify, ...replaced)}</notify></extensions>`);
+    <notify xmlns="${notify?.namespaceURI ?? VERSIONS[0]}">
+      <${value}>${others(replaced[0])}</${value}>${others(notify, ...replaced)}</notify></extensions>`);
+}
+
+/** @param {string} id @param {Element} bookmark */
+function readBookmark(id, bookmark) {
+  const notify = VALUES.find((value) => value === findSettings(findNotify(bookmark))[0]?.localName);
+  const isJoined = ["true", "1"].includes(attr(bookmark, "autojoin"));
+  return { id, notify, isJoined, name: attr(bookmark, "name"), nickname: text(child(bookmark, "nick")) };
 }
 
 export class Bookmarks {
-  /** @type {Map<string, Notify | undefined>} */
-  #settings = new Map();
+  /** @type {Map<string, ReturnType<typeof readBookmark>>} */
+  all = new Map();
   #inTurn = takeTurns();
   #stream;
   #onChange;
@@ -47,56 +58,60 @@ export class Bookmarks {
 
   /** @param {string} id */
   settingOf(id) {
-    return this.#settings.get(id);
+    return this.all.get(id)?.notify;
   }
 
-  /** @param {string} id @param {Notify} [value] */
-  #set(id, value) {
-    if (this.#settings.get(id) === value) return;
-    this.#settings.set(id, value);
-    this.#onChange(id);
+  /** @param {string} id @param {Element} [bookmark] */
+  #set(id, bookmark) {
+    const before = this.all.get(id);
+    if (bookmark) this.all.set(id, keep(before, readBookmark(id, bookmark)));
+    else this.all.delete(id);
+    if (this.all.get(id) !== before) this.#onChange(id);
   }
 
   /** @param {string} [id] only this group's */
   async #read(id) {
-    const query = xml`<pubsub xmlns="${NS.pubsub}"><items node="${NS.bookmarks}">${id && xml`<item id="${id}"/>`}</items></pubsub>`;
+    const query = xml`<pubsub xmlns="${NS.pubsub}">
+      <items node="${NS.bookmarks}">${id && xml`<item id="${id}"/>`}</items></pubsub>`;
     return child(await this.#stream.request("get", query).catch(tolerate("item-not-found")), "items");
   }
 
-  /** Loads the settings for a new session. A chat token may not read them. */
+  /** Loads the bookmarks for a new session. A chat token may not read them. */
   async load() {
     const items = await retry(() => this.#read()).catch(tolerate("forbidden", "service-unavailable"));
     const ids = new Set(children(items, "item").map((item) => attr(item, "id")));
-    for (const id of this.#settings.keys()) if (!ids.has(id)) this.#set(id);
+    for (const id of this.all.keys()) if (!ids.has(id)) this.#set(id);
     this.receive(items);
   }
 
   /** Applies a list or change from the user's own account. @param {Element | undefined} items */
   receive(items) {
-    for (const item of children(items, "*")) {
-      const [setting] = findSettings(findNotify(child(item, "conference", NS.bookmarks)));
-      this.#set(attr(item, "id"), VALUES.find((value) => value === setting?.localName));
-    }
+    for (const item of children(items, "*")) this.#set(attr(item, "id"), child(item, "conference", NS.bookmarks));
   }
 
-  /** Creates the bookmark if it is missing. @param {string} id @param {Notify} [value] a new setting */
+  /** Stores a new setting or, without one, that the user has joined. @param {string} id @param {Notify} [value] */
   save(id, value) {
     return this.#inTurn(() => this.#save(id, value));
   }
 
   /** @param {string} id @param {Notify} [value] */
   async #save(id, value) {
-    if (value !== undefined && !VALUES.includes(value)) throw new ChatError("bad-request", `notify must be one of ${VALUES.join(", ")}`);
+    if (value !== undefined && !VALUES.includes(value)) {
+      throw new ChatError("bad-request", `notify must be one of ${VALUES.join(", ")}`);
+    }
     const stored = child(child(await this.#read(id), "item"), "conference", NS.bookmarks);
-    if (stored && !value) return;
+    if (stored && !value && readBookmark(id, stored).isJoined) return;
     const bookmark = stored ?? parse(`<conference xmlns="${NS.bookmarks}" autojoin="true"/>`);
-    await this.#stream.request("set", privateItem(NS.bookmarks, id, value ? withSetting(bookmark, value) : copy(bookmark)));
-    this.#set(id, value);
+    if (!value) bookmark.attributes.set("autojoin", "true");
+    const changed = value ? withSetting(bookmark, value) : copy(bookmark);
+    await this.#stream.request("set", privateItem(NS.bookmarks, id, changed));
+    this.#set(id, parse(changed.text));
   }
 
   /** @param {string} id */
   async remove(id) {
-    const removal = xml`<pubsub xmlns="${NS.pubsub}"><retract node="${NS.bookmarks}" notify="true"><item id="${id}"/></retract></pubsub>`;
+    const removal = xml`<pubsub xmlns="${NS.pubsub}">
+      <retract node="${NS.bookmarks}" notify="true"><item id="${id}"/></retract></pubsub>`;
     await this.#stream.request("set", removal).catch(tolerate("item-not-found"));
     this.#set(id);
   }

@@ -8,6 +8,7 @@ import { NS, attr, child, children, stanza, text, xml } from "./xml.js";
 
 /** A contact with several devices has the first of these that any device reports. @type {Presence[]} */
 const PRECEDENCE = ["busy", "online", "away"];
+const OFFLINE = /** @type {const} */ ({ presence: "offline", status: "" });
 const MAX_DEVICES = 100;
 const MAX_ADDRESSES = 50_000;
 const ANNOUNCE_DELAY_MS = 50;
@@ -43,9 +44,10 @@ export class Contacts {
       const devices = [...(this.#devices.get(id)?.values() ?? [])];
       const [best] = PRECEDENCE.flatMap((presence) => devices.filter((device) => device.presence === presence));
       const { name } = this.#context.people.peek(id);
-      return keep(known.get(id), { id, name, isPending, presence: best?.presence ?? "offline", status: best?.status ?? "" });
+      return keep(known.get(id), { id, name, isPending, ...(best ?? OFFLINE) });
     });
-    return (this.#snapshots = { all: keep(old.all, all), requests: keep(old.requests, [...this.requests]), blocked: keep(old.blocked, [...this.blocked]) });
+    const [requests, blocked] = [keep(old.requests, [...this.requests]), keep(old.blocked, [...this.blocked])];
+    return (this.#snapshots = { all: keep(old.all, all), requests, blocked });
   }
 
   /** The name that the user has given a contact, which can be empty. Undefined for anyone else. @param {string} id */
@@ -88,7 +90,7 @@ export class Contacts {
     ]));
   }
 
-  /** Applies a list or change from the user's own account, and returns whether it is one. @param {Element | undefined} payload */
+  /** Applies the account's list or change, and returns whether it is one. @param {Element | undefined} payload */
   receivePush(payload) {
     const isRoster = payload?.namespaceURI === NS.roster;
     if (!payload || !(isRoster || payload.namespaceURI === NS.blocking)) return false;
@@ -159,7 +161,8 @@ export class Contacts {
   async add(id, name) {
     const known = this.#roster.get(id);
     const label = name ?? known?.name;
-    const item = xml`<item jid="${id}"${label && xml` name="${label}"`}>${known?.groups.map((group) => xml`<group>${group}</group>`)}</item>`;
+    const groups = known?.groups.map((group) => xml`<group>${group}</group>`);
+    const item = xml`<item jid="${id}"${label && xml` name="${label}"`}>${groups}</item>`;
     // Unlike presence, the request reports a full roster or missing rights.
     await this.#context.stream.request("set", xml`<query xmlns="${NS.roster}">${item}</query>`);
     // §3.4: without a pending request, `subscribed` approves the contact's future one.
@@ -176,7 +179,8 @@ export class Contacts {
   /** @param {string} id @param {boolean} isBlocked @param {import("./xml.js").Xml} [report] */
   async block(id, isBlocked, report) {
     const name = isBlocked ? "block" : "unblock";
-    await this.#context.stream.request("set", xml`<${name} xmlns="${NS.blocking}"><item jid="${id}">${report}</item></${name}>`);
+    await this.#context.stream.request("set", xml`<${name} xmlns="${NS.blocking}">
+      <item jid="${id}">${report}</item></${name}>`);
     this.#setBlocked(id, isBlocked);
     this.#changed();
   }

@@ -7,7 +7,7 @@ import { NS, attr, child, children, form, stanza, xml } from "./xml.js";
 /** @import { Element } from "./parser.js" */
 
 /** Well below the default of `rooms.joined_per_session`. */
-const MAX_ENTERED = 50;
+export const MAX_ENTERED = 50;
 const MAX_NICK_ATTEMPTS = 20;
 const REENTRY_DELAY_MS = 1_000;
 const ROLES = /** @type {const} */ (["owner", "admin", "member"]);
@@ -16,6 +16,9 @@ export const EXCLUDED = ["forbidden", "registration-required", "item-not-found",
 
 /** The status codes in a room's stanza. @param {Element} element */
 const codesOf = (element) => children(child(element, "x", NS.mucUser), "status").map((it) => attr(it, "code"));
+
+/** Drops symbols, which an address may not allow. @param {string} name */
+const toNickname = (name) => name.normalize("NFKC").match(/[\p{L}\p{N}][\p{L}\p{M}\p{N}'.-]*/gu)?.join(" ") ?? "";
 
 export class Group {
   /** Set while the session is an occupant. @type {{address: string, isAnonymous: boolean} | undefined} */
@@ -51,6 +54,12 @@ export class Group {
     this.#bookmarks = list.bookmarks;
     this.#onChange = onChange;
     this.nickname = nameOf(list.context.stream.user);
+    list.groups.set(id, this);
+  }
+
+  /** Whether the user takes part without a membership. */
+  get isGuest() {
+    return !this.role && this.#wanted.has(this);
   }
 
   /** @param {Partial<Pick<Group, "hasLeft" | "role" | "topic" | "isMembersOnly" | "nickname">>} changes */
@@ -82,8 +91,11 @@ export class Group {
   #enter = coalesce(async () => {
     if (this.visit) return;
     // This fails if the group does not exist, so entering never creates one.
-    const [reserved] = await Promise.all([this.#readReservedNick(), this.#readSettings()]);
-    await this.#occupy(reserved);
+    const [reserved, features] = await Promise.all([this.#readReservedNick(), this.#readSettings()]);
+    const { people, stream } = this.#context;
+    // Without the address, the others cannot read the profile, and would see only an account id.
+    const name = !this.isMembersOnly && features.includes("muc_semianonymous") ? people.peek(stream.user).name : "";
+    await this.#occupy(reserved || this.#bookmarks.all.get(this.#id)?.nickname || toNickname(name));
   });
 
   async #readReservedNick() {
@@ -96,27 +108,31 @@ export class Group {
   async #readSettings() {
     const info = await this.#request("get", xml`<query xmlns="${NS.info}"/>`);
     this.#context.people.update(this.#id, { name: attr(child(info, "identity"), "name") });
-    this.update({ isMembersOnly: !children(info, "feature").some((feature) => attr(feature, "var") === "muc_open") });
+    const features = children(info, "feature").map((feature) => attr(feature, "var"));
+    this.update({ isMembersOnly: !features.includes("muc_open") });
+    return features;
   }
 
   /** Loads, once, what decides whether a message notifies the user. */
   describe() {
-    return (this.#described ??= Promise.all([this.#readReservedNick(), this.#readSettings()]).then(() => {}, () => void (this.#described = undefined)));
+    return (this.#described ??= Promise.all([this.#readReservedNick(), this.#readSettings()])
+      .then(() => {}, () => void (this.#described = undefined)));
   }
 
-  /** @param {string} reserved the user's reserved nickname, if any */
-  async #occupy(reserved) {
+  /** @param {string} nickname the preferred one, if any */
+  async #occupy(nickname) {
     const { stream } = this.#context;
     const request = xml`<x xmlns="${NS.muc}"><history maxstanzas="0"/></x>`;
     // If the session is resumed meanwhile, the room can welcome it without the request's id.
     const welcomed = (this.#welcomed = new Deferred()).promise;
     const tryNicks = async () => {
       for (let attempt = 1; ; attempt += 1) {
-        const to = `${this.#id}/${reserved || nameOf(stream.user)}${attempt > 1 ? ` (${attempt})` : ""}`;
+        const to = `${this.#id}/${nickname || nameOf(stream.user)}${attempt > 1 ? ` (${attempt})` : ""}`;
         try {
           return void (await stream.exchange(this.#id, (id) => stanza("presence", { id, to }, request)));
         } catch (error) {
-          if (!hasCode(error, "conflict") || attempt === MAX_NICK_ATTEMPTS) throw error;
+          if (nickname && hasCode(error, "jid-malformed", "not-acceptable")) [nickname, attempt] = ["", 0];
+          else if (!hasCode(error, "conflict") || attempt === MAX_NICK_ATTEMPTS) throw error;
         }
       }
     };
@@ -134,7 +150,7 @@ export class Group {
     this.visit = undefined;
   }
 
-  /** Catches up after the session has lost its place in the group. @param {boolean} isOutdated whether a listed message may be gone */
+  /** Catches up after an absence. @param {boolean} isOutdated whether a listed message may be gone */
   async recover(isOutdated = false) {
     try {
       if (this.#wanted.has(this)) await retry(this.#enter);
@@ -146,7 +162,7 @@ export class Group {
     }
   }
 
-  /** Handles a message from the room itself. 104 reports new settings, and 101 the new affiliation of an absent user. @param {Element} message */
+  /** Status code 104 reports new settings, and 101 the new affiliation of an absent user. @param {Element} message */
   async receiveNotice(message) {
     const codes = codesOf(message);
     if (codes.includes("101")) {
@@ -197,7 +213,7 @@ export class Group {
 
   /** Omitted options are unchanged. @param {Record<string, string | number>} options */
   async configure(options) {
-    const fields = Object.fromEntries(Object.entries(options).map(([name, value]) => [`muc#roomconfig_${name}`, value]));
+    const fields = Object.fromEntries(Object.entries(options).map(([key, value]) => [`muc#roomconfig_${key}`, value]));
     await this.#request("set", xml`<query xmlns="${NS.muc}#owner">${form(`${NS.muc}#roomconfig`, fields)}</query>`);
     await this.#readSettings();
   }
@@ -223,18 +239,19 @@ export class Group {
 
   async leave() {
     await this.#request("set", xml`<query xmlns="${NS.register}"><remove/></query>`);
-    await this.#forget();
+    this.quit();
+    await this.#bookmarks.remove(this.#id);
   }
 
   async destroy() {
     await this.#request("set", xml`<query xmlns="${NS.muc}#owner"><destroy/></query>`);
-    await this.#forget();
+    this.quit();
+    await this.#bookmarks.remove(this.#id);
   }
 
-  async #forget() {
+  quit() {
     this.update({ hasLeft: true, role: null });
     this.exit();
-    await this.#bookmarks.remove(this.#id);
   }
 
   /** The members' addresses, roles and reserved nicknames. */
@@ -242,7 +259,8 @@ export class Group {
     const wanted = ROLES.map((role) => xml`<item affiliation="${role}"/>`);
     const items = children(await this.#request("get", xml`<query xmlns="${NS.muc}#admin">${wanted}</query>`), "item");
     const members = ROLES.flatMap((role) =>
-      items.filter((item) => attr(item, "affiliation") === role).map((item) => ({ id: attr(item, "jid"), nickname: attr(item, "nick"), role })),
+      items.filter((item) => attr(item, "affiliation") === role)
+        .map((item) => ({ id: attr(item, "jid"), nickname: attr(item, "nick"), role })),
     );
     this.#setRole(members.find(({ id }) => id === this.#context.stream.user)?.role ?? "");
     return members;
@@ -250,6 +268,7 @@ export class Group {
 
   /** @param {string} user @param {"owner" | "member" | "none"} affiliation */
   async affiliate(user, affiliation) {
-    await this.#request("set", xml`<query xmlns="${NS.muc}#admin"><item jid="${user}" affiliation="${affiliation}"/></query>`);
+    await this.#request("set", xml`<query xmlns="${NS.muc}#admin">
+      <item jid="${user}" affiliation="${affiliation}"/></query>`);
   }
 }

@@ -4,9 +4,11 @@ import { Bookmarks } from "./bookmarks.js";
 import { Conversation } from "./conversation.js";
 import { readEntry, readResult } from "./entry.js";
 import { Feed } from "./feed.js";
-import { EXCLUDED } from "./group.js";
+import { EXCLUDED, MAX_ENTERED } from "./group.js";
 import { Search } from "./search.js";
-import { bareOf, coalesce, domainOf, evict, retry, sleep, takeTurns, tolerate } from "./util.js";
+import {
+  bareOf, coalesce, domainOf, evict, limitConcurrency, retry, sleep, takeTurns, tolerate, within,
+} from "./util.js";
 import { NS, attr, child, children, readError, stanza, text, xml } from "./xml.js";
 
 /** @import { Entry } from "./entry.js" */
@@ -17,17 +19,31 @@ const REFRESH_INTERVAL_MS = 500;
 /** The time of a live message is an estimate. */
 const CLOCK_SLACK_MS = 60_000;
 const REMEMBERED_INVITATIONS = 1_000;
+const CONCURRENT_LOOKUPS = 4;
+/** A page waits this long for the details of its groups. Events report the rest. */
+const DETAILS_WAIT_MS = 1_500;
+const MAX_GUEST_UNREAD = 500;
+/** A bookmark can outlast its group, or name one that is full, has a password or has no archive. */
+const UNAVAILABLE = [...EXCLUDED, "not-authorized", "service-unavailable", "feature-not-implemented"];
+
+/** The archive id in an item of XEP-0490. @param {Element | undefined} item */
+const readPosition = (item) => attr(child(child(item, "displayed", NS.displayed), "stanza-id", NS.ids), "id");
 
 export class List {
   /** The groups to be present in, least recently used first. @type {Set<import("./group.js").Group>} */
   entered = new Set();
+  /** @type {Map<string, import("./group.js").Group>} */
+  groups = new Map();
+  /** The bookmarks that were followed, once the application has asked for the list. @type {Set<string> | undefined} */
+  #followed;
+  #lookUp = limitConcurrency(CONCURRENT_LOOKUPS);
   /** @type {Map<string, Conversation>} */
   #conversations = new Map();
-  /** The room services of this server. Occupant ids and archive ids from any other are not trusted. @type {Set<string>} */
+  /** This server's room services. Occupant and archive ids from any other are not trusted. @type {Set<string>} */
   #services = new Set();
-  /** The conversations to look up, each with the time at which the search ends. Null stands for all. @type {Map<Conversation | null, number>} */
+  /** How far back to look for each conversation, or for all (null). @type {Map<Conversation | null, number>} */
   #stale = new Map();
-  /** The keys of the invitations that rooms have sent. Each can arrive both live and from the archive. @type {Set<string>} */
+  /** The keys of invitations from rooms. Each can arrive both live and from the archive. @type {Set<string>} */
   #invitations = new Set();
   /** The rows of the running request. @type {Element[]} */
   #rows = [];
@@ -43,14 +59,23 @@ export class List {
     /** @type {Search} */
     this.search = new Search(this);
     /** @type {Bookmarks} */
-    this.bookmarks = new Bookmarks(context.stream, (id) => this.find(id)?.changed());
+    this.bookmarks = new Bookmarks(context.stream, (id) => {
+      this.find(id)?.changed();
+      context.run(this.#followBookmarks());
+    });
     context.on("person", ({ id }) => this.#conversations.forEach((conversation) => conversation.showName(id)));
-    this.feed = new Feed(context, context.stream.user, (entry) => (entry.inviter ? this.#addInvitation(entry) : this.route(entry)?.add(entry)));
+    this.feed = new Feed(context, context.stream.user, (entry) =>
+      (entry.inviter ? this.#addInvitation(entry) : this.route(entry)?.add(entry)));
     if (context.roomService) this.#services.add(context.roomService);
   }
 
   get unarchived() {
     return [...this.#conversations.values()].filter((conversation) => conversation.endsUnarchived);
+  }
+
+  /** The bookmarks of this server's groups. */
+  get bookmarked() {
+    return [...this.bookmarks.all.values()].filter(({ id }) => id.includes("@") && this.#services.has(domainOf(id)));
   }
 
   /** @param {string} id */
@@ -62,7 +87,9 @@ export class List {
   get(id) {
     const isGroup = this.#services.has(domainOf(id));
     let conversation = this.find(id);
-    if (conversation?.isGroup !== isGroup) this.#conversations.set(id, (conversation = new Conversation(id, isGroup, this)));
+    if (conversation?.isGroup !== isGroup) {
+      this.#conversations.set(id, (conversation = new Conversation(id, isGroup, this)));
+    }
     return conversation;
   }
 
@@ -74,8 +101,8 @@ export class List {
   }
 
   /**
-   * An invitation through a local room appears in the chat with the inviter. The server archives it under the room's address
-   * and does not list it, so the conversation treats it as unarchived.
+   * An invitation through a local room appears in the chat with the inviter. The server archives it under the
+   * room's address and does not list it, so the conversation treats it as unarchived.
    * @param {Entry} entry
    */
   #addInvitation(entry) {
@@ -90,27 +117,83 @@ export class List {
   }
 
   /**
-   * The server lists a group only after the first visit if another user has added the member, because anyone can do that.
-   * If that user is familiar, the library makes the visit.
+   * The server lists a group only after the first visit if another user has added the member, because anyone can do
+   * that. If that user is familiar, the library makes the visit.
    * @param {Entry} entry
    */
   acceptInvitation({ key, address, content }) {
     const { contacts, stream } = this.context;
     const id = content?.invitation;
-    if (!id || !this.#services.has(domainOf(id)) || address === stream.user || this.#checkedInvitations.has(key)) return;
+    if (!id || !this.#services.has(domainOf(id)) || address === stream.user) return;
+    if (this.#checkedInvitations.has(key)) return;
     evict(this.#checkedInvitations.add(key), REMEMBERED_INVITATIONS);
     this.context.run(this.#acceptInTurn(async () => {
       await contacts.loaded;
-      if (contacts.isFamiliar(address) && (await this.get(id).joinIfAdded().catch(tolerate(...EXCLUDED)))) this.#acceptedCount += 1;
+      if (!contacts.isFamiliar(address)) return;
+      if (await this.get(id).joinIfAdded().catch(tolerate(...EXCLUDED))) this.#acceptedCount += 1;
     }));
   }
 
-  /** A page that includes the groups to which the user was added. @param {string | null | undefined} after @param {number} limit */
+  /** Includes new and bookmarked groups. @param {string | null | undefined} after @param {number} limit */
   async completePage(after, limit) {
     const count = this.#acceptedCount;
     const page = await this.page(after, limit);
     await this.#acceptInTurn(async () => {});
-    return count === this.#acceptedCount ? page : this.page(after, limit);
+    const { items, next } = count === this.#acceptedCount ? page : await this.page(after, limit);
+    if (after) return { items, next };
+    this.#followed ??= new Set();
+    await this.#waitBriefly(this.#followBookmarks());
+    const guests = [...this.#followed].filter((id) => this.groups.get(id)?.isGuest).map((id) => this.get(id));
+    return { items: [...new Set([...items, ...guests])], next };
+  }
+
+  /** @param {Promise<unknown>} work */
+  #waitBriefly(work) {
+    return within(DETAILS_WAIT_MS, work.catch((error) => this.context.report(error))).catch(tolerate("timeout"));
+  }
+
+  /** XEP-0402 §3: joins and leaves with the user's other clients. The server lists a group only for its members. */
+  async #followBookmarks() {
+    const followed = this.#followed;
+    if (!followed) return;
+    for (const id of followed) {
+      if (this.bookmarks.all.get(id)?.isJoined) continue;
+      followed.delete(id);
+      if (this.groups.get(id)?.isGuest) this.groups.get(id)?.quit();
+    }
+    const added = this.bookmarked.filter(({ id, isJoined }) => isJoined && !followed.has(id));
+    for (const { id } of added) followed.add(id);
+    await Promise.all(added.map(({ id }) => retry(() => this.#lookUp(() => this.#visit(this.get(id))))));
+  }
+
+  /** Enters as a guest: a bookmark is no reason to register the user. @param {Conversation} conversation */
+  async #visit(conversation) {
+    const { id, timeline } = conversation;
+    const group = this.groups.get(id);
+    if (!group || group.role || (timeline.summary && !group.hasLeft) || this.entered.size >= MAX_ENTERED) return;
+    await group.readMembers().catch(tolerate(...UNAVAILABLE));
+    if (group.role || !this.#followed?.has(id)) return;
+    await group.enter().catch(tolerate(...UNAVAILABLE));
+    if (!group.visit || !this.#followed.has(id)) return group.quit();
+    const query = xml`<pubsub xmlns="${NS.pubsub}"><items node="${NS.displayed}"><item id="${id}"/></items></pubsub>`;
+    const stored = await this.context.stream.request("get", query).catch(tolerate("item-not-found"));
+    const position = readPosition(child(child(stored, "items"), "item"));
+    timeline.readUpTo(position);
+    await conversation.history({ limit: 1 });
+    if (position && !timeline.find(position)) await conversation.history({ limit: MAX_GUEST_UNREAD });
+  }
+
+  /**
+   * Loads the details that a group's row lacks. Only the room reveals an author's address, and with it the name.
+   * @param {{conversation: Conversation, unread: number, last?: Entry}} row
+   */
+  async #completeRow({ conversation, unread, last }) {
+    const { id, timeline } = conversation;
+    const isNameless = last?.nickname && !timeline.addressOf(last) && !timeline.find(last.id);
+    if (unread && conversation.isGroup) await this.#lookUp(async () => this.groups.get(id)?.describe());
+    if (!isNameless) return;
+    const page = await this.#lookUp(() => conversation.query({ ids: last.id }, "", 1)).catch(tolerate(...UNAVAILABLE));
+    timeline.learn(last.author, page?.entries[0]?.address ?? "");
   }
 
   /** @param {string} service */
@@ -145,11 +228,10 @@ export class List {
     } else if (own && node === NS.bookmarks) {
       this.bookmarks.receive(items);
     } else if (own && node === NS.displayed) {
-      for (const item of children(items, "item")) {
-        this.find(attr(item, "id"))?.readUpTo(attr(child(child(item, "displayed", NS.displayed), "stanza-id", NS.ids), "id"));
-      }
+      for (const item of children(items, "item")) this.find(attr(item, "id"))?.readUpTo(readPosition(item));
     } else if (this.#services.has(from)) {
-      for (const room of children(child(message, "rai", NS.rai), "activity")) this.get(text(room)).noticeActivity(attr(room, "id"));
+      const rooms = children(child(message, "rai", NS.rai), "activity");
+      for (const room of rooms) this.get(text(room)).noticeActivity(attr(room, "id"));
     } else {
       this.find(from)?.receiveNotice(message);
       const entry = readEntry(carbon ?? message, user, this.context.now());
@@ -158,7 +240,7 @@ export class List {
     }
   }
 
-  /** Rows do not name their request, so requests take turns. @param {string | null | undefined} after @param {number} limit */
+  /** Takes turns, as rows do not name their request. @param {string | null | undefined} after @param {number} limit */
   page(after, limit) {
     return this.#inTurn(() => this.#read(after, limit));
   }
@@ -186,7 +268,8 @@ export class List {
       if (child(row, "room", NS.details) || (name && !contacts.nameOf(id))) people.update(id, { name });
       return { conversation: this.get(id), unread: Number(attr(row, "unread")), last };
     });
-    await people.load(rows.map(({ last }) => (last?.isGroup ? last.address : "")));
+    await this.#waitBriefly(Promise.all(rows.map((row) => this.#completeRow(row))));
+    await people.load(rows.map((row) => (row.last?.isGroup ? row.conversation.timeline.personOf(row.last) : "")));
     await Promise.all(rows.map((row) => row.conversation.summarize(row)));
     for (const { last } of rows) if (last) this.acceptInvitation(last);
     return {
@@ -196,7 +279,7 @@ export class List {
     };
   }
 
-  /** Reads the list in the background, down to this conversation or time. @param {Conversation | null} conversation @param {number} time */
+  /** Rereads down to this conversation or time. @param {Conversation | null} conversation @param {number} time */
   refresh(conversation, time) {
     if (!this.#stale.size) this.context.run(this.#refresh());
     this.#stale.set(conversation, Math.min(time, this.#stale.get(conversation) ?? time));

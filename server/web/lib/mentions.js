@@ -1,4 +1,4 @@
-// Mentions (XEP-0372). The rule is that of the server's push/room_texts.rs, so that a page and a push notification agree.
+// Mentions (XEP-0372). The server's push/room_texts.rs has the same rule, so that pages and notifications agree.
 
 import { bareOf } from "./util.js";
 import { NS, attr, children, xml } from "./xml.js";
@@ -21,12 +21,17 @@ function findWord(text, word) {
   return word ? text.search(new RegExp(`(?<![\\p{Alphabetic}\\p{N}])${escaped}(?![\\p{Alphabetic}\\p{N}])`, "u")) : -1;
 }
 
-/** The offsets count code points (XEP-0426), and include the quotation. @param {string} quoted @param {string} body @param {{id: string, name: string}} person */
+/**
+ * The offsets count code points (XEP-0426), and include the quotation.
+ * @param {string} quoted @param {string} body @param {{id: string, name: string}} person
+ */
 export function writeMention(quoted, body, { id, name }) {
-  const index = findWord(body, `@${name}`);
+  const written = findWord(body, `@${name}`) >= 0 ? `@${name}` : `@${name.split(" ")[0]}`;
+  const index = findWord(body, written);
   const begin = [...quoted, ...body.slice(0, index)].length;
-  const range = index >= 0 && xml` begin="${begin}" end="${begin + [...name].length + 1}"`;
-  return xml`<reference xmlns="${NS.reference}" type="mention" uri="xmpp:${encodeURI(id).replace(/[?#]/g, encodeURIComponent)}"${range}/>`;
+  const range = index >= 0 && xml` begin="${begin}" end="${begin + [...written].length}"`;
+  const address = encodeURI(id).replace(/[?#]/g, encodeURIComponent);
+  return xml`<reference xmlns="${NS.reference}" type="mention" uri="xmpp:${address}"${range}/>`;
 }
 
 /**
@@ -34,6 +39,7 @@ export function writeMention(quoted, body, { id, name }) {
  * @param {string} group @param {string} nickname the user's in that group, or empty in a chat
  */
 export function isMention({ body, quotation, mentions, repliedAuthor }, user, group, nickname) {
-  const isUser = (/** @type {string} */ address) => bareOf(address).toLowerCase() === user || address === `${group}/${nickname}`;
-  return [repliedAuthor, ...mentions].some(isUser) || findWord(`${quotation}\n${body}`.toLowerCase(), nickname.toLowerCase()) >= 0;
+  const isUser = (address = "") => bareOf(address).toLowerCase() === user || address === `${group}/${nickname}`;
+  return [repliedAuthor, ...mentions].some(isUser)
+    || findWord(`${quotation}\n${body}`.toLowerCase(), nickname.toLowerCase()) >= 0;
 }

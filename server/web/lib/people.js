@@ -34,7 +34,7 @@ const MAX_NAME_LENGTH = 256;
 const NO_PROFILE = ["item-not-found", "service-unavailable"];
 
 /** One line without direction overrides, or nothing if no character is visible. @param {string} name */
-function tidy(name) {
+export function tidy(name) {
   const line = name.replace(/[\u202a-\u202e\u2066-\u2069]/g, "").replace(/[\s\p{Cc}]+/gu, " ").trim();
   return /[^\s\p{Default_Ignorable_Code_Point}]/u.test(line) ? [...line].slice(0, MAX_NAME_LENGTH).join("") : "";
 }
@@ -61,7 +61,8 @@ export class People {
   /** @param {string} id @returns {Person} */
   #describe(id) {
     const { name = "", nickname = "", picture = null } = this.#profile(id);
-    return { id, name: this.#context.contacts.nameOf(id) || tidy(name) || tidy(nickname || resourceOf(id)) || nameOf(id), picture };
+    const chosen = tidy(name) || tidy(nickname || resourceOf(id));
+    return { id, name: this.#context.contacts.nameOf(id) || chosen || nameOf(id), picture };
   }
 
   /** @param {string} id */
@@ -94,7 +95,7 @@ export class People {
     if (nickname && nickname !== nameOf(id) && (isCurrent || !profile.nickname)) this.update(id, { nickname });
   }
 
-  /** Reloads a profile that is in use if its owner announces a change. @param {string} id @param {"photoHash" | "publishedNick"} field @param {string} value */
+  /** Reloads a used profile. @param {string} id @param {"photoHash" | "publishedNick"} field @param {string} value */
   noticeChange(id, field, value) {
     const profile = this.#profile(id);
     if ((profile[field] ?? "") === value) return;
@@ -113,7 +114,8 @@ export class People {
   /** A request reveals that the user is online, so remote strangers get none. @param {string} id */
   #isReadable(id) {
     const { contacts } = this.#context;
-    return !resourceOf(id) && (this.#profile(id).isReadable ?? (contacts.isFamiliar(id) || contacts.nameOf(id) !== undefined));
+    const isTrusted = contacts.isFamiliar(id) || contacts.nameOf(id) !== undefined;
+    return !resourceOf(id) && (this.#profile(id).isReadable ?? isTrusted);
   }
 
   /** Whether waiting would not improve the name. @param {string} id */
@@ -125,7 +127,8 @@ export class People {
   async load(ids) {
     // The queue starts with its newest task.
     const wanted = [...new Set(ids)].filter(Boolean).slice(0, MAX_LOADS_PER_LIST).reverse();
-    if (wanted.length) await within(NAME_WAIT_MS, Promise.all(wanted.map((id) => this.#load(id)))).catch(tolerate("timeout"));
+    const loads = wanted.map((id) => this.#load(id));
+    if (wanted.length) await within(NAME_WAIT_MS, Promise.all(loads)).catch(tolerate("timeout"));
   }
 
   /** @param {string} id */
@@ -168,7 +171,8 @@ export class People {
     const { stream } = this.#context;
     const photo = picture && (await writePicture(picture));
     const replaced = [...(name === undefined ? [] : ["FN", "NICKNAME"]), ...(picture === undefined ? [] : ["PHOTO"])];
-    const kept = children(await this.#readCard(stream.user), "*", "*").filter((field) => !replaced.includes(field.localName));
+    const card = await this.#readCard(stream.user);
+    const kept = children(card, "*", "*").filter((field) => !replaced.includes(field.localName));
     const line = tidy(name ?? "");
     await stream.request("set", xml`<vCard xmlns="${NS.vcard}">${kept.map((field) => copy(field))}
       ${line && xml`<FN>${line}</FN><NICKNAME>${line}</NICKNAME>`}

@@ -1,28 +1,22 @@
 // The dialogs about one conversation: its details and members, a group's name and topic, and muting.
 
-import { addressField, confirmAction, form, show, whileOpen } from "./dialogs.js";
+import { confirmAction, form, show, whileOpen } from "./dialogs.js";
 import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
+import { addressField } from "./finder.js";
+import { t } from "./language.js";
 import { APPS_URL, explain } from "./text.js";
 
 /** @import { Conversation, Member, Notify } from "../althing.js" */
 /** @import { App } from "./element.js" */
 
-/** @type {[Notify, string][]} */
-const NOTIFY_CHOICES = [["always", "All messages"], ["on-mention", "Only mentions and replies"], ["never", "Nothing"]];
+/** @param {App} app @param {Conversation} conversation */
+export const canModerate = ({ isManaged }, { role, hasLeft }) =>
+  !isManaged && !hasLeft && (role === "owner" || role === "admin");
 
-/**
- * @param {App} app
- * @param {Conversation} conversation
- */
-export const canModerate = ({ isManaged }, { role, hasLeft }) => !isManaged && !hasLeft && (role === "owner" || role === "admin");
-
-/**
- * @param {App} app
- * @param {Conversation} conversation
- */
+/** @param {App} app @param {Conversation} conversation */
 export function showDetails(app, conversation) {
   const { chat, isManaged } = app;
-  const { id, title, topic, isGroup, hasLeft } = conversation;
+  const { id, title: name, topic, isGroup, hasLeft } = conversation;
   const contact = chat.contacts.find((known) => known.id === id);
   /** @type {(label: string, question: string, action: () => Promise<void>, style?: string) => HTMLElement} */
   const offer = (label, question, action, style = "danger") => button(label, () => {
@@ -30,28 +24,28 @@ export function showDetails(app, conversation) {
     confirmAction(app, question, label, action);
   }, style);
   const members = h("div", { class: "members" });
-  const dialog = show(app, title,
+  const dialog = show(app, name,
     // Anyone can choose any name, so the address must be available somewhere.
     !isManaged && h("small", {}, id),
     h("p", { class: "topic", dir: "auto" }, topic || contact?.status),
     members,
-    h("small", {}, "For calls and end-to-end encryption (OMEMO), use ", link(APPS_URL, "an XMPP app"), " with the same account."),
-    !isManaged && isGroup && !hasLeft && offer("Leave group", `Leave ${title}?`, () => conversation.leave()),
-    !isManaged && !isGroup && !contact && offer("Add contact", `Share your online status with ${title}?`, () => chat.addContact(id), "primary"),
-    !isManaged && contact && offer("Remove contact", `Remove ${title} from your contacts?`, () => chat.removeContact(id)),
-    !isGroup && !chat.blocked.includes(id) && offer("Block", `Block all messages from ${title}?`, () => chat.block(id)),
+    h("small", {}, link(APPS_URL,
+      t("For calls and end-to-end encryption (OMEMO), use an XMPP app with the same account."))),
+    !isManaged && isGroup && !hasLeft
+      && offer(t("Leave group"), t("Leave {name}?", { name }), () => conversation.leave()),
+    !isManaged && !isGroup && !contact && offer(t("Add contact"),
+      t("Share your online status with {name}?", { name }), () => chat.addContact(id), "primary"),
+    !isManaged && contact
+      && offer(t("Remove contact"), t("Remove {name} from your contacts?", { name }), () => chat.removeContact(id)),
+    !isGroup && !chat.blocked.includes(id)
+      && offer(t("Block"), t("Block all messages from {name}?", { name }), () => chat.block(id)),
   );
   if (isGroup && !hasLeft) manageGroup(app, conversation, dialog, members);
 }
 
-/**
- * @param {App} app
- * @param {Conversation} group
- * @param {HTMLDialogElement} dialog
- * @param {HTMLElement} parent
- */
+/** @param {App} app @param {Conversation} group @param {HTMLDialogElement} dialog @param {HTMLElement} parent */
 function manageGroup(app, group, dialog, parent) {
-  const list = h("ul", { "aria-label": "Members", tabindex: "-1" });
+  const list = h("ul", { "aria-label": t("Members"), tabindex: "-1" });
   /** @type {Member[]} */
   let members = [];
   const isOwner = () => canModerate(app, group) && group.role === "owner";
@@ -60,35 +54,37 @@ function manageGroup(app, group, dialog, parent) {
   function renderMember({ id, role }) {
     const person = app.chat.person(id);
     const { name } = person;
-    const remove = () => confirmAction(app, `Remove ${name} from the group?`, "Remove", () => group.removeMember(id).then(load));
-    const promote = () => confirmAction(app, `Make ${name} an owner?`, "Make owner", () => group.makeOwner(id).then(load));
+    const remove = () => confirmAction(app, t("Remove {name} from the group?", { name }), t("Remove"),
+      () => group.removeMember(id).then(load));
+    const promote = () =>
+      confirmAction(app, t("Make {name} an owner?", { name }), t("Make owner"), () => group.makeOwner(id).then(load));
     return h("li", { class: "title" },
       avatar(person),
       h("b", { class: "line grow", title: id }, name),
-      isOwner() && role !== "owner" && iconButton("owner", "Make owner", promote),
-      role === "member" ? canModerate(app, group) && iconButton("close", `Remove ${name}`, remove) : h("small", {}, role),
+      isOwner() && role !== "owner" && iconButton("owner", t("Make owner"), promote),
+      role === "member" && canModerate(app, group) && iconButton("close", t("Remove {name}", { name }), remove),
+      role !== "member" && h("small", {}, role === "owner" ? t("owner") : t("admin")),
     );
   }
 
-  const renderList = () => update(list, [members, ...members.map(({ id }) => app.chat.person(id))], () => members.map(renderMember));
+  const renderList = () =>
+    update(list, [members, ...members.map(({ id }) => app.chat.person(id))], () => members.map(renderMember));
 
   async function load() {
     members = await group.members();
-    const address = canModerate(app, group) && addressField(app, "User name or address");
+    const address = canModerate(app, group) && addressField(app, t("User name or address"));
     const edit = () => {
       dialog.close();
       editGroup(app, group);
     };
-    const destroy = () => {
-      dialog.close();
-      confirmAction(app, `Delete ${group.title} and its messages for everyone?`, "Delete group", () => group.destroy());
-    };
+    const destroy = () => confirmAction(app, t("Delete {name} and its messages for everyone?", { name: group.title }),
+      t("Delete group"), () => group.destroy().then(() => dialog.close()));
     renderList();
     fill(parent,
-      canModerate(app, group) && button(isOwner() ? "Edit name and topic" : "Edit topic", edit),
+      canModerate(app, group) && button(isOwner() ? t("Edit name and topic") : t("Edit topic"), edit),
       list,
-      address && form("Add member", address.fields, () => group.addMember(address.read()).then(load)),
-      isOwner() && button("Delete group", destroy, "danger"),
+      address && form(t("Add member"), [address.element], () => group.addMember(address.read()).then(load)),
+      isOwner() && button(t("Delete group"), destroy, "danger"),
     );
   }
 
@@ -96,14 +92,13 @@ function manageGroup(app, group, dialog, parent) {
   load().catch((error) => fill(parent, explain(error)));
 }
 
-/**
- * @param {App} app
- * @param {Conversation} group
- */
+/** @param {App} app @param {Conversation} group */
 function editGroup(app, group) {
-  const title = h("input", { value: group.title, required: true, maxlength: "100", dir: "auto", disabled: group.role !== "owner" });
+  const title = h("input", { value: group.title, required: true, maxlength: "100", dir: "auto" });
+  title.disabled = group.role !== "owner";
   const topic = h("textarea", { rows: "3", maxlength: "1000", dir: "auto" }, group.topic);
-  const dialog = show(app, "Edit group", form("Save", [h("label", {}, "Group name", title), h("label", {}, "Topic", topic)], async () => {
+  const fields = [h("label", {}, t("Group name"), title), h("label", {}, t("Topic"), topic)];
+  const dialog = show(app, t("Edit group"), form(t("Save"), fields, async () => {
     if (title.value !== title.defaultValue) await group.rename(title.value.trim());
     if (topic.value !== topic.defaultValue) await group.setTopic(topic.value.trim());
     dialog.close();
@@ -111,19 +106,19 @@ function editGroup(app, group) {
   (title.disabled ? topic : title).focus();
 }
 
-/**
- * @param {App} app
- * @param {Conversation} group
- */
+/** @param {App} app @param {Conversation} group */
 export function chooseNotify(app, group) {
-  const choices = NOTIFY_CHOICES.map(([value, label]) => {
-    const isCurrent = value === group.notify;
-    return { value, label, radio: h("input", { type: "radio", name: "notify", checked: isCurrent, autofocus: isCurrent }) };
+  let chosen = group.notify;
+  /** @type {[Notify, string][]} */
+  const all = [["always", t("All messages")], ["on-mention", t("Only mentions and replies")], ["never", t("Nothing")]];
+  const labels = all.map(([value, label]) => {
+    const state = { checked: value === chosen, autofocus: value === chosen, change: () => (chosen = value) };
+    return h("label", { class: "check" }, h("input", { type: "radio", name: "notify", ...state }), label);
   });
-  const labels = choices.map(({ label, radio }) => h("label", { class: "check" }, radio, label));
-  const fields = [h("fieldset", {}, h("legend", {}, "Notify me of"), ...labels), h("small", {}, "This applies to all your devices.")];
-  const dialog = show(app, "Mute group", form("Save", fields, async () => {
-    await group.setNotify(choices.find(({ radio }) => radio.checked)?.value ?? group.notify);
+  const hint = h("small", {}, t("This applies to all your devices."));
+  const fields = [h("fieldset", {}, h("legend", {}, t("Notify me of")), ...labels), hint];
+  const dialog = show(app, t("Mute group"), form(t("Save"), fields, async () => {
+    await group.setNotify(chosen);
     dialog.close();
   }));
 }

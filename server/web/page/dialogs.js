@@ -1,7 +1,9 @@
 // Modal dialogs. The browser confines the focus to them, and restores it afterwards.
 
 import { button, fill, h, iconButton, link } from "./dom.js";
-import { explain, toAddress } from "./text.js";
+import { addressField } from "./finder.js";
+import { t } from "./language.js";
+import { explain } from "./text.js";
 
 /** @import { Conversation, Message } from "../althing.js" */
 /** @import { Child } from "./dom.js" */
@@ -9,33 +11,23 @@ import { explain, toAddress } from "./text.js";
 
 const REACTIONS = ["👍", "❤️", "😂", "😮", "😢", "🙏", "🎉", "👀", "🔥", "✅", "🤔", "👎"];
 
-/**
- * @param {Pick<App, "root">} app
- * @param {string} title
- * @param {Child[]} content
- */
+/** @param {Pick<App, "root">} app @param {string} title @param {Child[]} content */
 export function show(app, title, ...content) {
   const dialog = h("dialog", { "aria-label": title });
-  const heading = h("div", { class: "title" }, h("h2", { class: "grow" }, title), iconButton("close", "Close", () => dialog.close()));
-  fill(dialog, heading, ...content);
+  const close = iconButton("close", t("Close"), () => dialog.close());
+  fill(dialog, h("div", { class: "title" }, h("h2", { class: "grow" }, title), close), ...content);
   dialog.addEventListener("close", () => dialog.remove());
   app.root.append(dialog);
   dialog.showModal();
   return dialog;
 }
 
-/**
- * Ends a subscription when the dialog closes.
- * @param {HTMLDialogElement} dialog
- * @param {() => void} unsubscribe
- */
+/** Ends a subscription when the dialog closes. @param {HTMLDialogElement} dialog @param {() => void} unsubscribe */
 export const whileOpen = (dialog, unsubscribe) => dialog.addEventListener("close", unsubscribe);
 
 /**
  * A form that runs `submit` once at a time, and displays its error.
- * @param {string} label
- * @param {Child[]} fields
- * @param {() => unknown} submit
+ * @param {string} label @param {Child[]} fields @param {() => unknown} submit
  */
 export function form(label, fields, submit) {
   const problem = h("p", { class: "error", role: "alert" });
@@ -55,23 +47,7 @@ export function form(label, fields, submit) {
   return element;
 }
 
-/**
- * An input for an address, which suggests contacts.
- * @param {App} app
- * @param {string} label
- */
-export function addressField({ chat }, label) {
-  const input = h("input", { required: true, list: "contacts", autocapitalize: "none", autocomplete: "off", spellcheck: "false" });
-  const options = h("datalist", { id: "contacts" }, ...chat.contacts.map(({ id, name }) => h("option", { value: id }, name)));
-  return { input, fields: [h("label", {}, label, input), options], read: () => toAddress(input.value, chat.user) };
-}
-
-/**
- * @param {App} app
- * @param {string} question
- * @param {string} label
- * @param {() => unknown} action
- */
+/** @param {App} app @param {string} question @param {string} label @param {() => unknown} action */
 export function confirmAction(app, question, label, action) {
   const dialog = show(app, question, form(label, [], async () => {
     await action();
@@ -79,41 +55,36 @@ export function confirmAction(app, question, label, action) {
   }));
 }
 
-/**
- * @param {App} app
- * @param {(emoji: string) => void} pick
- */
+/** @param {App} app @param {(emoji: string) => void} pick */
 export function pickReaction(app, pick) {
   const buttons = REACTIONS.map((emoji) => button(emoji, () => {
     dialog.close();
     pick(emoji);
   }));
-  const dialog = show(app, "React", h("div", { class: "emojis" }, ...buttons));
+  const dialog = show(app, t("React"), h("div", { class: "emojis" }, ...buttons));
 }
 
 /**
  * Uses the file's own URL: a blob URL would have the page's origin, without the server's protective headers.
- * @param {App} app
- * @param {Message} message
- * @param {string} url
- * @param {string} name
+ * @param {App} app @param {Message} message @param {string} url @param {string} name
  */
 export function showPicture(app, message, url, name) {
-  const dialog = show(app, name, h("img", { src: url, alt: name }), link(url, "Open the original"));
+  const dialog = show(app, name, h("img", { src: url, alt: name }), link(url, t("Open the original")));
   dialog.classList.add("wide");
-  whileOpen(dialog, app.chat.on("update", ({ key, isRetracted }) => key === message.key && isRetracted && dialog.close()));
+  whileOpen(dialog, app.chat.on("update", (it) => it.key === message.key && it.isRetracted && dialog.close()));
 }
 
-/** @param {App} app */
-export function startChat(app) {
+/** @param {App} app @param {string} [value] the text to search for */
+export function startChat(app, value = "") {
   const { chat } = app;
-  const address = addressField(app, "User name, or address of a user or group");
+  const address = addressField(app, t("Name or address"), { value, withGroups: true });
   const request = h("input", { type: "checkbox", checked: !app.isManaged });
-  const option = !app.isManaged && h("label", { class: "check" }, request, "Add to my contacts");
-  const dialog = show(app, "New chat", form("Start chat", [...address.fields, option], async () => {
+  const option = !app.isManaged && h("label", { class: "check" }, request, t("Add to my contacts"));
+  const dialog = show(app, t("New chat"), form(t("Start chat"), [address.element, option], async () => {
     const { id, isGroup } = chat.conversation(address.read());
+    const isNew = id !== chat.user && !chat.contacts.some((contact) => contact.id === id);
     if (isGroup) await chat.joinGroup(id);
-    else if (request.checked && id !== chat.user && !chat.contacts.some((contact) => contact.id === id)) await chat.addContact(id);
+    else if (request.checked && isNew) await chat.addContact(id);
     dialog.close();
     app.open(id);
   }));
@@ -126,11 +97,11 @@ export function startGroup(app) {
   const boxes = app.chat.contacts.map(({ id, name }) => ({ id, name, box: h("input", { type: "checkbox" }) }));
   const choices = boxes.map(({ id, name, box }) => h("label", { class: "check", title: id }, box, name));
   const fields = [
-    h("label", {}, "Group name", title),
-    choices.length > 0 && h("fieldset", {}, h("legend", {}, "Members"), ...choices),
-    h("small", {}, "You can add more people later, under Details."),
+    h("label", {}, t("Group name"), title),
+    choices.length > 0 && h("fieldset", {}, h("legend", {}, t("Members")), ...choices),
+    h("small", {}, t("You can add more people later, under Details.")),
   ];
-  const dialog = show(app, "New group", form("Create group", fields, async () => {
+  const dialog = show(app, t("New group"), form(t("Create group"), fields, async () => {
     const members = boxes.filter(({ box }) => box.checked).map(({ id }) => id);
     const group = await app.chat.createGroup({ title: title.value.trim(), members });
     dialog.close();
@@ -139,21 +110,18 @@ export function startGroup(app) {
   title.focus();
 }
 
-/**
- * @param {App} app
- * @param {Conversation} conversation
- * @param {Message} message
- */
+/** @param {App} app @param {Conversation} conversation @param {Message} message */
 export function reportMessage(app, conversation, message) {
   const reason = h("input", { maxlength: "500", dir: "auto" });
   const fields = [
-    h("label", {}, "Reason (optional)", reason),
-    h("small", {}, "The server's operators get this message. Its author can no longer write to you directly."),
+    h("label", {}, t("Reason (optional)"), reason),
+    h("small", {}, t("The server's operators get this message. Its author can no longer write to you directly.")),
   ];
-  const dialog = show(app, `Report ${message.name}?`, form("Report and block", fields, async () => {
+  const question = t("Report {name}?", { name: message.name });
+  const dialog = show(app, question, form(t("Report and block"), fields, async () => {
     await conversation.report(message, reason.value.trim());
     dialog.close();
-    show(app, "Your report has been sent");
+    show(app, t("Your report has been sent"));
   }));
   reason.focus();
 }

@@ -1,6 +1,7 @@
 // Mentions in a group: finds the names in a text, and completes the one that is being typed.
 
 import { avatar, fill, h } from "./dom.js";
+import { t } from "./language.js";
 import { parseStyling } from "./styling.js";
 import { escapePattern } from "./text.js";
 
@@ -14,21 +15,42 @@ const MAX_NAME_LENGTH = 100;
 const MAX_SUGGESTIONS = 6;
 /** Each person costs a request for their profile. Recent authors come first. */
 const MAX_PEOPLE = 200;
+/** Mentions are counted among this many unread messages. */
+const MAX_COUNTED = 500;
 
-/**
- * A pattern that captures `@` and one of the names, preferring the longest.
- * @param {string[]} names
- */
+const fold = (/** @type {string} */ text) => text.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase();
+const firstName = (/** @type {string} */ name) => name.replace(/,? .*/s, "");
+
+/** Whether a word starts with `typed`, ignoring case and accents. @param {string} text @param {string} typed */
+export const hasWordStart = (text, typed) => ` ${fold(text)}`.includes(` ${fold(typed)}`);
+
+/** @param {Conversation} conversation */
+const unreadOf = ({ messages, unread }) =>
+  unread > 0 ? messages.filter(({ isOwn, isRetracted }) => !isOwn && !isRetracted).slice(-unread) : [];
+
+/** The number on a conversation's badge. @param {Chat} chat @param {Conversation} conversation */
+export const countUnread = (chat, conversation) => conversation.notify === "on-mention"
+  ? unreadOf(conversation).filter((it) => chat.alerts(it)).length
+  : conversation.unread;
+
+/** Loads the messages that `countUnread` needs: the server counts all alike. @param {Conversation} conversation */
+export async function loadUnread(conversation) {
+  if (conversation.notify !== "on-mention" || conversation.hasLeft) return;
+  const missing = Math.min(conversation.unread, MAX_COUNTED) - unreadOf(conversation).length;
+  if (missing > 0) await conversation.history({ limit: conversation.messages.length + missing });
+}
+
+/** A pattern that captures `@` and one of the names or first names, preferring the longest. @param {string[]} names */
 export function mentionPattern(names) {
-  const usable = [...new Set(names)].filter((name) => name && name.length <= MAX_NAME_LENGTH).sort((a, b) => b.length - a.length);
-  const escaped = usable.map(escapePattern);
-  return escaped.length > 0 ? new RegExp(String.raw`(${AT}(?:${escaped.join("|")}))(?![\p{L}\p{N}])`, "u") : undefined;
+  const usable = new Set([...names, ...names.map(firstName)].filter((name) => name && name.length <= MAX_NAME_LENGTH));
+  const choices = [...usable].sort((a, b) => b.length - a.length).map(escapePattern).join("|");
+  return choices ? new RegExp(String.raw`(${AT}(?:${choices}))(?![\p{L}\p{N}])`, "iu") : undefined;
 }
 
 /**
- * The people whom a text mentions outside code and quotations.
- * @param {string} body
- * @param {Person[]} people
+ * The people whom a text mentions outside code and quotations. A first name means all who have it, unless it is
+ * someone's whole name.
+ * @param {string} body @param {Person[]} people
  */
 export function findMentioned(body, people) {
   /** @type {(part: Part) => Part[]} */
@@ -36,25 +58,26 @@ export function findMentioned(body, people) {
     if (typeof part === "string" || part.style === "blockquote") return [];
     return part.style === "mention" ? part.children : part.children.flatMap(collect);
   };
-  const found = new Set(parseStyling(body, mentionPattern(people.map(({ name }) => name))).flatMap(collect));
-  return people.filter(({ name }) => found.has(`@${name}`));
+  const parts = parseStyling(body, mentionPattern(people.map(({ name }) => name))).flatMap(collect);
+  const found = new Set(parts.map((part) => String(part).slice(1).toLowerCase()));
+  const names = people.map(({ name }) => name.toLowerCase());
+  const isMeant = (name = "") => found.has(name) || (found.has(firstName(name)) && !names.includes(firstName(name)));
+  return people.filter(({ name }) => isMeant(name.toLowerCase()));
 }
 
 /**
  * The people who fit the mention at the end of `typed`, and the offset of its `@`. Any word of a name can match.
- * @param {string} typed
- * @param {Person[]} people
+ * @param {string} typed @param {Person[]} people
  */
 export function suggest(typed, people) {
   const query = UNFINISHED.exec(typed.slice(-MAX_NAME_LENGTH))?.[1];
   if (query === undefined) return { start: 0, matches: [] };
-  const fold = (/** @type {string} */ text) => ` ${text.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase()}`;
-  const matches = people.filter(({ name }) => fold(name).includes(fold(query))).slice(0, MAX_SUGGESTIONS);
+  const matches = people.filter(({ name }) => hasWordStart(name, query)).slice(0, MAX_SUGGESTIONS);
   return { start: typed.length - query.length - 1, matches };
 }
 
 export class Mentions {
-  element = h("ul", { id: "mentions", class: "mentions", role: "listbox", "aria-label": "People to mention", hidden: true });
+  element = h("ul", { id: "mentions", class: "mentions", role: "listbox", "aria-label": t("People to mention") });
   #chat;
   #conversation;
   #input;
@@ -68,15 +91,12 @@ export class Mentions {
   /** @type {{ key: string, pattern?: RegExp }} */
   #compiled = { key: "" };
 
-  /**
-   * @param {Chat} chat
-   * @param {Conversation} conversation
-   * @param {HTMLTextAreaElement} input
-   */
+  /** @param {Chat} chat @param {Conversation} conversation @param {HTMLTextAreaElement} input */
   constructor(chat, conversation, input) {
     this.#chat = chat;
     this.#conversation = conversation;
     this.#input = input;
+    this.element.hidden = true;
     if (!conversation.isGroup) return;
     input.setAttribute("aria-autocomplete", "list");
     input.setAttribute("aria-controls", "mentions");
@@ -115,7 +135,7 @@ export class Mentions {
 
   /** The ids of the people whom a text mentions. @param {string} body */
   find(body) {
-    const isMeant = (/** @type {Person} */ { id, name }) => (this.#chosen.get(name) ?? id) === id && !id.includes("/");
+    const isMeant = (/** @type {Person} */ { id, name }) => (this.#chosen.get(name) ?? id) === id;
     return findMentioned(body, this.#people).filter(isMeant).map(({ id }) => id);
   }
 
@@ -155,6 +175,7 @@ export class Mentions {
       return h("li", { ...state, class: "title", title: person.id, click: () => this.#complete(person) },
         avatar(person),
         h("bdi", { class: "line" }, person.name),
+        matches.some((it) => it !== person && it.name === person.name) && h("small", { class: "line" }, person.id),
       );
     }));
   }

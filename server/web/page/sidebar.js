@@ -3,6 +3,8 @@
 import { showAccount } from "./account.js";
 import { startChat, startGroup } from "./dialogs.js";
 import { arrange, avatar, button, fill, h, icon, iconButton, spoken, update, useArrowKeys } from "./dom.js";
+import { t } from "./language.js";
+import { countUnread, hasWordStart, loadUnread } from "./mentions.js";
 import { Search } from "./search.js";
 import { explain, faceOf, shortTime, summary, toConversation } from "./text.js";
 
@@ -22,14 +24,14 @@ export class Sidebar {
   #conversations = new Set();
   /** @type {WeakMap<Conversation, { item: HTMLElement, row: HTMLElement }>} */
   #rows = new WeakMap();
-  #search = h("input", { type: "search", placeholder: "Search", "aria-label": "Search chats, contacts and messages", input: () => this.render() });
+  #search = h("input", { type: "search", "aria-label": t("Search chats, contacts and messages") });
   #results;
   #profile;
   #requests = h("div", { tabindex: "-1" });
-  #list = h("ul", { "aria-label": "Chats" });
-  #empty = h("p", { class: "note" });
+  #list = h("ul", { "aria-label": t("Chats") });
+  #empty = h("p", { class: "note start" });
   #end = h("div", { class: "note" });
-  #scroller = h("div", { class: "chats", scroll: () => this.#loadIfNeeded() }, this.#requests, this.#list, this.#empty, this.#end);
+  #scroller = h("div", { class: "chats", scroll: () => this.#loadIfNeeded() });
   /** @type {string | null} The cursor of the next page; null while one is loading. */
   #next = null;
   #isComplete = false;
@@ -39,17 +41,18 @@ export class Sidebar {
   /** @param {App} app */
   constructor(app) {
     this.#app = app;
-    const { features } = app.chat;
     this.#results = new Search(app);
-    this.#scroller.append(this.#results.element);
-    this.#search.addEventListener("keydown", ({ key, isComposing }) => key === "Enter" && !isComposing && this.#results.start());
-    const edit = { type: "button", title: "Your profile", click: () => showAccount(app) };
+    this.#scroller.append(this.#requests, this.#list, this.#empty, this.#end, this.#results.element);
+    this.#search.placeholder = t("Search");
+    this.#search.addEventListener("input", () => this.render());
+    this.#search.addEventListener("keydown", (it) => it.key === "Enter" && !it.isComposing && this.#results.start());
+    const edit = { type: "button", title: t("Your profile"), click: () => showAccount(app) };
     this.#profile = app.isManaged ? h("div", { class: "title grow" }) : h("button", { class: "title grow", ...edit });
     this.element = h("nav", {},
       h("div", { class: "bar" },
-        h("h2", { class: "grow" }, "Chats"),
-        features.groups && !app.isManaged && iconButton("group", "New group", () => startGroup(app)),
-        iconButton("plus", "New chat", () => startChat(app)),
+        h("h2", { class: "grow" }, t("Chats")),
+        app.chat.features.groups && !app.isManaged && iconButton("group", t("New group"), () => startGroup(app)),
+        iconButton("plus", t("New chat"), () => startChat(app)),
       ),
       this.#search,
       h("slot", { name: "notice" }),
@@ -62,12 +65,15 @@ export class Sidebar {
 
   /** The number of unread messages in the loaded conversations that are not muted. */
   get unread() {
-    return [...this.#conversations].reduce((sum, { unread, notify }) => sum + (notify === "never" ? 0 : unread), 0);
+    const audible = [...this.#conversations].filter(({ notify }) => notify !== "never");
+    return audible.reduce((sum, conversation) => sum + countUnread(this.#app.chat, conversation), 0);
   }
 
   /** @param {Conversation} conversation */
   track(conversation) {
     this.#results.recheck(conversation.id);
+    // After a failure, the next change of the conversation causes another attempt.
+    loadUnread(conversation).catch(() => {});
     if (conversation.hasLeft) this.#conversations.delete(conversation);
     else if (conversation.lastMessage || conversation.isGroup) this.#conversations.add(conversation);
   }
@@ -82,11 +88,12 @@ export class Sidebar {
     const { chat, isManaged } = this.#app;
     const self = chat.person(chat.user);
     update(this.#profile, [self], () => [avatar(self), h("b", { class: "line" }, self.name)]);
-    this.element.setAttribute("aria-label", `Chats of ${self.name}`);
+    this.element.setAttribute("aria-label", t("Chats of {name}", { name: self.name }));
     this.#results.prepare(this.#search.value.trim());
     this.#results.render();
     const query = this.#search.value.trim().toLowerCase();
-    const matches = (/** @type {string[]} */ ...texts) => texts.some((text) => text.toLowerCase().includes(query));
+    const matches = (/** @type {string[]} */ ...texts) =>
+      texts.some((text) => text.toLowerCase().includes(query) || hasWordStart(text, query));
     const timeOf = (/** @type {Conversation} */ { lastMessage }) => lastMessage?.time.getTime() ?? 0;
     const contacts = this.#isComplete || query ? chat.contacts.filter(({ id, name }) => matches(id, name)) : [];
     const shown = new Set([
@@ -94,41 +101,44 @@ export class Sidebar {
       ...contacts.slice(0, MAX_CONTACTS).flatMap(({ id }) => toConversation(chat, id) ?? []),
     ]);
     const presences = new Map(chat.contacts.map(({ id, presence }) => [id, presence]));
-    const items = [...shown].map((conversation, index) => this.#renderRow(conversation, presences.get(conversation.id), index === 0));
-    arrange(this.#list, items);
-    const isEmpty = this.#isComplete && shown.size === 0 && !query;
-    update(this.#empty, [isEmpty], () => (isEmpty ? ["No chats yet.", button("Start a chat", () => startChat(this.#app), "primary")] : []));
+    arrange(this.#list, [...shown].map((it, index) => this.#renderRow(it, presences.get(it.id), index === 0)));
+    const isEmpty = this.#isComplete && this.#conversations.size === 0 && !query;
+    const label = isManaged ? t("Start a chat") : t("Find people and groups");
+    const find = () => startChat(this.#app, this.#search.value.trim());
+    update(this.#empty, [isEmpty, !query], () => [
+      isEmpty && t("No chats yet."),
+      (isEmpty || query) && button(label, find, query ? "" : "primary"),
+    ]);
     const requests = isManaged ? [] : chat.requests.slice(0, MAX_REQUESTS).map((id) => chat.person(id));
     update(this.#requests, requests, () => requests.map((person) => this.#renderRequest(person)));
     this.#loadIfNeeded();
   }
 
-  /**
-   * @param {Conversation} conversation
-   * @param {string | undefined} presence
-   * @param {boolean} isFirst
-   */
+  /** @param {Conversation} conversation @param {string | undefined} presence @param {boolean} isFirst */
   #renderRow(conversation, presence, isFirst) {
-    const { id, title, unread, lastMessage: last, typing, isGroup, notify } = conversation;
+    const { id, title, lastMessage: last, typing, isGroup, notify } = conversation;
+    const unread = countUnread(this.#app.chat, conversation);
     const face = faceOf(this.#app.chat, conversation);
     const known = this.#rows.get(conversation);
     const row = known?.row ?? h("button", { type: "button", class: "row", title: id, click: () => this.#app.open(id) });
     const item = known?.item ?? h("li", {}, row);
     this.#rows.set(conversation, { item, row });
     row.setAttribute("aria-current", String(conversation === this.current));
+    row.classList.toggle("has-news", conversation.unread > unread);
     // The arrow keys reach the other rows, so that Tab can leave a long list.
     row.tabIndex = isFirst ? 0 : -1;
-    let preview = "No messages yet";
-    if (typing.length > 0) preview = "typing…";
-    else if (last?.isOwn) preview = `You: ${summary(last)}`;
+    let preview = t("No messages yet");
+    if (typing.length > 0) preview = t("typing…");
+    else if (last?.isOwn) preview = t("You: {text}", { text: summary(last) });
     else if (last) preview = isGroup ? `${last.name}: ${summary(last)}` : summary(last);
     const time = last && shortTime(last.time);
     update(row, [title, unread, preview, time, presence, face, notify], () => [
       avatar(face, presence),
       h("b", { class: "line" }, title),
-      h("small", {}, notify === "never" && h("span", { role: "img", "aria-label": "muted" }, icon("muted")), time),
+      h("small", {}, notify === "never" && h("span", { role: "img", "aria-label": t("muted") }, icon("muted")), time),
       h("span", { class: "line preview" }, preview),
-      unread > 0 && h("span", { class: `badge ${notify}` }, unread > 99 ? "99+" : String(unread), spoken(" unread")),
+      unread > 0 && h("span", { class: `badge ${notify}` },
+        unread > 99 ? "99+" : String(unread), spoken(` ${t("unread")}`)),
     ]);
     return item;
   }
@@ -136,23 +146,25 @@ export class Sidebar {
   /** Shows the address too, because a stranger can choose any name. @param {Person} person */
   #renderRequest({ id, name }) {
     const { chat, report } = this.#app;
-    return h("div", { class: "request", role: "group", "aria-label": `Contact request from ${name}` },
-      h("p", {}, h("b", {}, h("bdi", {}, name)), " wants to add you as a contact.", h("small", { class: "line" }, id)),
-      button("Accept", () => chat.addContact(id).catch(report), "primary"),
-      button("Decline", () => chat.removeContact(id).catch(report)),
-      button("Block", () => chat.removeContact(id).then(() => chat.block(id)).catch(report)),
+    const [before, after] = t("{name} wants to add you as a contact.", { name: "\0" }).split("\0");
+    return h("div", { class: "request", role: "group", "aria-label": t("Contact request from {name}", { name }) },
+      h("p", {}, before, h("b", {}, h("bdi", {}, name)), after, h("small", { class: "line" }, id)),
+      button(t("Accept"), () => chat.addContact(id).catch(report), "primary"),
+      button(t("Decline"), () => chat.removeContact(id).catch(report)),
+      button(t("Block"), () => chat.removeContact(id).then(() => chat.block(id)).catch(report)),
     );
   }
 
   #loadIfNeeded() {
     const { scrollTop, scrollHeight, clientHeight } = this.#scroller;
-    if (this.#next && clientHeight > 0 && scrollHeight - scrollTop - clientHeight < PRELOAD_PX) void this.#load(this.#next);
+    const isNearEnd = clientHeight > 0 && scrollHeight - scrollTop - clientHeight < PRELOAD_PX;
+    if (this.#next && isNearEnd) void this.#load(this.#next);
   }
 
   /** @param {string | null} after */
   async #load(after) {
     this.#next = null;
-    fill(this.#end, "Loading…");
+    fill(this.#end, t("Loading…"));
     try {
       const { items, next } = await this.#app.chat.conversations({ after });
       for (const conversation of items) this.track(conversation);
@@ -160,7 +172,7 @@ export class Sidebar {
       this.#isComplete = !next;
       fill(this.#end);
     } catch (error) {
-      fill(this.#end, explain(error), button("Retry", () => this.#load(after)));
+      fill(this.#end, explain(error), button(t("Retry"), () => this.#load(after)));
     }
     this.#app.refresh();
   }

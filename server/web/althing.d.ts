@@ -72,8 +72,9 @@ export interface Chat {
   /** Adds a listener, and returns a function that removes it. */
   on<Name extends keyof Events>(name: Name, listener: (value: Events[Name]) => void): () => void;
   /**
-   * Lists conversations, newest first, without entering any group. `limit` defaults to 50. Chats whose last message is
-   * not archived are added to the top of the first page.
+   * Lists conversations, newest first. `limit` defaults to 50. Chats whose last message is not archived are added to
+   * the top of the first page. Groups are not entered, except those that another client has bookmarked as joined
+   * without a membership: they end the first page, or follow in a `conversation` event.
    */
   conversations(options?: { after?: string | null; limit?: number }): Promise<Page<Conversation>>;
   /** The conversation with a user or group; always the same object. Throws `jid-malformed` for an invalid address. */
@@ -89,6 +90,13 @@ export interface Chat {
    * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions.
    */
   search(text: string, options?: { conversation?: string; before?: string | null; limit?: number }): Promise<Page<Message>>;
+  /**
+   * Finds other users of the domain by the start of a name. Needs full access. Rejects with `service-unavailable` if
+   * user search is off, and with `resource-constraint` at its rate limit.
+   */
+  findPeople(text: string): Promise<Person[]>;
+  /** Finds bookmarked groups, and up to 50 open ones for `joinGroup`: without `text`, the busiest. Needs full access. */
+  findGroups(text?: string): Promise<FoundGroup[]>;
   /** Whether a new message should notify the user: it is someone else's, is not retracted, and passes `Conversation.notify`. */
   alerts(message: Message): boolean;
   /** Creates a private group, and adds its members. Needs full access. */
@@ -236,6 +244,12 @@ export interface Conversation {
   leave(): Promise<void>;
   /** Deletes a group and its history for everyone. Needs full access, and an owner. */
   destroy(): Promise<void>;
+}
+
+export interface FoundGroup {
+  readonly id: string;
+  readonly title: string;
+  readonly description: string;
 }
 
 export interface Member {

@@ -107,6 +107,26 @@ async function mentions() {
   for (const page of [ann, ben]) assert.doesNotMatch(await textOf(page), /acct-/);
 }
 
+/** A newcomer finds an open group and a colleague. */
+async function directory() {
+  const room = GROUP.replace("release", "lobby");
+  const options = { name: `Lobby ${MARKUP}`, description: MARKUP, public: true, members_only: false };
+  await team.api("PUT", `rooms/${room}`, { members: [{ user: EVE, affiliation: "owner" }], options });
+  const cleo = await team.logIn(await (await team.newDevice()).newPage(), await team.addUser(9, "Cleo Park"));
+  const found = (text) => cleo.locator(".found .row", { hasText: text });
+  await button(cleo, "Find people and groups").click();
+  await found(options.name).click();
+  await say(cleo, "Hello, lobby");
+  await chatRow(cleo, "You: Hello, lobby").waitFor();
+  await button(cleo, "New chat").click();
+  await cleo.getByLabel("Name or address").fill("<img");
+  await found(EVE).waitFor();
+  await inspect(cleo, "directory");
+  await found(EVE).click();
+  await cleo.getByRole("heading", { name: MARKUP, exact: true }).waitFor();
+  await cleo.close();
+}
+
 async function moderation() {
   assert.equal(await message(ben, "quoted").locator("button[title=Delete]").count(), 0, "a member can delete another's message");
   await act(message(ben, "quoted"), "Report");
@@ -237,6 +257,6 @@ async function changingAttribute() {
 }
 
 await team.run("workday", [
-  profile, group, styling, mentions, moderation, search, unreadWithoutFocus, drafts, deletedText, widePicture, passwordAndLogout,
+  profile, group, styling, mentions, directory, moderation, search, unreadWithoutFocus, drafts, deletedText, widePicture, passwordAndLogout,
   changingAttribute,
 ]);

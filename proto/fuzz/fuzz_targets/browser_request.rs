@@ -58,11 +58,14 @@ fn check_origin(origin: HeaderValue, text: &str) {
     assert!(!syntax::is_same_origin(&headers, None));
 }
 
+/// Stands in for the list that the build script of `althing-modules` writes.
+const CATALOGUES: &[(&str, &str)] = &[("de", "{}"), ("fr", "{}")];
+
 fn check_language(text: &str) {
     let language = Language::preferred([text].into_iter());
-    assert!(language == Language::English || text.to_ascii_lowercase().contains(language.tag()));
+    assert!(language == Language::ENGLISH || text.to_ascii_lowercase().contains(language.tag()));
     // No weight is above 1, and 0 means "not acceptable".
-    assert_eq!(Language::preferred(["fr", text].into_iter()), Language::French);
+    assert_eq!(Language::preferred(["fr", text].into_iter()).tag(), "fr");
     assert_eq!(Language::preferred(["fr;q=0", text].into_iter()), language);
 }
 

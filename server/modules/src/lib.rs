@@ -20,6 +20,9 @@ pub use statistics::{
 };
 pub use vcard::document as vcard_document;
 
+/// The language tag and the JSON of each translation of the invitation pages.
+const CATALOGUES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/catalogues.rs"));
+
 /// Declares each module with `mod`, and adds it to [`REGISTRY`]. Each names its hook for the life cycle of accounts, or `None` if
 /// it keeps nothing about an account beyond the account's own rows and sessions.
 macro_rules! modules {

@@ -51,7 +51,7 @@ def node(tmp_path_factory):
 def test_every_script_is_served_to_other_origins(node):
     for file in [WEB / "althing.js", *WEB.glob("lib/*.js"), *WEB.glob("page/*.js")]:
         response = fetch(node, f"/chat/{file.relative_to(WEB)}")
-        assert response.text == file.read_text(), f"is {file.name} in server/src/web_files.rs?"
+        assert response.text == file.read_text(), file.name
         assert response.getheader("Content-Type").startswith("text/javascript")
         assert response.getheader("Access-Control-Allow-Origin") == "*"
     tag = response.getheader("ETag")

@@ -1,36 +1,44 @@
 //! PURE. Chooses the language of a page, and fills the placeholders of its texts.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use maud::{Markup, PreEscaped, Render as _};
+use serde_json::Value;
 
 use super::texts::Text;
+use crate::CATALOGUES;
+
+/// The parsed catalogues by language tag. The tests reject a malformed one.
+static TRANSLATIONS: LazyLock<BTreeMap<&str, Value>> = LazyLock::new(|| {
+    CATALOGUES.iter().map(|(tag, json)| (*tag, serde_json::from_str(json).unwrap_or_default())).collect()
+});
 
 /// A language in which the pages exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Language {
-    English,
-    German,
-    French,
-    Spanish,
-}
+pub(super) struct Language(&'static str);
 
 impl Language {
-    pub(super) const ALL: [Language; 4] =
-        [Language::English, Language::German, Language::French, Language::Spanish];
+    pub(super) const ENGLISH: Language = Language("en");
+
+    fn all() -> impl Iterator<Item = Language> {
+        CATALOGUES.iter().map(|&(tag, _)| Language(tag)).chain([Language::ENGLISH])
+    }
 
     /// The language tag (RFC 5646).
     pub(super) fn tag(self) -> &'static str {
-        match self {
-            Language::English => "en",
-            Language::German => "de",
-            Language::French => "fr",
-            Language::Spanish => "es",
-        }
+        self.0
+    }
+
+    /// The translation of a text, or else the text itself.
+    pub(super) fn translate(self, english: &'static str) -> &'static str {
+        TRANSLATIONS.get(self.0).and_then(|texts| texts.get(english)?.as_str()).unwrap_or(english)
     }
 
     /// The language with the highest weight in the lines of the header `Accept-Language` (RFC 9110 §12.5.4), or else English.
     /// Of equal ones the first wins. Regions and malformed entries are ignored.
     pub(super) fn preferred<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
-        let (mut best, mut best_weight) = (Language::English, 0.0);
+        let (mut best, mut best_weight) = (Language::ENGLISH, 0.0);
         for (language, weight) in lines.flat_map(|line| line.split(',')).filter_map(parse_entry) {
             if weight > best_weight {
                 (best, best_weight) = (language, weight);
@@ -61,8 +69,8 @@ fn parse_entry(entry: &str) -> Option<(Language, f32)> {
     let (range, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
     let weight = weight.trim().strip_prefix(['q', 'Q'])?.strip_prefix('=')?.parse::<f32>().ok()?;
     let language = match range.trim().split('-').next()? {
-        "*" => Language::English,
-        tag => Language::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))?,
+        "*" => Language::ENGLISH,
+        tag => Language::all().find(|language| language.tag().eq_ignore_ascii_case(tag))?,
     };
     (0.0..=1.0).contains(&weight).then_some((language, weight))
 }
@@ -91,15 +99,24 @@ mod tests {
 
     #[test]
     fn a_value_stays_text() {
-        let filled = Language::English.fill(Text::InvitedBy, &[("name", html! { "<{name}>" })]);
+        let filled = Language::ENGLISH.fill(Text::InvitedBy, &[("name", html! { "<{name}>" })]);
         assert_eq!(filled.0, "&lt;{name}&gt; invites you to chat");
+    }
+
+    #[test]
+    fn each_language_has_its_own_twelve_months() {
+        for language in Language::all() {
+            let months = Text::Months.translation(language);
+            assert_eq!(months.split(' ').count(), 12, "{language:?}");
+            assert_eq!(months.starts_with("January February"), language == Language::ENGLISH);
+        }
     }
 
     proptest! {
         #[test]
         fn no_later_entry_beats_a_first_one_with_full_weight(rest in "(de|en|q=|[-;,.* 019]|.)*") {
             let header = format!("fr,{rest}");
-            prop_assert_eq!(Language::preferred([header.as_str()].into_iter()), Language::French);
+            prop_assert_eq!(Language::preferred([header.as_str()].into_iter()), Language("fr"));
         }
     }
 }

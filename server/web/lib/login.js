@@ -3,6 +3,7 @@
 import { ChatError, base64, nameOf, randomId, utf8 } from "./util.js";
 import { NS, attr, child, children, readError, text, xml } from "./xml.js";
 
+/** @import { ConnectOptions } from "../althing.js" */
 /** @import { Element } from "./parser.js" */
 
 const DEVICE_MECHANISM = "HT-SHA-256-NONE";
@@ -11,19 +12,26 @@ const DEVICE_MECHANISM = "HT-SHA-256-NONE";
 export class LoginRefused extends ChatError {}
 
 /**
- * Whether the user must log in at the provider again. Only the text distinguishes this stream error from a throttled login.
+ * Whether the user must log in at the provider again. Only the text distinguishes this from a throttled login.
  * @param {unknown} error
  */
-export const isSuspension = (error) =>
-  error instanceof ChatError && error.code === "policy-violation" && error.message.startsWith("your access is suspended");
+export const isSuspension = (error) => error instanceof ChatError &&
+  error.code === "policy-violation" && error.message.startsWith("your access is suspended");
 
 // The first match counts, because browsers also name their ancestors.
-const BROWSERS = { Edge: /Edg\w*\//, Opera: /OPR\//, Firefox: /Firefox|FxiOS/, Chrome: /Chrome|CriOS/, Safari: /Safari/ };
-const SYSTEMS = { Android: /Android/, iPad: /iPad/, iPhone: /iPhone/, ChromeOS: /CrOS/, Windows: /Windows/, macOS: /Mac OS/, Linux: /Linux/ };
+const BROWSERS = {
+  Edge: /Edg\w*\//, Opera: /OPR\//, Firefox: /Firefox|FxiOS/, Chrome: /Chrome|CriOS/, Safari: /Safari/,
+};
+const SYSTEMS = {
+  Android: /Android/, iPad: /iPad/, iPhone: /iPhone/, ChromeOS: /CrOS/, Windows: /Windows/,
+  macOS: /Mac OS/, Linux: /Linux/,
+};
 
 /** A name for the user's list of devices, such as "Firefox on Linux". It is empty outside browsers. */
 export function describeDevice(agent = globalThis.navigator?.userAgent ?? "") {
-  return [BROWSERS, SYSTEMS].flatMap((names) => Object.entries(names).find(([, pattern]) => pattern.test(agent))?.[0] ?? []).join(" on ");
+  return [BROWSERS, SYSTEMS]
+    .flatMap((names) => Object.entries(names).find(([, pattern]) => pattern.test(agent))?.[0] ?? [])
+    .join(" on ");
 }
 
 /** @param {string} token */
@@ -35,28 +43,34 @@ async function prove(token) {
 /** @param {Element | undefined} list @param {string} mechanism */
 const offers = (list, mechanism) => children(list, "mechanism").map(text).includes(mechanism);
 
+/** @param {string} user */
+const keyOf = (user) => `althing:${user}`;
+
+/** @param {ConnectOptions["storage"]} storage @param {string} user @param {{id: string, token: string}} device */
+export const saveDevice = (storage, user, { id, token }) => storage?.setItem(keyOf(user), `${id} ${token}`);
+
 export class Login {
-  /** The password of a change whose response is outstanding. It is tried if the old credentials fail. @type {string | undefined} */
+  /** The password of an unconfirmed change. It is tried if the old credentials fail. @type {string | undefined} */
   nextPassword;
   #name;
   #token;
   #password;
   #storage;
-  #key;
+  #user;
 
-  /** @param {string} user @param {import("../althing.js").ConnectOptions} options */
+  /** @param {string} user @param {ConnectOptions} options */
   constructor(user, { token, password, storage }) {
     this.#name = nameOf(user);
     this.#token = token;
     this.#password = password;
     // Pages without TLS have no `crypto.subtle`.
     this.#storage = crypto.subtle && !token ? storage : undefined;
-    this.#key = `althing:${user}`;
+    this.#user = user;
   }
 
   /** The device's id and token. They are read for each login, since another tab can rotate the token. */
   #load() {
-    const [id, token] = this.#storage?.getItem(this.#key)?.split(" ") ?? [];
+    const [id, token] = this.#storage?.getItem(keyOf(this.#user))?.split(" ") ?? [];
     return id && token ? { id, token } : undefined;
   }
 
@@ -70,7 +84,7 @@ export class Login {
   /** Removes the device token from the storage, and returns it. */
   forget() {
     const device = this.#load();
-    this.#storage?.removeItem(this.#key);
+    this.#storage?.removeItem(keyOf(this.#user));
     return device;
   }
 
@@ -88,15 +102,18 @@ export class Login {
     /** @param {string} mechanism @param {string} data @param {import("./xml.js").Xml} request */
     const asDevice = (mechanism, data, request) =>
       xml`<authenticate xmlns="${NS.sasl2}" mechanism="${mechanism}"><initial-response>${data}</initial-response>
-        <user-agent id="${id}"><software>Web chat</software><device>${describeDevice()}</device></user-agent>${request}</authenticate>`;
+        <user-agent id="${id}"><software>Web chat</software><device>${describeDevice()}</device></user-agent>
+        ${request}</authenticate>`;
 
     if (secret && !revoked) {
       if (!offers(child(features, "mechanisms", NS.sasl), "PLAIN")) {
-        throw new LoginRefused("invalid-mechanism", "the server offers no PLAIN login: use wss://, and check auth.mechanisms");
+        const reason = "the server offers no PLAIN login: use wss://, and check auth.mechanisms";
+        throw new LoginRefused("invalid-mechanism", reason);
       }
       const data = base64(utf8(`\0${this.#name}\0${secret}`));
       const request = xml`<request-token xmlns="${NS.fast}" mechanism="${DEVICE_MECHANISM}"/>`;
-      socket.write(hasDevices ? asDevice("PLAIN", data, request) : xml`<auth xmlns="${NS.sasl}" mechanism="PLAIN">${data}</auth>`);
+      if (hasDevices) socket.write(asDevice("PLAIN", data, request));
+      else socket.write(xml`<auth xmlns="${NS.sasl}" mechanism="PLAIN">${data}</auth>`);
     } else if (device && hasDevices) {
       const data = base64([...utf8(`${this.#name}\0`), ...(await prove(device.token))]);
       socket.write(asDevice(DEVICE_MECHANISM, data, xml`<fast xmlns="${NS.fast}" invalidate="${revoked ? 1 : 0}"/>`));
@@ -108,13 +125,15 @@ export class Login {
     if (response.localName !== "success") {
       const error = readError(response);
       if (error.code === "temporary-auth-failure") throw error;
-      const hasNewer = this.#token ? error.code === "credentials-expired" : this.nextPassword || this.#load()?.token !== device?.token;
+      const hasNewer = this.#token
+        ? error.code === "credentials-expired"
+        : this.nextPassword || this.#load()?.token !== device?.token;
       this.switchPassword();
       throw hasNewer ? error : new LoginRefused(error.code, error.message);
     }
     const issued = attr(child(response, "token", NS.fast), "token");
     if (issued && !revoked) {
-      this.#storage?.setItem(this.#key, `${id} ${issued}`);
+      saveDevice(this.#storage, this.#user, { id, token: issued });
       // Otherwise a revoked device would simply log in again.
       this.#password = undefined;
     }

@@ -2,6 +2,7 @@
 
 import { form, show, whileOpen } from "./dialogs.js";
 import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
+import { t } from "./language.js";
 import { codeOf, explain } from "./text.js";
 
 /** @import { App } from "./element.js" */
@@ -15,13 +16,14 @@ export function showAccount(app) {
   const name = h("input", { value: chat.person(chat.user).name, maxlength: "100", autocomplete: "name", dir: "auto" });
   const picker = h("input", { type: "file", accept: "image/png, image/jpeg, image/gif, image/webp", hidden: true });
   const picture = h("div", { class: "title portrait", tabindex: "-1" });
+  const hint = h("small", {}, t("Others can reach you at {address}.", { address: chat.user }));
   const problem = h("p", { class: "error", role: "alert" });
 
   /** @param {Blob | null} file */
   async function setPicture(file) {
     fill(problem);
     await chat.setProfile({ picture: file }).catch((error) => {
-      fill(problem, codeOf(error) === "not-acceptable" ? "Choose a PNG, JPEG, GIF or WebP picture." : explain(error));
+      fill(problem, codeOf(error) === "not-acceptable" ? t("Choose a PNG, JPEG, GIF or WebP picture.") : explain(error));
     });
   }
 
@@ -31,8 +33,8 @@ export function showAccount(app) {
     name.defaultValue = person.name;
     update(picture, [person], () => [
       avatar(person),
-      button("Choose picture", () => picker.click()),
-      person.picture && iconButton("delete", "Remove picture", () => setPicture(null)),
+      button(t("Choose picture"), () => picker.click()),
+      person.picture && iconButton("delete", t("Remove picture"), () => setPicture(null)),
     ]);
   }
 
@@ -40,22 +42,22 @@ export function showAccount(app) {
     if (picker.files?.[0]) void setPicture(picker.files[0]);
     picker.value = "";
   });
-  const passwordButton = button("Change password", () => {
+  const passwordButton = button(t("Change password"), () => {
     dialog.close();
     changePassword(app);
   });
   passwordButton.hidden = true;
   chat.canChangePassword().then((can) => (passwordButton.hidden = !can), (error) => fill(problem, explain(error)));
-  const dialog = show(app, "Your profile",
+  const dialog = show(app, t("Your profile"),
     picture,
     picker,
     problem,
-    form("Save", [h("label", {}, "Name", name), h("small", {}, `Others can reach you at ${chat.user}.`)], async () => {
+    form(t("Save"), [h("label", {}, t("Name"), name), hint], async () => {
       await chat.setProfile({ name: name.value.trim() });
       dialog.close();
     }),
     passwordButton,
-    app.accountUrl && link(app.accountUrl, "Your devices and data"),
+    app.accountUrl && link(app.accountUrl, t("Your devices and data")),
   );
   whileOpen(dialog, chat.on("person", render));
   render();
@@ -68,19 +70,21 @@ function changePassword(app) {
   const fields = [
     // Tells a password manager which entry to update.
     h("input", { value: app.chat.user, autocomplete: "username", hidden: true }),
-    h("label", {}, "Current password", current),
-    h("label", {}, "New password", password),
-    h("label", {}, "Repeat the password", repeated),
-    h("small", {}, "Your other devices will have to log in again."),
+    h("label", {}, t("Current password"), current),
+    h("label", {}, t("New password"), password),
+    h("label", {}, t("Repeat the password"), repeated),
+    h("small", {}, t("Your other devices will have to log in again.")),
   ];
-  const dialog = show(app, "Change password", form("Change password", fields, async () => {
-    if (password.value !== repeated.value) throw new Error("The passwords do not match.");
-    if ([...password.value].length < MIN_PASSWORD_LENGTH) throw new Error(`Use at least ${MIN_PASSWORD_LENGTH} characters.`);
+  const dialog = show(app, t("Change password"), form(t("Change password"), fields, async () => {
+    if (password.value !== repeated.value) throw new Error(t("The passwords do not match."));
+    if ([...password.value].length < MIN_PASSWORD_LENGTH) {
+      throw new Error(t("Use at least {minimum} characters.", { minimum: MIN_PASSWORD_LENGTH }));
+    }
     await app.chat.changePassword(password.value, current.value).catch((error) => {
-      throw codeOf(error) === "not-authorized" ? new Error("The current password is wrong.") : error;
+      throw codeOf(error) === "not-authorized" ? new Error(t("The current password is wrong.")) : error;
     });
     dialog.close();
-    show(app, "Your password has been changed");
+    show(app, t("Your password has been changed"));
   }));
   current.focus();
 }

@@ -1,32 +1,54 @@
 // The page at /chat/: login, the window title and the browser's history.
 
 import { connect } from "../althing.js";
-import { isSuspension } from "../lib/login.js";
+import { LoginRefused, isSuspension } from "../lib/login.js";
+import { ChatError, backOff } from "../lib/util.js";
 import { renderBell } from "./bell.js";
 import { form } from "./dialogs.js";
 import { button, fill, h, link } from "./dom.js";
 import { Drafts } from "./drafts.js";
 import { AlthingChat } from "./element.js";
+import { t } from "./language.js";
 import { Notifier, dismissOtherUser } from "./notifications.js";
 import { settings } from "./settings.js";
-import { renderSignOnLink, takeTicket } from "./sign-on.js";
+import { renderSignOnLink, takeInvitationLogin, takeTicket } from "./sign-on.js";
 import { LoginStorage, device, tab } from "./storage.js";
 import { APPS_URL, codeOf, explain, toAddress, toConversation } from "./text.js";
 
-/** @import { Chat, Conversation } from "../althing.js" */
+/** @import { Chat, ConnectOptions, Conversation } from "../althing.js" */
 
-const TITLE = `Chat · ${settings.domain}`;
-const SESSION_ENDED = "Your session has ended. Log in again.";
+/** Limits the pause between attempts to about 6 seconds, because the user is watching. */
+const MAX_BACKOFF_STEP = 5;
+const title = () => `${t("Chat")} · ${settings.domain}`;
+const sessionEnded = () => t("Your session has ended. Log in again.");
 const url = settings.websocketUrl ?? `${location.origin.replace("http", "ws")}/xmpp-websocket`;
 const parameters = new URLSearchParams(location.hash.slice(1));
 
 /** Opens the conversation that a link or a notification has asked for. */
 let followLink = () => {};
 
+/** Only a refusal ends the attempts, so an outage never asks for the password. @param {ConnectOptions} options */
+async function connectWithRetries(options) {
+  const status = h("p", { role: "status" }, t("Connecting…"));
+  fill(document.body, h("main", { class: "note full" }, status));
+  for (let failures = 0; ; failures += 1) {
+    try {
+      return await connect(options);
+    } catch (error) {
+      if (!(error instanceof ChatError) || error instanceof LoginRefused || isSuspension(error)) throw error;
+      console.warn(error);
+    }
+    const text = navigator.onLine ? t("The server cannot be reached. Retrying…") : t("You are offline. Retrying…");
+    // Screen readers announce each change.
+    if (status.textContent !== text) fill(status, text);
+    await backOff(Math.min(failures, MAX_BACKOFF_STEP));
+  }
+}
+
 /** @param {string} user @param {string} password or a ticket */
-async function logIn(user, password, isRemembered = false) {
+async function logIn(user, password, isRemembered = false, openChat = connect) {
   const storage = new LoginStorage(isRemembered ? device : tab);
-  const chat = await connect({ url, user, password, ...(tab && { storage }) });
+  const chat = await openChat({ url, user, password, ...(tab && { storage }) });
   storage.user = chat.user;
   if (storage.isOnDevice) await dismissOtherUser(chat.user).catch(console.error);
   showChat(chat, storage);
@@ -36,30 +58,34 @@ async function finishSignOn() {
   history.replaceState(null, "", location.pathname);
   const { user, ticket, isRemembered, conversation } = await takeTicket();
   if (conversation) parameters.set("with", conversation);
-  await logIn(user, ticket, isRemembered);
+  await logIn(user, ticket, isRemembered, connectWithRetries);
 }
 
 function showLogin(address = "", notice = "") {
-  const user = h("input", { value: address, required: true, autocomplete: "username", autocapitalize: "none", spellcheck: "false" });
+  const user = h("input", {
+    value: address, required: true, autocomplete: "username", autocapitalize: "none", spellcheck: "false",
+  });
   const password = h("input", { type: "password", required: true, autocomplete: "current-password" });
   const remember = h("input", { type: "checkbox", checked: matchMedia("(display-mode: standalone)").matches });
   const fields = [
-    h("label", {}, "User name", user),
-    h("label", {}, "Password", password),
-    device && h("label", { class: "check" }, remember, "Stay logged in on this device"),
+    h("label", {}, t("User name"), user),
+    h("label", {}, t("Password"), password),
+    device && h("label", { class: "check" }, remember, t("Stay logged in on this device")),
   ];
-  const submit = () => logIn(toAddress(user.value, settings.domain), password.value, remember.checked).catch((error) => {
-    throw codeOf(error) === "not-authorized" ? new Error("Wrong user name or password.") : error;
+  const { domain } = settings;
+  const submit = () => logIn(toAddress(user.value, domain), password.value, remember.checked).catch((error) => {
+    throw codeOf(error) === "not-authorized" ? new Error(t("Wrong user name or password.")) : error;
   });
-  const signOn = renderSignOnLink(settings, user, () => ({ isRemembered: remember.checked, conversation: parameters.get("with") }));
-  document.title = TITLE;
+  const readChoices = () => ({ isRemembered: remember.checked, conversation: parameters.get("with") });
+  const signOn = renderSignOnLink(settings, user, readChoices);
+  document.title = title();
   fill(document.body, h("main", { class: "login" },
     h("img", { src: "page/icon.svg", alt: "" }),
-    h("h1", {}, `Chat on ${settings.domain}`),
+    h("h1", {}, t("Chat on {domain}", { domain })),
     notice && h("p", { class: "error", role: "alert" }, notice),
-    form("Log in", fields, submit),
+    form(t("Log in"), fields, submit),
     signOn,
-    h("small", {}, "For calls and end-to-end encryption, use ", link(APPS_URL, "an XMPP app"), "."),
+    h("small", {}, link(APPS_URL, t("For calls and end-to-end encryption, use an XMPP app."))),
   ));
   if (signOn.hidden) (address ? password : user).focus();
   else signOn.focus();
@@ -85,13 +111,15 @@ function showChat(chat, storage) {
   }
   element.setAttribute("upload-url", settings.uploadUrl ?? "");
   element.setAttribute("account-url", `${location.origin}/account?${new URLSearchParams({ user: chat.user })}`);
-  element.append(...renderBell(notifier, storage), button("Log out", logOut));
+  element.append(...renderBell(notifier, storage), button(t("Log out"), logOut));
   element.storage = storage;
   element.chat = chat;
-  element.addEventListener("unread", (event) => (document.title = detailOf(event) ? `(${detailOf(event)}) ${TITLE}` : TITLE));
+  element.addEventListener("unread", (event) => {
+    document.title = detailOf(event) ? `(${detailOf(event)}) ${title()}` : title();
+  });
   element.addEventListener("navigate", (event) => history.pushState({ user: chat.user, id: detailOf(event) }, ""));
-  document.title = TITLE;
-  fill(document.body, h("main", { class: "full" }, h("h1", { class: "spoken" }, TITLE), element));
+  document.title = title();
+  fill(document.body, h("main", { class: "full" }, h("h1", { class: "spoken" }, title()), element));
 
   const restore = () => element.open(findOpen());
   addEventListener("popstate", restore, { signal });
@@ -102,7 +130,7 @@ function showChat(chat, storage) {
     if (state !== "closed") return;
     session.abort();
     followLink = () => {};
-    if (chat.error) showLogin(chat.user, SESSION_ENDED);
+    if (chat.error) showLogin(chat.user, sessionEnded());
     else showLogin();
   });
 
@@ -115,7 +143,7 @@ function showChat(chat, storage) {
     history.replaceState({ user: chat.user, id: linked.id }, "");
     restore();
   };
-  history.replaceState(history.state, "", location.pathname);
+  history.replaceState({ ...history.state, failedLoads: 0 }, "", location.pathname);
   restore();
   followLink();
 }
@@ -125,7 +153,8 @@ function showChat(chat, storage) {
  * @param {Chat} chat
  * @param {Conversation} conversation
  */
-const isListed = (chat, conversation) => chat.conversations().then(({ items }) => items.includes(conversation), () => false);
+const isListed = (chat, conversation) =>
+  chat.conversations().then(({ items }) => items.includes(conversation), () => false);
 
 /**
  * Queued messages exist only in memory.
@@ -147,18 +176,19 @@ navigator.serviceWorker?.addEventListener("message", ({ data }) => {
   followLink();
 });
 
-const saved = LoginStorage.find();
-const wantedUser = parameters.get("user") ?? saved.user ?? "";
-if (parameters.has("sso")) {
-  finishSignOn().catch((error) => showLogin("", codeOf(error) === "not-authorized" ? SESSION_ENDED : explain(error)));
-} else if (wantedUser === saved.user) {
-  connect({ url, user: wantedUser, storage: saved }).then(
-    (chat) => showChat(chat, saved),
-    (error) => {
-      const needsLogin = isSuspension(error) || ["not-authorized", "credentials-expired"].includes(codeOf(error));
-      showLogin(wantedUser, needsLogin ? "" : explain(error));
-    },
-  );
-} else {
-  showLogin(wantedUser);
+async function start() {
+  if (parameters.has("sso")) return finishSignOn();
+  const isInvited = takeInvitationLogin(parameters.get("user") ?? LoginStorage.find().user);
+  const storage = LoginStorage.find();
+  const user = parameters.get("user") ?? storage.user ?? "";
+  if (user !== storage.user) return showLogin(user);
+  if (isInvited && storage.isOnDevice) await dismissOtherUser(user).catch(console.error);
+  try {
+    showChat(await connectWithRetries({ url, user, storage }), storage);
+  } catch (error) {
+    const needsLogin = isSuspension(error) || ["not-authorized", "credentials-expired"].includes(codeOf(error));
+    showLogin(user, needsLogin ? "" : explain(error));
+  }
 }
+
+start().catch((error) => showLogin("", codeOf(error) === "not-authorized" ? sessionEnded() : explain(error)));

@@ -1,22 +1,26 @@
-// Single sign-on: the link to the provider, and the ticket with which the browser returns.
+// Logins that begin on another page: at a single sign-on provider, or in the form of an invitation.
 
+import { saveDevice } from "../lib/login.js";
 import { h } from "./dom.js";
-import { tab } from "./storage.js";
+import { t } from "./language.js";
+import { LoginStorage, device, tab } from "./storage.js";
 
 /** Keeps the user's choices while the tab is at the provider. */
 const CHOICES_KEY = "althing-chat-sign-on";
+/** Set by server/modules/src/invitations/chat_login.rs. */
+const COOKIE_PREFIX = "__Host-althing-login=";
 
 /** @typedef {{ isRemembered?: boolean, conversation?: string | null }} Choices */
 
 /**
- * The link is visible if the domain in `user` has a provider. A form could not lead there, because of the page's `form-action`.
+ * The link is visible if the domain in `user` has a provider. The page's `form-action` rules out a form.
  * @param {{ domain: string, singleSignOn?: boolean }} home the page's own domain
  * @param {HTMLInputElement} user
  * @param {() => Choices} readChoices
  */
 export function renderSignOnLink(home, user, readChoices) {
   const click = () => tab?.setItem(CHOICES_KEY, JSON.stringify(readChoices()));
-  const link = h("a", { class: "button primary", hidden: true, click }, "Log in with single sign-on");
+  const link = h("a", { class: "button primary", hidden: true, click }, t("Log in with single sign-on"));
   async function update() {
     const typed = user.value;
     const domain = typed.trim().split("@")[1]?.toLowerCase() || home.domain;
@@ -40,6 +44,21 @@ export async function takeTicket() {
   tab?.removeItem(CHOICES_KEY);
   // Under the page's own policy, some browsers send `Origin: null`.
   const response = await fetch("/sso/ticket", { method: "POST", referrerPolicy: "same-origin" });
-  if (!response.ok) throw new Error("This login has expired. Log in again.");
+  if (!response.ok) throw new Error(t("This login has expired. Log in again."));
   return { ...choices, ...(await response.json()) };
+}
+
+/**
+ * Saves the login that an invitation or a password link has left in a cookie. Returns whether there was one.
+ * @param {string | null} wantedUser null for any
+ */
+export function takeInvitationLogin(wantedUser) {
+  const cookie = tab && document.cookie.split("; ").find((entry) => entry.startsWith(COOKIE_PREFIX));
+  const { user, id, token, remember } = Object.fromEntries(new URLSearchParams(cookie?.slice(COOKIE_PREFIX.length)));
+  if (!user || !id || !token || (wantedUser && wantedUser !== user)) return false;
+  document.cookie = `${COOKIE_PREFIX}; Max-Age=0; Path=/; Secure`;
+  const storage = new LoginStorage(remember ? device : tab);
+  saveDevice(storage, user, { id, token });
+  storage.user = user;
+  return true;
 }

@@ -1,4 +1,4 @@
-//! The port at which a certificate authority verifies names (HTTP-01, RFC 8555 §8.3). It serves nothing else.
+//! The port at which a certificate authority verifies names (HTTP-01, RFC 8555 §8.3). It also redirects to the web chat.
 //!
 //! The answer comes from the store, so the authority may reach any node. The host of the request does not count, because a
 //! proxy may have replaced it.
@@ -24,6 +24,8 @@ use tracing::debug;
 use althing_base::metrics::WebAnswer;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{ACME_CHALLENGE, GetAcmeRow, StorageError};
+
+use crate::web::chat;
 
 /// The path before the token.
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -66,7 +68,14 @@ pub(super) async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr) 
         let node = Arc::clone(&node);
         let token = request.uri().path().strip_prefix(CHALLENGE_PATH).map(str::to_owned);
         let token = token.filter(|_| [Method::GET, Method::HEAD].contains(request.method()));
-        async move { Ok::<_, Infallible>(answer(&node, token, peer).await) }
+        let redirect = chat::redirect_to_https(&node.config(), &request);
+        async move {
+            if let Some(redirect) = redirect {
+                node.metrics.web_answer(WebAnswer::Chat);
+                return Ok(redirect.map(Full::new));
+            }
+            Ok::<_, Infallible>(answer(&node, token, peer).await)
+        }
     });
     let connection = http1::Builder::new()
         .keep_alive(false)

@@ -275,13 +275,15 @@ impl Exchange {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;
                 self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
             }
-            Some("chat") => match self.node.state::<ChatFiles>().respond(&self.node.config(), &request) {
-                Some(response) => {
-                    self.count(WebAnswer::Chat, client);
-                    response.map(web_body::whole)
+            Some("" | "chat") => {
+                match self.node.state::<ChatFiles>().respond(&self.node.config(), &request) {
+                    Some(response) => {
+                        self.count(WebAnswer::Chat, client);
+                        response.map(web_body::whole)
+                    }
+                    None => self.finish(Answer::not_found(), client),
                 }
-                None => self.finish(Answer::not_found(), client),
-            },
+            }
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
         let response = if is_head { without_content(response) } else { response };

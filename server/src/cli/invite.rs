@@ -101,6 +101,9 @@ fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
     if !invitation.groups.is_empty() {
         text += &format!("The new user joins {}.\n", invitation.groups.join(", "));
     }
+    if invitation.contact.is_none() && invitation.groups.is_empty() {
+        text += "To give a new user someone to talk to, invite them with --contact or --group.\n";
+    }
     if url.is_none() {
         text += "It opens only on a device with an XMPP client. For a web page, set invitations.url or listen.web_tls.\n";
     }

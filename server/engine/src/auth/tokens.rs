@@ -88,7 +88,20 @@ pub async fn issue(
     mechanism: TokenMechanism,
     stamp: PasswordStamp,
 ) -> Option<IssuedToken> {
-    let (lifetime, now) = (lifetime(node, user)?, node.now());
+    issue_limited(node, user, agent, mechanism, stamp, Duration::MAX).await
+}
+
+/// As [`issue`], for a token that expires after `max_lifetime` at the latest.
+#[doc(hidden)]
+pub async fn issue_limited(
+    node: &NodeContext,
+    user: &BareJid,
+    agent: &UserAgent,
+    mechanism: TokenMechanism,
+    stamp: PasswordStamp,
+    max_lifetime: Duration,
+) -> Option<IssuedToken> {
+    let (lifetime, now) = (lifetime(node, user)?.min(max_lifetime), node.now());
     let token = new_token(node, mechanism, now.after(lifetime))?;
     let issued = for_client(&token);
     let grant = GrantToken { user: user.clone(), agent: agent.clone(), stamp, token, now };

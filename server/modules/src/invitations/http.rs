@@ -19,14 +19,17 @@ use tokio::time::timeout;
 use althing_base::metrics::Registration;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::plugins::Decision;
+use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::InvitationRefusal;
 
 use super::language::Language;
-use super::page::{self, Frame, LandingPage, MIN_PASSWORD_CHARS, Notice, Platform, ResetPage};
+use super::page::{
+    self, Entered, Frame, LandingPage, MAX_NAME_CHARS, MIN_PASSWORD_CHARS, Notice, Platform, ResetPage,
+};
 use super::registration::{Permit, Preauth, counted_as, find_permit, register};
 use super::texts::Text;
-use super::{InvitationError, Links, Token, is_enabled_on, reset};
+use super::{InvitationError, Links, Token, chat_login, is_enabled_on, reset};
 use crate::register::new_address;
 
 /// Maximum size of a submitted form in bytes. The longest name and password fit, with each byte encoded as three.
@@ -46,9 +49,9 @@ pub async fn answer(node: &Arc<NodeContext>, peer: IpAddr, request: Request<Inco
     let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
     let language = Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok()));
     let server = requested_domain(&node.config().xmpp.domains, &request);
-    let mut response = respond(node, peer, language, request)
-        .await
-        .unwrap_or_else(|error| refusal(Frame { language, server: server.as_deref() }, &error));
+    let frame = Frame { language, server: server.as_deref(), has_web_chat: node.config().web.chat };
+    let mut response =
+        respond(node, peer, frame, request).await.unwrap_or_else(|error| refusal(frame, &error));
     set(&mut response, header::CONTENT_LANGUAGE, language.tag());
     response
 }
@@ -68,12 +71,12 @@ fn requested_domain(domains: &[String], request: &Request<Incoming>) -> Option<S
 async fn respond(
     node: &Arc<NodeContext>,
     peer: IpAddr,
-    language: Language,
+    frame: Frame<'_>,
     request: Request<Incoming>,
 ) -> Result<Response<String>, InvitationError> {
     let token = Token::in_link(request.uri().path()).ok_or(InvitationRefusal::Unknown)?;
     let (permit, preauth) = find_permit(node, &token).await?;
-    let frame = Frame { language, server: Some(permit.domain()) };
+    let frame = Frame { server: Some(permit.domain()), ..frame };
     let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
     if !is_read && (request.method() != Method::POST || !permit.sets_password()) {
         let mut response = html(StatusCode::METHOD_NOT_ALLOWED, frame.notice(Notice::BadRequest));
@@ -96,8 +99,7 @@ async fn respond(
     match &permit {
         Permit::Invitation(invitation) => {
             let links = Links::new(&node.config(), invitation, &token);
-            let has_web_chat = node.config().web.chat;
-            let page = LandingPage { frame, invitation, links: &links, platform, has_web_chat };
+            let page = LandingPage { frame, invitation, links: &links, platform };
             match form {
                 Some(form) => create_account(node, peer, preauth, &page, &form).await,
                 None => Ok(opened(page.page(), Some(&links.uri))),
@@ -109,7 +111,7 @@ async fn respond(
             let page = ResetPage { frame, link, uri: is_for_clients.then_some(links.uri.as_str()) };
             match form {
                 Some(form) => reset_password(node, peer, preauth, &page, &form).await,
-                None => Ok(opened(page.form(None), page.uri)),
+                None => Ok(opened(page.form(None, platform.is_phone()), page.uri)),
             }
         }
     }
@@ -126,19 +128,38 @@ fn opened(page: Markup, uri: Option<&str>) -> Response<String> {
 }
 
 /// A submitted form.
-struct Form(Bytes);
+struct Form {
+    body: Bytes,
+    is_from_own_page: bool,
+}
 
 impl Form {
     /// `None` if the body is too large, or does not arrive in time.
     async fn read(node: &NodeContext, request: Request<Incoming>) -> Option<Self> {
         let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
+        let is_from_own_page = chat_login::is_from_own_page(request.headers());
         let body = timeout(body_timeout, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await;
-        Some(Form(body.ok()?.ok()?.to_bytes()))
+        Some(Form { body: body.ok()?.ok()?.to_bytes(), is_from_own_page })
     }
 
     fn field(&self, wanted: &str) -> String {
-        let found = form_urlencoded::parse(&self.0).find(|(name, _)| name == wanted);
+        let found = form_urlencoded::parse(&self.body).find(|(name, _)| name == wanted);
         found.map(|(_, value)| value.into_owned()).unwrap_or_default()
+    }
+
+    fn is_remembered(&self) -> bool {
+        !self.field("remember").is_empty()
+    }
+
+    /// The name as one line, without characters that XML forbids or that reverse the text around it.
+    fn display_name(&self) -> Option<String> {
+        let is_separator = |c: char| {
+            let is_direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            c.is_control() || c.is_whitespace() || is_direction || matches!(c, '\u{fffe}' | '\u{ffff}')
+        };
+        let typed: String = self.field("name").chars().take(MAX_NAME_CHARS).collect();
+        let words: Vec<&str> = typed.split(is_separator).filter(|word| !word.is_empty()).collect();
+        (!words.is_empty()).then(|| words.join(" "))
     }
 
     /// The password, or what is wrong with it.
@@ -167,7 +188,9 @@ async fn create_account(
     // Keyboards of phones add a space after a word, and some people type the whole address.
     let name = typed.trim();
     let name = name.strip_suffix(&format!("@{domain}")).unwrap_or(name);
-    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form_again(name, problem));
+    let entered =
+        Entered { user_name: name, display_name: form.display_name(), is_remembered: form.is_remembered() };
+    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form_again(&entered, problem));
     let (user, password) = match (new_address(name, domain.domain()).or(Err(Text::BadName)), form.password())
     {
         (Ok(user), Ok(password)) => (user, password),
@@ -176,20 +199,20 @@ async fn create_account(
             return Ok(again(problem));
         }
     };
-    let registered = register(node, preauth, &user, password, peer).await;
+    let registered = register(node, preauth, &user, password, form.display_name(), peer).await;
     node.metrics.registration(match &registered {
         Ok(Decision::Refuse(_)) => Registration::Refused,
         Ok(_) => Registration::Created,
         Err(error) => counted_as(error),
     });
     match registered {
-        Ok(Decision::Allow) => Ok(html(StatusCode::OK, page.account_created(&user))),
+        Ok(Decision::Allow) => Ok(log_in(node, &user, form, page.account_created(&user)).await),
         Ok(Decision::AllowDisabled) => Ok(html(StatusCode::OK, page.awaits_approval(&user))),
         Ok(Decision::Refuse(error)) => {
-            Ok(html(StatusCode::UNPROCESSABLE_ENTITY, page.form_after_veto(name, error.text.as_deref())))
+            Ok(html(StatusCode::UNPROCESSABLE_ENTITY, page.form_after_veto(&entered, error.text.as_deref())))
         }
         Err(InvitationError::Refused(InvitationRefusal::NameTaken)) => {
-            Ok(html(StatusCode::CONFLICT, page.form_again(name, Text::NameTaken)))
+            Ok(html(StatusCode::CONFLICT, page.form_again(&entered, Text::NameTaken)))
         }
         Err(InvitationError::Refused(InvitationRefusal::OtherName)) => Ok(again(Text::OtherName)),
         Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
@@ -205,16 +228,30 @@ async fn reset_password(
     page: &ResetPage<'_>,
     form: &Form,
 ) -> Result<Response<String>, InvitationError> {
-    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form(Some(problem)));
+    let again =
+        |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form(Some(problem), form.is_remembered()));
     let password = match form.password() {
         Ok(password) => password,
         Err(problem) => return Ok(again(problem)),
     };
     match reset::set_password(node, preauth, &page.link.user, password, peer).await {
-        Ok(()) => Ok(html(StatusCode::OK, page.password_set())),
+        Ok(()) => Ok(log_in(node, &page.link.user, form, page.password_set()).await),
         Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
         Err(error) => Err(error),
     }
+}
+
+/// Responds to an accepted form with `page`, and with a login for the web chat if it is on.
+async fn log_in(node: &Arc<NodeContext>, user: &BareJid, form: &Form, page: Markup) -> Response<String> {
+    let mut response = html(StatusCode::OK, page);
+    if node.config().web.chat && form.is_from_own_page {
+        let password = Secret::new(form.field("password"));
+        let cookie = Box::pin(chat_login::issue_cookie(node, user, password, form.is_remembered())).await;
+        if let Some(cookie) = cookie {
+            set(&mut response, header::SET_COOKIE, cookie.expose());
+        }
+    }
+    response
 }
 
 fn refusal(frame: Frame<'_>, error: &InvitationError) -> Response<String> {

@@ -8,9 +8,11 @@
 //! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
 //! | `reset.rs`        | links that reset the password of an existing account             |
 //! | `http.rs`         | answers requests for the page of an invitation, and its form     |
+//! | `chat_login.rs`   | logs the browser in to the web chat after the form               |
 //! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
 //! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
 
+mod chat_login;
 mod http;
 mod language;
 mod link;

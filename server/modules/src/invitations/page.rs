@@ -19,6 +19,9 @@ pub(super) const STYLE: &str = include_str!("page.css");
 /// Minimum number of characters of a password in the form.
 pub(super) const MIN_PASSWORD_CHARS: usize = 8;
 
+/// Maximum number of characters of a display name, as in the web chat.
+pub(super) const MAX_NAME_CHARS: usize = 100;
+
 /// The kind of device of a visitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Platform {
@@ -30,6 +33,10 @@ pub(super) enum Platform {
 }
 
 impl Platform {
+    pub(super) fn is_phone(self) -> bool {
+        matches!(self, Platform::Android | Platform::Ios)
+    }
+
     /// Guesses the platform from the header `User-Agent`. The page lists the clients of the others too.
     pub(super) fn of(agent: &str) -> Self {
         if agent.contains("Android") {
@@ -95,6 +102,14 @@ pub(super) struct Frame<'a> {
     pub(super) language: Language,
     /// The name of the server: the domain that the page is about, if it is known.
     pub(super) server: Option<&'a str>,
+    pub(super) has_web_chat: bool,
+}
+
+/// The values that the registration form keeps when it is refused.
+pub(super) struct Entered<'a> {
+    pub(super) user_name: &'a str,
+    pub(super) display_name: Option<String>,
+    pub(super) is_remembered: bool,
 }
 
 /// Why the visitor gets no form.
@@ -117,7 +132,19 @@ impl Frame<'_> {
             Notice::Unavailable => (Text::Unavailable, Text::UnavailableAdvice),
             Notice::BadRequest => (Text::BadRequest, Text::BadRequestAdvice),
         };
-        self.document(&self.text(title), &self.text(advice), &html! {})
+        self.document(&self.text(title), &self.text(advice), &self.web_chat_offer("/chat/"))
+    }
+
+    /// Links to the web chat, if it is on.
+    fn web_chat_offer(self, link: &str) -> Markup {
+        html! {
+            @if self.has_web_chat {
+                section {
+                    a class="button main" href=(link) { (self.text(Text::ChatInBrowser)) }
+                    p class="hint" { (self.text(Text::AppsDoMore)) }
+                }
+            }
+        }
     }
 
     fn text(self, text: Text) -> Markup {
@@ -140,7 +167,7 @@ impl Frame<'_> {
         }
     }
 
-    fn password_fields(self) -> Markup {
+    fn password_fields(self, is_remembered: bool) -> Markup {
         html! {
             label for="password" { (self.text(Text::Password)) }
             input id="password" name="password" type="password" required minlength=(MIN_PASSWORD_CHARS)
@@ -148,6 +175,12 @@ impl Frame<'_> {
             p class="hint" { (self.text_with(Text::PasswordHint, "count", html! { (MIN_PASSWORD_CHARS) })) }
             label for="repeated" { (self.text(Text::RepeatPassword)) }
             input id="repeated" name="repeated" type="password" required autocomplete="new-password";
+            @if self.has_web_chat {
+                label class="check" {
+                    input name="remember" type="checkbox" checked[is_remembered];
+                    (self.text(Text::StayLoggedIn))
+                }
+            }
         }
     }
 
@@ -206,7 +239,6 @@ pub(super) struct LandingPage<'a> {
     pub(super) invitation: &'a Invitation,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
-    pub(super) has_web_chat: bool,
 }
 
 impl LandingPage<'_> {
@@ -218,7 +250,7 @@ impl LandingPage<'_> {
             Some(name) => frame.text_with(Text::InvitedBy, "name", html! { (name.as_str()) }),
             None => frame.text(Text::Invited),
         };
-        let is_phone = matches!(self.platform, Platform::Android | Platform::Ios);
+        let is_phone = self.platform.is_phone();
         let lead = html! {
             @if *purpose == InvitationPurpose::Contact {
                 (frame.text_about(Text::AddContact, "contact", inviter.unwrap_or(domain).as_str()))
@@ -250,7 +282,7 @@ impl LandingPage<'_> {
                 (self.install_step())
                 (self.accept_step())
                 @if let Some(inviter) = inviter.filter(|_| *purpose == InvitationPurpose::Contact) {
-                    (self.web_chat_offer("with", inviter))
+                    (frame.web_chat_offer(&chat_link("with", inviter)))
                 }
             }
             (frame.footer(*expires))
@@ -258,23 +290,23 @@ impl LandingPage<'_> {
         frame.document(&title, &lead, &content)
     }
 
-    /// The form alone, with the submitted user name and what is wrong.
-    pub(super) fn form_again(&self, name: &str, problem: Text) -> Markup {
-        self.form_below(name, &self.frame.problem(problem))
+    /// The form alone, with the submitted values and what is wrong.
+    pub(super) fn form_again(&self, entered: &Entered<'_>, problem: Text) -> Markup {
+        self.form_below(entered, &self.frame.problem(problem))
     }
 
     /// The form after a plug-in has refused the registration, with its reason.
-    pub(super) fn form_after_veto(&self, name: &str, reason: Option<&str>) -> Markup {
+    pub(super) fn form_after_veto(&self, entered: &Entered<'_>, reason: Option<&str>) -> Markup {
         self.form_below(
-            name,
+            entered,
             &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } },
         )
     }
 
-    fn form_below(&self, name: &str, problem: &Markup) -> Markup {
+    fn form_below(&self, entered: &Entered<'_>, problem: &Markup) -> Markup {
         let frame = self.frame;
         let lead = frame.text_about(Text::NotCreated, "domain", self.invitation.domain.as_str());
-        let content = html! { section { (problem) (self.form(name)) } };
+        let content = html! { section { (problem) (self.form(entered)) } };
         frame.document(&frame.text(Text::TryAgain), &lead, &content)
     }
 
@@ -295,7 +327,7 @@ impl LandingPage<'_> {
     pub(super) fn account_created(&self, user: &BareJid) -> Markup {
         let frame = self.frame;
         let content = html! {
-            (self.web_chat_offer("user", user))
+            (frame.web_chat_offer(&chat_link("user", user)))
             (self.install_step())
             section {
                 h2 { span class="step" { "2" } (frame.text(Text::LogIn)) }
@@ -306,23 +338,9 @@ impl LandingPage<'_> {
         frame.document(&frame.text(Text::AccountReady), &frame.text(Text::WriteDown), &content)
     }
 
-    /// Links to the web chat, if it is on. `parameter` tells the chat whose address this is.
-    fn web_chat_offer(&self, parameter: &str, address: &BareJid) -> Markup {
-        let address: String = form_urlencoded::byte_serialize(address.as_str().as_bytes()).collect();
-        let link = format!("/chat/#{parameter}={address}");
-        html! {
-            @if self.has_web_chat {
-                section {
-                    a class="button main" href=(link) { (self.frame.text(Text::ChatInBrowser)) }
-                    p class="hint" { (self.frame.text(Text::AppsDoMore)) }
-                }
-            }
-        }
-    }
-
     fn accept_step(&self) -> Markup {
         let frame = self.frame;
-        let sign_up = if self.has_web_chat { Text::SignUpForBrowser } else { Text::SignUpHere };
+        let sign_up = if frame.has_web_chat { Text::SignUpForBrowser } else { Text::SignUpHere };
         html! {
             section {
                 h2 { span class="step" { "2" } (frame.text(Text::ComeBack)) }
@@ -332,7 +350,7 @@ impl LandingPage<'_> {
                 } @else {
                     details {
                         summary { (frame.text(sign_up)) }
-                        (self.form(""))
+                        (self.empty_form())
                     }
                 }
             }
@@ -342,11 +360,11 @@ impl LandingPage<'_> {
     /// The page that follows the form recommends a client.
     fn sign_up_step(&self) -> Markup {
         let frame = self.frame;
-        let next = if self.has_web_chat { Text::BrowserComesNext } else { Text::AppComesNext };
+        let next = if frame.has_web_chat { Text::BrowserComesNext } else { Text::AppComesNext };
         html! {
             section {
                 h2 { (frame.text(Text::CreateYourAccount)) }
-                (self.form(""))
+                (self.empty_form())
                 p class="hint" { (frame.text(next)) " " (frame.app_hint(&self.links.uri)) }
             }
         }
@@ -381,16 +399,25 @@ impl LandingPage<'_> {
         }
     }
 
-    fn form(&self, typed: &str) -> Markup {
+    /// Unlike a computer, a phone is rarely shared, so it stays logged in by default.
+    fn empty_form(&self) -> Markup {
+        self.form(&Entered { user_name: "", display_name: None, is_remembered: self.platform.is_phone() })
+    }
+
+    fn form(&self, entered: &Entered<'_>) -> Markup {
         let (frame, domain) = (self.frame, html! { (self.invitation.domain.as_str()) });
         let prescribed = self.invitation.user.as_ref().and_then(|user| user.node()).map(|name| name.as_str());
         html! {
             form method="post" {
+                label for="name" { (frame.text(Text::YourName)) }
+                input id="name" name="name" value=[entered.display_name.as_deref()] maxlength=(MAX_NAME_CHARS)
+                    autocomplete="name" dir="auto";
                 label for="username" { (frame.text(Text::UserName)) }
-                input id="username" name="username" value=(prescribed.unwrap_or(typed)) readonly[prescribed.is_some()]
-                    required autocomplete="username" autocapitalize="none" spellcheck="false";
+                input id="username" name="username" value=(prescribed.unwrap_or(entered.user_name))
+                    readonly[prescribed.is_some()] required
+                    autocomplete="username" autocapitalize="none" spellcheck="false";
                 p class="hint" { (frame.text_with(Text::AddressHint, "domain", domain)) }
-                (frame.password_fields())
+                (frame.password_fields(entered.is_remembered))
                 button class="button main" { (frame.text(Text::CreateAccount)) }
             }
         }
@@ -407,7 +434,7 @@ pub(super) struct ResetPage<'a> {
 
 impl ResetPage<'_> {
     /// The form, with what was wrong with the last attempt.
-    pub(super) fn form(&self, problem: Option<Text>) -> Markup {
+    pub(super) fn form(&self, problem: Option<Text>, is_remembered: bool) -> Markup {
         let frame = self.frame;
         let content = html! {
             section {
@@ -416,7 +443,7 @@ impl ResetPage<'_> {
                     // A password manager stores the new password under this name.
                     label for="username" { (frame.text(Text::YourAddress)) }
                     input id="username" value=(self.link.user.as_str()) readonly autocomplete="username";
-                    (frame.password_fields())
+                    (frame.password_fields(is_remembered))
                     button class="button main" { (frame.text(Text::SetPassword)) }
                 }
                 @if let Some(uri) = self.uri { p class="hint" { (frame.app_hint(uri)) } }
@@ -430,6 +457,7 @@ impl ResetPage<'_> {
     pub(super) fn password_set(&self) -> Markup {
         let frame = self.frame;
         let content = html! {
+            (frame.web_chat_offer(&chat_link("user", &self.link.user)))
             section {
                 h2 { (frame.text(Text::YourAddress)) }
                 p class="address" { (self.link.user.as_str()) }
@@ -437,6 +465,12 @@ impl ResetPage<'_> {
         };
         frame.document(&frame.text(Text::PasswordChanged), &frame.text(Text::EnterNewPassword), &content)
     }
+}
+
+/// A link to the web chat. `parameter` tells the chat whose address this is.
+fn chat_link(parameter: &str, address: &BareJid) -> String {
+    let address: String = form_urlencoded::byte_serialize(address.as_str().as_bytes()).collect();
+    format!("/chat/#{parameter}={address}")
 }
 
 /// The QR code of `text` as SVG. `None` if the text is too long for one.

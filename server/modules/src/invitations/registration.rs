@@ -11,19 +11,21 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing;
 use althing_engine::routing::filters::plugins::{Action, Decision, decide};
 use althing_proto::jid::{BareJid, DomainRef};
+use althing_proto::ns;
 use althing_proto::sasl::{Credentials, Secret};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::time::Timestamp;
+use althing_proto::xml::Element;
 use althing_storage::{
     Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal,
     RegisterDisabledInvitee, RegisterInvitee, ResetLink,
 };
 
 use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset};
-use crate::groups;
 use crate::register::account_limit::{AccountLimitError, domain_is_full, permit_account};
 use crate::reserved::is_reserved_address;
 use crate::roster::changed_effects;
+use crate::{groups, vcard};
 
 /// A token that a client has presented, and that was open then.
 #[derive(Debug, Clone, Copy)]
@@ -97,6 +99,7 @@ pub(crate) async fn register(
     preauth: Preauth,
     user: &BareJid,
     password: Secret,
+    display_name: Option<String>,
     peer: IpAddr,
 ) -> Result<Decision, InvitationError> {
     let Preauth { hash, presented, is_reset } = preauth;
@@ -127,7 +130,7 @@ pub(crate) async fn register(
     // The task continues if a browser closes its connection.
     let task = boxed::spawn(async move {
         let _permit = permit;
-        commit(&node, change, &invitation, peer, is_disabled).await
+        commit(&node, change, &invitation, display_name.as_deref(), peer, is_disabled).await
     });
     task.await.unwrap_or(Err(InvitationError::Unavailable)).map(|()| decision)
 }
@@ -162,6 +165,7 @@ async fn commit(
     node: &Arc<NodeContext>,
     change: RegisterInvitee,
     invitation: &Invitation,
+    display_name: Option<&str>,
     peer: IpAddr,
     is_disabled: bool,
 ) -> Result<(), InvitationError> {
@@ -171,6 +175,10 @@ async fn commit(
         false => node.storage.run(change).await??,
     };
     tracing::info!(jid = %user, %peer, invitation = id_of(&invitation.hash), "account registered by invitation");
+    // Clients read the name as soon as they learn of a new contact.
+    if let Some(name) = display_name {
+        store_name(node, &user, name).await;
+    }
     match (&invitation.contact, changed) {
         (Some(contact), Some(changed)) => {
             routing::drive(node, changed_effects(contact, &user, &changed)).await
@@ -195,6 +203,17 @@ async fn commit(
         }
     }
     Ok(())
+}
+
+async fn store_name(node: &Arc<NodeContext>, user: &BareJid, name: &str) {
+    let add_name = |card: &mut Element| {
+        for field in ["FN", "NICKNAME"] {
+            card.append_child(Element::builder(field, ns::VCARD).append(name).build());
+        }
+    };
+    if let Err(error) = Box::pin(vcard::edit(node, user, add_name)).await {
+        tracing::warn!(jid = %user, %error, "cannot store an invitee's name: the user can set it in their profile");
+    }
 }
 
 /// The value of `althing_registrations_total` for a failed attempt.

@@ -235,7 +235,7 @@ async fn register(
     let user = new_address(&username, domain).map_err(|text| refused(StanzaCondition::JidMalformed, text))?;
     if let Some(preauth) = preauth {
         // The rate limit does not apply: a family that is invited has one network address.
-        let registered = invited::register(node, preauth, &user, Secret::new(password), peer).await;
+        let registered = invited::register(node, preauth, &user, Secret::new(password), None, peer).await;
         return match registered {
             Ok(Decision::Allow | Decision::AllowDisabled) => Ok(()),
             Ok(Decision::Refuse(error)) => Err((error, Registration::Refused)),

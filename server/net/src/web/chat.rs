@@ -14,9 +14,10 @@ use ring::digest;
 use serde_json::json;
 
 use althing_base::config::Config;
+use althing_base::tls::a_label;
 
-use super::portal::domain_of;
-use super::request::{WEBSOCKET_PATH, host_of, requested_host};
+use super::portal::{domain_of, has_host, public_origins};
+use super::request::{WEBSOCKET_PATH, host_of, is_named_origin, requested_host};
 
 /// The policy of the pages, without the directives that depend on the configuration.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; worker-src 'self'; \
@@ -73,14 +74,19 @@ impl ChatFiles {
         self.icon.get_or_init(|| png);
     }
 
-    /// Responds to a request below `/chat`. `None` if the web chat is off, or the path is unknown.
+    /// Responds to a request for `/` or below `/chat`. `None` if the web chat is off, or the path is unknown.
     pub(super) fn respond<B>(&self, config: &Config, request: &Request<B>) -> Option<Response<Bytes>> {
         let provided = self.texts.get().filter(|_| config.web.chat)?;
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Some(empty(StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "GET, HEAD"));
         }
         let Some(path) = request.uri().path().strip_prefix("/chat/") else {
-            return Some(empty(StatusCode::FOUND, header::LOCATION, "/chat/"));
+            // A page on another host of the server, such as the upload service's, could not log in.
+            let host = requested_host(request);
+            let home = parent_domain(config, host).filter(|_| !may_log_in_from(config, host));
+            return Some(redirect(
+                &home.and_then(|domain| public_origin(config, domain)).unwrap_or_default(),
+            ));
         };
         let settings = Settings::new(config, domain_of(config, request)?);
         let mut response = match path {
@@ -116,6 +122,7 @@ impl Provided {
     fn asset(&self, path: &str, cached: Option<&HeaderValue>) -> Option<Response<Bytes>> {
         let media_type = match path.rsplit_once('.')?.1 {
             "js" => "text/javascript; charset=utf-8",
+            "json" => "application/json",
             "css" => "text/css; charset=utf-8",
             "svg" => "image/svg+xml",
             _ => return None,
@@ -135,6 +142,37 @@ impl Provided {
         }
         Some(response)
     }
+}
+
+/// Redirects a browser that has tried port 80, because its user has typed the address without `https://`.
+pub(crate) fn redirect_to_https<B>(config: &Config, request: &Request<B>) -> Option<Response<Bytes>> {
+    if !config.web.chat || !matches!(request.uri().path(), "/" | "/chat" | "/chat/") {
+        return None;
+    }
+    Some(redirect(&public_origin(config, domain_of(config, request)?)?))
+}
+
+/// A redirect to the page. With an empty `origin` it is relative, which works behind any proxy.
+fn redirect(origin: &str) -> Response<Bytes> {
+    empty(StatusCode::FOUND, header::LOCATION, &format!("{origin}/chat/"))
+}
+
+fn public_origin(config: &Config, domain: &str) -> Option<String> {
+    config.invitation_url(domain).or_else(|| public_origins(config, domain).into_iter().next())
+}
+
+/// The closest served domain of which `host` is a subdomain.
+fn parent_domain<'a>(config: &'a Config, host: &str) -> Option<&'a str> {
+    let domains = config.xmpp.domains.iter().map(String::as_str);
+    domains
+        .filter(|domain| host.ends_with(&format!(".{}", a_label(domain))))
+        .max_by_key(|domain| domain.len())
+}
+
+/// Ignores the port, which a proxy may have removed.
+fn may_log_in_from(config: &Config, host: &str) -> bool {
+    config.web.allowed_origins.iter().any(|allowed| allowed == "*" || has_host(allowed, host))
+        || is_named_origin(config, &format!("https://{host}"))
 }
 
 /// Whether a WebSocket request comes straight from this machine to a development server, and so needs no TLS.
@@ -287,6 +325,21 @@ mod tests {
         let expected = "connect-src 'self' https://files.example https://s3.example wss://chat.example:8443";
         assert!(policy.ends_with(expected), "{policy}");
         assert_eq!(sources(["wss://a;script-src *", "wss://a\n"].into_iter()), "");
+    }
+
+    #[test]
+    fn port_80_redirects_only_to_a_configured_host() {
+        let target = |config: &Config, path: &str| {
+            let request = Request::builder().uri(path).header("host", "other.example").body(()).unwrap();
+            redirect_to_https(config, &request).map(|response| response.headers()[header::LOCATION].clone())
+        };
+        let mut config = Config::default();
+        config.invitations.url = Some("https://join.example/".into());
+        assert!(target(&config, "/").is_none() && !may_log_in_from(&config, "join.example"));
+        config.web.chat = true;
+        assert_eq!(target(&config, "/").unwrap(), "https://join.example/chat/");
+        assert!(may_log_in_from(&config, "join.example"));
+        assert!(target(&config, "/.well-known/acme-challenge/token").is_none());
     }
 
     #[test]

@@ -236,12 +236,13 @@ pub(crate) fn is_named_origin(config: &Config, origin: &str) -> bool {
     }
     let Some((_, authority)) = origin.split_once("://") else { return false };
     let host = host_of(authority);
-    let own = web.websocket_url.iter().chain(&web.bosh_url).filter_map(|url| url.split_once("://")).map(
-        |(_, rest)| {
-            let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-            host_of(authority)
-        },
-    );
+    // An invitation continues in the web chat on its own host.
+    let invitations = config.invitations.url.iter().filter(|_| web.chat);
+    let urls = web.websocket_url.iter().chain(&web.bosh_url).chain(invitations);
+    let own = urls.filter_map(|url| url.split_once("://")).map(|(_, rest)| {
+        let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+        host_of(authority)
+    });
     own.chain(config.xmpp.domains.iter().map(String::as_str)).any(|own| is_same_host(own, host))
 }
 

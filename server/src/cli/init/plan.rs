@@ -168,6 +168,10 @@ service = true
 [federation]
 enabled = true
 
+# Users can find each other by name. Turn this off if you open registration to the public.
+[search]
+enabled = true
+
 # New users join by a link of `althing invite`. Nobody else can register.
 [invitations]
 enabled = true

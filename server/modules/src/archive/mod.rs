@@ -9,13 +9,16 @@ pub(super) mod preferences;
 pub(super) mod query;
 pub(super) mod results;
 pub(super) mod retraction;
+pub(super) mod scheduler;
 pub(super) mod search;
 
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join};
 
-use althing_engine::core::context::NodeContext;
+use althing_base::config::Config;
+use althing_engine::assembly::workers;
+use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Verdict, View, refusal};
 use althing_engine::session::state::SessionState;
@@ -63,6 +66,11 @@ impl Module for Archive {
             version: "1.1.3",
             title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424",
         }
+    }
+
+    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(scheduler::Scheduler::new(workers(config)));
+        Ok(())
     }
 
     fn stages(&self) -> &'static [Stage] {
@@ -131,10 +139,14 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
     Outcome::background(async move {
         let (storage, account) = (&node.storage, jid.to_bare());
         let (page, counted) = join(
-            ArchiveOf::User(&account).read(storage, &query.archive, &query.words),
+            scheduler::read(&node, &jid, ArchiveOf::User(&account), &query),
             count(storage, &account, &query),
         )
         .await;
+        let page = match page {
+            Ok(page) => page,
+            Err(busy) => return refusal(&packet, busy),
+        };
         match page {
             Ok(Ok(mut page)) => {
                 if query.count.is_some() {

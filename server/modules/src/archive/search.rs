@@ -1,7 +1,10 @@
 //! XEP-0431: Full Text Search in MAM. Reads a page of the archive of a user or a room, with or without a search for text.
 //!
-//! There is no index. A search examines a limited number of messages, and its page says where the next one continues.
+//! There is no index. A search scans for a limited time, and its page says where the next one continues.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
 use unicode_normalization::UnicodeNormalization;
 
 use althing_base::rules::own_xml;
@@ -19,6 +22,9 @@ pub(crate) const FULL_TEXT: &str = "urn:xmpp:fulltext:0";
 pub(crate) const FULL_TEXT_FIELD: &str = "{urn:xmpp:fulltext:0}fulltext";
 /// XEP-0380: marks a message whose body only says that it is encrypted.
 const ENCRYPTION: &str = "urn:xmpp:eme:0";
+
+/// After this time, a search reads no further page of the store.
+pub(super) const SCAN_DURATION: Duration = Duration::from_millis(50);
 
 const MAX_TEXT_BYTES: usize = 1_024;
 const MAX_WORDS: usize = 16;
@@ -52,28 +58,83 @@ impl Words {
     }
 
     fn are_in(&self, message: &ArchivedMessage) -> bool {
-        let Some(stanza) = own_xml::read_stanza(&message.xml).filter(|_| !message.retracted) else {
-            return false;
-        };
+        !message.retracted && self.may_be_in(&message.xml) && self.are_in_stanza(&message.xml)
+    }
+
+    /// A prefilter, because parsing costs far more than matching. Any unusual syntax is left to the parser.
+    fn may_be_in(&self, xml: &[u8]) -> bool {
+        let Ok(xml) = std::str::from_utf8(xml) else { return true };
+        // Each part is a tag with the text after it: outside CDATA, `<` is always escaped (XML 1.0 §2.4).
+        let mut parts = xml.split('<').peekable();
+        while let Some(part) = parts.next() {
+            let name = part.split(|c: char| c == '>' || c == '/' || c.is_ascii_whitespace()).next();
+            if !name.is_some_and(|name| name.ends_with("body")) {
+                continue;
+            }
+            // A `>` in an attribute only adds to the text.
+            let Some((tag, text)) = part.split_once('>') else { return true };
+            if tag.ends_with('/') && text.is_empty() {
+                continue;
+            }
+            let is_whole_text = parts.peek().is_some_and(|next| next.starts_with('/'));
+            if !is_whole_text || unescape(text).is_none_or(|text| self.are_in_text(&text)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn are_in_stanza(&self, xml: &[u8]) -> bool {
+        let Some(stanza) = own_xml::read_stanza(xml) else { return false };
         let element = stanza.element();
         let mut bodies = element.children().filter(|child| child.is("body", ns::CLIENT));
-        !element.has_child("encryption", ENCRYPTION)
-            && bodies.any(|body| {
-                let text = fold(&body.text());
-                self.0.iter().all(|word| text.contains(word.as_str()))
-            })
+        !element.has_child("encryption", ENCRYPTION) && bodies.any(|body| self.are_in_text(&body.text()))
+    }
+
+    fn are_in_text(&self, text: &str) -> bool {
+        let text = fold(text);
+        self.0.iter().all(|word| text.contains(word.as_str()))
     }
 }
 
-/// The form in which texts are compared.
-fn fold(text: &str) -> String {
-    if text.is_ascii() {
-        return text.to_ascii_lowercase();
+/// Replaces the references that this server writes in text. `None` if there is another one.
+fn unescape(text: &str) -> Option<String> {
+    let mut parts = text.split('&');
+    let mut plain = parts.next()?.to_owned();
+    for part in parts {
+        let (name, rest) = part.split_once(';')?;
+        plain.push(match name {
+            "amp" => '&',
+            "lt" => '<',
+            "gt" => '>',
+            "#13" => '\r',
+            _ => return None,
+        });
+        plain.push_str(rest);
     }
+    Some(plain)
+}
+
+/// The form in which texts are compared. ASCII composes only with accents, so its runs skip the slow normalization.
+fn fold(mut text: &str) -> String {
+    let mut folded = String::with_capacity(text.len());
+    while let Some(start) = text.bytes().position(|byte| !byte.is_ascii()) {
+        let (ascii, rest) = text.split_at(start);
+        let (other, rest) = rest.split_at(rest.bytes().position(|byte| byte.is_ascii()).unwrap_or(rest.len()));
+        folded.push_str(ascii);
+        folded.extend(fold_unicode(other));
+        text = rest;
+    }
+    folded.push_str(text);
+    folded.make_ascii_lowercase();
+    folded
+}
+
+fn fold_unicode(text: &str) -> impl Iterator<Item = char> {
     // Only the accents of Latin, Greek and Cyrillic letters are removed: in other scripts, marks are vowels.
     let letters = text.nfkd().filter(|c| !('\u{300}'..='\u{36f}').contains(c));
     // By way of upper case, the sharp s equals "ss", and the final sigma equals the other one.
-    letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase).nfc().collect()
+    letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase).nfc()
 }
 
 /// An archive, with the address of its owner.
@@ -105,7 +166,7 @@ impl From<MessagePage> for ArchivePage {
     }
 }
 
-type Found = Result<Result<MessagePage, UnknownStanzaId>, StorageError>;
+pub(crate) type Found = Result<Result<MessagePage, UnknownStanzaId>, StorageError>;
 
 impl ArchiveOf<'_> {
     /// Reads the messages that match `query` and have all `words`.
@@ -117,14 +178,6 @@ impl ArchiveOf<'_> {
             return self.read_page(storage, query.clone()).await;
         }
         Box::pin(self.search(storage, query, words)).await
-    }
-
-    /// Number of pages of the store that one search examines. A room waits for the searches of its occupants.
-    fn pages_per_search(self) -> usize {
-        match self {
-            ArchiveOf::User(_) => 10,
-            ArchiveOf::Room(_) => 2,
-        }
     }
 
     async fn read_page(self, storage: &Storage, query: ArchiveQuery) -> Found {
@@ -151,8 +204,11 @@ impl ArchiveOf<'_> {
     async fn search(self, storage: &Storage, query: &ArchiveQuery, words: &Words) -> Found {
         let (mut found, mut bytes) = (MessagePage::default(), 0);
         // XEP-0059 §2.6: the number of results is optional, and only a scan of the whole archive could tell it.
-        let pages = if query.limit == 0 { 0 } else { self.pages_per_search() };
-        'pages: for _ in 0..pages {
+        if query.limit == 0 {
+            return Ok(Ok(found));
+        }
+        let deadline = Instant::now() + SCAN_DURATION;
+        'pages: loop {
             let mut next = ArchiveQuery { limit: MAX_PAGE as u32, ..query.clone() };
             if query.backwards {
                 next.before.extend(found.looked);
@@ -181,7 +237,7 @@ impl ArchiveOf<'_> {
                 found.looked = None;
                 break;
             }
-            if found.messages.len() >= query.limit as usize {
+            if found.messages.len() >= query.limit as usize || Instant::now() >= deadline {
                 break;
             }
         }
@@ -195,6 +251,8 @@ impl ArchiveOf<'_> {
 #[cfg(test)]
 mod tests {
     use althing_proto::time::Timestamp;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -223,6 +281,44 @@ mod tests {
             ("\u{304b}", "\u{304c}", false),
         ] {
             assert_eq!(is_found(text, &format!("<body>{body}</body>")), expected, "{text}");
+        }
+    }
+
+    /// Parts of a body as XML: accents, ligatures, composing scripts, references, CDATA and child elements.
+    const BODY: &str = "([aSo /;'\n\u{df}\u{d6}\u{308}\u{338}\u{130}\u{3c2}\u{fb01}\u{304b}\u{3099}\u{1100}\u{1161}\u{ff1c}]{1,3}\
+                        |&(amp|lt|gt|#13);|amp;|>|body){0,5}\
+                        (&apos;|&#xf6;|<!\\[CDATA\\[<a&\\]\\]>|<i>x</i>|<body/>)?[a\u{308}]{0,2}";
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 1_000, ..ProptestConfig::default() })]
+        #[test]
+        fn the_prefilter_misses_no_match(
+            before in "(<body/>|<body xml:lang='de'>x</body>|<x xmlns='y'><body end='1'/>z</x>)?",
+            name in "(c:)?body",
+            attributes in "( xml:lang='en'|\n| a='/>'| a='>&amp;')?",
+            body in BODY,
+            start in 0..6_usize,
+            length in 1..16_usize,
+        ) {
+            let xml = format!(
+                "<message xmlns='jabber:client' xmlns:c='jabber:client'>{before}<{name}{attributes}>{body}</{name}></message>"
+            );
+            let text = own_xml::read_element(xml.as_bytes()).unwrap().children().last().unwrap().text();
+            let words = Words::parse(&text.chars().skip(start).take(length).collect::<String>()).unwrap();
+            prop_assert!(words.may_be_in(xml.as_bytes()) || !words.are_in_text(&text), "{}", xml);
+        }
+
+        #[test]
+        fn folding_in_runs_equals_folding_the_whole(text in prop_oneof![BODY, "([ -~]|\\PC|\\pM){0,12}"]) {
+            prop_assert_eq!(fold(&text), fold_unicode(&text).collect::<String>());
+        }
+    }
+
+    #[test]
+    fn an_ordinary_message_without_the_words_is_not_parsed() {
+        let xml = "<message to='ann@b'><body xml:lang='de'>&gt; K\u{f6}ln</body><x><body end='1'/><y/></x></message>";
+        for text in ["ann", "body", "gt", "koln bonn"] {
+            assert!(!Words::parse(text).unwrap().may_be_in(xml.as_bytes()), "{text}");
         }
     }
 

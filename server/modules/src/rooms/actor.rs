@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use althing_base::config::Creators;
@@ -40,8 +40,9 @@ use super::foreign::Delivery;
 use super::operator::{Change, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
-use super::room::{Facts, Found, Incoming, Room, Sender, Step, retracted_id};
+use super::room::{Facts, Found, Incoming, Read, Room, Sender, Step, retracted_id};
 use super::stored::{self, Interruption};
+use super::text_searches::{self, Finished, TextSearches};
 use super::{followers, mentions, private_copies, purge, search};
 use crate::inbox::activity;
 use crate::reserved::is_reserved_address;
@@ -111,6 +112,7 @@ struct Actor<'a> {
     /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
     former_members: BTreeSet<BareJid>,
     outboxes: Outboxes,
+    searches: TextSearches,
     /// The occupants' sessions that have ended, and until when their unavailable presence is awaited.
     departing: BTreeMap<BindIndex, Instant>,
     /// When a step last reached [`COMPONENT_TIMEOUT`].
@@ -128,13 +130,14 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         counted: 0,
         former_members: BTreeSet::new(),
         outboxes: Outboxes::new(node, jid),
+        searches: TextSearches::default(),
         departing: BTreeMap::new(),
         component_timed_out: None,
     };
     while let Err(interruption) = Box::pin(actor.serve()).await {
         debug!(%jid, reason = %interruption, "room processing interrupted");
         match interruption {
-            Interruption::Moved | Interruption::Store(StorageError::Closed) => return,
+            Interruption::Moved | Interruption::Store(StorageError::Closed) => break,
             Interruption::Outdated => {}
             Interruption::Store(error) => {
                 actor.refusal = Some(error);
@@ -149,10 +152,11 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
                      restore a backup"
                 );
                 sleep(UPKEEP_INTERVAL).await;
-                return;
+                break;
             }
         }
     }
+    std::mem::take(&mut actor.searches).abort(node);
 }
 
 impl Actor<'_> {
@@ -221,12 +225,17 @@ impl Actor<'_> {
                 tokio::task::yield_now().await;
                 continue;
             }
-            if !room.is_active() && (is_upkeep || room.revision().is_none()) {
+            if !room.is_active() && self.searches.is_empty() && (is_upkeep || room.revision().is_none()) {
                 return Ok(());
             }
             let wake = if publisher.has_failed() { Instant::now() + RETRY_DELAY } else { next_upkeep };
             let wake = if room.has_activity() { wake.min(next_report) } else { wake };
-            self.envelopes.extend(timeout_at(wake, self.mailbox.recv()).await.ok().flatten());
+            tokio::select! {
+                biased;
+                envelope = self.mailbox.recv() => self.envelopes.extend(envelope),
+                () = self.searches.wait(), if !self.searches.is_empty() => {}
+                () = sleep_until(wake) => {}
+            }
         }
     }
 
@@ -582,12 +591,7 @@ impl Actor<'_> {
             let _ = timeout(STORE_TIMEOUT, sending::flush_sender(node, &self.jid.clone().into())).await;
         }
         self.route(mentions::notify(node, mentions).await.into_iter()).await;
-        for answer in join_all(reads.into_iter().map(|read| stored::answer(node, self.jid, read))).await {
-            let publication = room.unnumbered(answer.into_iter().collect());
-            let foreign = publisher.apply_for_foreign(node, &publication);
-            publisher.publish(node, publication);
-            self.route(copies(&foreign).into_iter()).await;
-        }
+        self.answer_reads(room, publisher, reads).await;
         for mut envelope in std::mem::take(&mut self.envelopes) {
             envelope.completed = envelope.decided;
             if envelope.completed < envelope.batch.requests.len() {
@@ -602,6 +606,31 @@ impl Actor<'_> {
             sleep(pause).await;
         }
         Ok(())
+    }
+
+    /// Starts the searches among `reads`. Answers the other reads, and the searches that have finished.
+    async fn answer_reads(&mut self, room: &mut Room, publisher: &mut Publisher, reads: Vec<Read>) {
+        let (node, jid) = (self.node, self.jid);
+        let (searches, reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(Read::is_search);
+        for search in searches {
+            self.searches.start(node, jid, search);
+        }
+        let mut answers = join_all(reads.into_iter().map(|read| stored::answer(node, jid, read))).await;
+        while let Some(Finished { request, response }) = self.searches.take_finished() {
+            // A user who was banned during the search must not see later messages.
+            let can_read = request.from().is_some_and(|from| room.can_read(&self.sender(room, from, None)));
+            if can_read && response.is_some() {
+                answers.push(response);
+            } else {
+                text_searches::ask_to_retry(node, &request);
+            }
+        }
+        for answer in answers {
+            let publication = room.unnumbered(answer.into_iter().collect());
+            let foreign = publisher.apply_for_foreign(node, &publication);
+            publisher.publish(node, publication);
+            self.route(copies(&foreign).into_iter()).await;
+        }
     }
 
     /// Routes stanzas in order, and waits until the messages among them are stored, since their senders are acknowledged next.

@@ -7,6 +7,7 @@
 //! | `actor.rs` | runs one room: takes requests, commits their effects, then publishes them |
 //! | `stored.rs` | reads a room, its archive and its vCard from the store, and commits its steps |
 //! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
+//! | `text_searches.rs` | runs full-text searches outside the task of their room |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
 //! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
 //! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
@@ -38,6 +39,7 @@ pub mod purge;
 mod room;
 mod search;
 mod stored;
+mod text_searches;
 
 use std::sync::Arc;
 

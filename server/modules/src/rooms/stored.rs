@@ -23,7 +23,7 @@ use althing_storage::{
 
 use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted, fits_history};
 use crate::archive::search::ArchiveOf;
-use crate::archive::{described, results};
+use crate::archive::{described, results, scheduler};
 
 /// The history is searched for in this many pages of up to 500 messages. The others are reactions, markers and the like.
 const MAX_HISTORY_PAGES: usize = 40;
@@ -233,7 +233,12 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
             (Vec::new(), described(first.zip(last).map(|(first, last)| ArchiveEnds { first, last }).as_ref()))
         }
         Wanted::ArchivePage(query, authors) => {
-            match ArchiveOf::Room(room).read(&node.storage, &query.archive, &query.words).await? {
+            let Some(reader) = read.request.from() else { return Ok(Vec::new()) };
+            let found = match scheduler::read(node, reader, ArchiveOf::Room(room), query).await {
+                Ok(found) => found?,
+                Err(busy) => return Ok(read.request.error(busy).into_iter().collect()),
+            };
+            match found {
                 // With the room as their address, the results come from it. Each session addresses its own copies.
                 Ok(mut page) => {
                     page.messages.iter_mut().for_each(|message| authors.apply_to(message));

@@ -414,7 +414,7 @@ fn count(rows: &Rows, user: &BareJid, query: &ArchiveQuery, plan: &Plan) -> Resu
     for _ in 0..STEPS {
         let all = rows.between_batches(|tree| {
             let numbers = numbers(tree, user, &query, &rest, STEP)?;
-            for seq in &numbers {
+            for Candidate { seq, .. } in &numbers {
                 rest.low = seq + 1;
                 let matches = match with_resource {
                     None => true,
@@ -493,13 +493,17 @@ fn step(
     let most = if with_resource { STEP } else { limit.min(STEP) };
     let numbers = rows.between_batches(|tree| numbers(tree, user, query, plan, most))?;
     let all = numbers.len() < most;
-    for seq in numbers {
+    for Candidate { seq, row } in numbers {
         if query.backwards {
             plan.high = seq - 1
         } else {
             plan.low = seq + 1
         }
-        let Some(row) = rows.read::<ArchiveRow>(&ARCHIVES.numbered(user, seq))? else { continue };
+        let row: Option<ArchiveRow> = match row {
+            Some((key, value)) => Some(decode(&key, &value)?),
+            None => rows.read(&ARCHIVES.numbered(user, seq))?,
+        };
+        let Some(row) = row else { continue };
         if query.with.as_ref().is_some_and(|with| !row.is_with(with)) {
             filling.looked = Some(row.id);
             continue;
@@ -519,6 +523,13 @@ fn step(
     Ok(())
 }
 
+/// A message to examine.
+struct Candidate {
+    seq: u64,
+    /// The key and value of its [`ArchiveRow`], if the scan has read them already.
+    row: Option<(Bytes, Bytes)>,
+}
+
 /// The next numbers to examine, at most `most`.
 fn numbers(
     tree: &Tree,
@@ -526,7 +537,7 @@ fn numbers(
     query: &ArchiveQuery,
     plan: &Plan,
     most: usize,
-) -> Result<Vec<u64>, Fault> {
+) -> Result<Vec<Candidate>, Fault> {
     if plan.low > plan.high {
         // The conditions exclude each other. `BTreeSet::range` would panic.
         return Ok(Vec::new());
@@ -536,14 +547,22 @@ fn numbers(
         if backwards { items.rev().take(most).collect() } else { items.take(most).collect() }
     }
     if let Some(only) = &plan.only {
-        return Ok(taken(only.range(plan.low..=plan.high).copied(), backwards, most));
+        return Ok(taken(
+            only.range(plan.low..=plan.high).map(|&seq| Candidate { seq, row: None }),
+            backwards,
+            most,
+        ));
     }
     let key = |seq| match &query.with {
         Some(with) => contact_index_key(user, with, seq),
         None => ARCHIVES.numbered(user, seq),
     };
-    let keys = tree.range(key(plan.low)..=key(plan.high)).expecting(most).keys();
-    taken(keys, backwards, most).into_iter().map(|key| number_in(&key?)).collect()
+    let mut candidates = Vec::new();
+    for row in taken(tree.range(key(plan.low)..=key(plan.high)).expecting(most), backwards, most) {
+        let row = row?;
+        candidates.push(Candidate { seq: number_in(&row.0)?, row: query.with.is_none().then_some(row) });
+    }
+    Ok(candidates)
 }
 
 #[cfg(test)]

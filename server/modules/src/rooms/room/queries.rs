@@ -53,6 +53,12 @@ pub(crate) struct Read {
     pub(crate) wanted: Wanted,
 }
 
+impl Read {
+    pub(crate) fn is_search(&self) -> bool {
+        matches!(&self.wanted, Wanted::ArchivePage(query, _) if !query.words.is_empty())
+    }
+}
+
 pub(crate) enum Wanted {
     Vcard,
     ArchiveEnds,
@@ -141,7 +147,7 @@ impl Room {
     }
 
     /// Whether the sender is in the room, or could enter it without a password.
-    fn can_read(&self, sender: &Sender) -> bool {
+    pub(crate) fn can_read(&self, sender: &Sender) -> bool {
         let options = &self.settings.options;
         let least = match (&options.password, options.is_members_only) {
             (Some(_), _) => Affiliation::Owner,

@@ -152,11 +152,29 @@ impl ReadRoomArchive {
         Ok(numbers.start)
     }
 
-    /// Reads matching messages from one end of `numbers`, until the page is full.
+    /// Fills a page with one range scan, which costs an embedded store much less than a lookup for each message.
+    fn scan_page(&self, rows: &Rows, numbers: Range<u64>) -> Result<RoomMessages, Fault> {
+        // PostgreSQL batches lookups, and limits their bytes, but not those of a scan.
+        if numbers.is_empty() || rows.tree().remote().is_some() {
+            return self.fill_page(rows, numbers.map(|number| self.message(rows, number)));
+        }
+        let key = |number| numbered_key(&MESSAGES, &self.room, number);
+        let messages = rows.tree().range(key(numbers.start)..key(numbers.end)).map(|row| {
+            let (key, value) = row?;
+            if rows.tree().may_be_mixed(Some(&value)) {
+                rows.read(&key)
+            } else {
+                decode(&key, &value).map(Some)
+            }
+        });
+        self.fill_page(rows, messages)
+    }
+
+    /// Reads matching messages from one end of `messages`, until the page is full.
     fn fill_page(
         &self,
         rows: &Rows,
-        mut numbers: impl DoubleEndedIterator<Item = u64>,
+        mut messages: impl DoubleEndedIterator<Item = Result<Option<RoomMessage>, Fault>>,
     ) -> Result<RoomMessages, Fault> {
         let query = &self.query;
         let (mut page, mut bytes) = (RoomMessages::default(), 0);
@@ -164,11 +182,11 @@ impl ReadRoomArchive {
             if (examined - 1).is_multiple_of((query.limit as usize + 1).max(MIN_FETCHED)) {
                 rows.tree().stop_if_incomplete()?;
             }
-            let Some(number) = (if query.backwards { numbers.next_back() } else { numbers.next() }) else {
+            let Some(message) = (if query.backwards { messages.next_back() } else { messages.next() }) else {
                 page.complete = true;
                 break;
             };
-            let Some(message) = self.message(rows, number)? else { continue };
+            let Some(message) = message? else { continue };
             let id = message.archived.id;
             if query.with.as_ref().is_none_or(|with| message.is_from(&self.room, with)) {
                 if page.messages.len() >= MAX_PAGE.min(query.limit as usize) || bytes >= MAX_PAGE_BYTES {
@@ -215,10 +233,11 @@ impl Lookup for ReadRoomArchive {
             found.by_ref().take(query.after.len()).map(|number| number + 1).fold(numbers.start, u64::max);
         numbers.end = found.by_ref().take(query.before.len()).fold(numbers.end, u64::min);
         let page = if query.ids.is_empty() {
-            self.fill_page(rows, numbers)?
+            self.scan_page(rows, numbers)?
         } else {
             let named: std::collections::BTreeSet<u64> = found.collect();
-            self.fill_page(rows, named.into_iter().filter(|number| numbers.contains(number)))?
+            let named = named.into_iter().filter(|number| numbers.contains(number));
+            self.fill_page(rows, named.map(|number| self.message(rows, number)))?
         };
         Ok(Ok(RoomMessages { count, ..page }))
     }

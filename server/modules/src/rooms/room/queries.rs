@@ -147,7 +147,7 @@ impl Room {
     }
 
     /// Whether the sender is in the room, or could enter it without a password.
-    pub(crate) fn can_read(&self, sender: &Sender) -> bool {
+    pub(in crate::rooms) fn can_read(&self, sender: &Sender) -> bool {
         let options = &self.settings.options;
         let least = match (&options.password, options.is_members_only) {
             (Some(_), _) => Affiliation::Owner,

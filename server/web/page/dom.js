@@ -1,5 +1,7 @@
 // Builds DOM nodes. Strings always become text nodes: the page never parses HTML.
 
+import { withoutOverrides } from "./language.js";
+
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | boolean | (() => unknown)>} Attributes */
 
@@ -49,7 +51,9 @@ export function h(tag, attributes = {}, ...children) {
  * @param {Child[]} children
  */
 export function fill(parent, ...children) {
-  parent.replaceChildren(...children.flatMap((child) => child || []));
+  const isIsolated = parent.localName === "bdi";
+  const present = children.flatMap((child) => child || []);
+  parent.replaceChildren(...present.map((it) => (isIsolated && typeof it === "string" ? withoutOverrides(it) : it)));
 }
 
 /** @type {WeakMap<Element, unknown[]>} */
@@ -119,7 +123,8 @@ export function icon(name) {
  * @param {string} label
  * @param {() => unknown} click
  */
-export const button = (label, click, style = "") => h("button", { type: "button", class: `button ${style}`, click }, label);
+export const button = (label, click, style = "") =>
+  h("button", { type: "button", class: `button ${style}`, click }, label);
 
 /**
  * @param {keyof typeof ICONS} name

@@ -73,7 +73,7 @@ function parseBlocks(lines, depth, mentions) {
 function mask(line, mentions) {
   const blank = (/** @type {string} */ text) => "x".repeat(text.length);
   return splitLinks(line).map((text, index) => {
-    if (index % 2) return text.replace(/[*_~]+/g, (run, offset) => (offset + run.length < text.length ? blank(run) : run));
+    if (index % 2) return text.replace(/[*_~]+/g, (run, at) => (at + run.length < text.length ? blank(run) : run));
     return mentions ? text.split(mentions).map((it, place) => (place % 2 ? blank(it) : it)).join("") : text;
   }).join("");
 }

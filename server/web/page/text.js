@@ -1,21 +1,38 @@
 // Wording of times, previews and errors, and the rules for addresses and links.
 
+import { isolate, language, locale, t } from "./language.js";
+
 /** @import { Chat, Conversation, Message } from "../althing.js" */
 
 export const APPS_URL = "https://xmpp.org/software/";
 
-/** @type {Record<string, string>} */
-const ERRORS = {
-  "account-disabled": "This account is disabled.",
-  disconnected: "The server cannot be reached. Check your connection and try again.",
-  forbidden: "You do not have permission to do this.",
-  "item-not-found": "This conversation or message no longer exists.",
-  "jid-malformed": "Enter a user name, or an address such as ben@example.org.",
-  "registration-required": "Only members can join this group.",
-  "remote-server-not-found": "The recipient's server cannot be reached.",
-  "service-unavailable": "This address does not exist or does not accept your messages.",
-  timeout: "The server did not respond. Try again.",
-};
+/** Explanations by the library's message, or else by its code. */
+const errors = () => new Map(Object.entries({
+  "account-disabled": t("This account is disabled."),
+  disconnected: t("The server cannot be reached. Check your connection and try again."),
+  forbidden: t("You do not have permission to do this."),
+  "item-not-found": t("This conversation or message no longer exists."),
+  "jid-malformed": t("Enter a user name, or an address such as ben@example.org."),
+  "registration-required": t("Only members can join this group."),
+  "remote-server-not-found": t("The recipient's server cannot be reached."),
+  "service-unavailable": t("This address does not exist or does not accept your messages."),
+  timeout: t("The server did not respond. Try again."),
+  "the file is empty": t("The file is empty."),
+  "the text is too long": t("The text is too long."),
+  "this group has no archive, so it needs another client": t("This group has no archive, so it needs another client."),
+  "too many messages are waiting to be sent": t("Too many messages are waiting to be sent."),
+}));
+
+/** The texts that the server puts into a push in place of a message, with their translations. */
+export const pushTexts = () => ({
+  "Encrypted message": t("Encrypted message"),
+  File: t("File"),
+  "Incoming call": t("Incoming call"),
+  "Invitation to a group": t("Invitation to a group"),
+  "New message": t("New message"),
+  "Notifications work on this device.": t("Notifications work on this device."),
+  "Test notification": t("Test notification"),
+});
 
 /** The characters that a search result shows before its match. It shows three times as many after it. */
 const EXCERPT_LEAD = 24;
@@ -23,19 +40,22 @@ const EXCERPT_LEAD = 24;
 // UTS #51 §1.4.9, without characters that appear as text. `\p{RGI_Emoji}` needs the flag `v`, which iOS 16 lacks.
 const PICTURE = /\p{EBase}\p{EMod}|\p{Emoji}\uFE0F\u20E3?|\p{EPres}(?:[\u{E0020}-\u{E007E}]{1,6}\u{E007F})?/u.source;
 const EMOJIS = new RegExp(String.raw`^(?:\p{RI}{2}|(?:${PICTURE})(?:\u200D(?:${PICTURE})){0,3}){1,3}$`, "u");
-const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
-const SHORT_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "short" });
-const LONG_DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
+
+/** Creating a format is slow. @type {Record<string, Intl.DateTimeFormat>} */
+const formats = {};
+/** @type {(time: Date, options: Intl.DateTimeFormatOptions) => string} */
+const format = (time, options) =>
+  (formats[JSON.stringify([locale, options])] ??= new Intl.DateTimeFormat(locale, options)).format(time);
 
 /** @param {unknown} error */
 export const codeOf = (error) => String(error instanceof Error && "code" in error ? error.code : error);
 
 /** @param {unknown} error */
 export function explain(error) {
-  const code = codeOf(error);
+  const [known, code, reason] = [errors(), codeOf(error), error instanceof Error ? error.message : String(error)];
   // This condition has many causes, such as a failed upload. The general wording is only for errors without a text.
-  if (code === "service-unavailable" && error instanceof Error && error.message !== code) return error.message;
-  return (Object.hasOwn(ERRORS, code) && ERRORS[code]) || (error instanceof Error ? error.message : code);
+  const explanation = known.get(reason) ?? (code === "service-unavailable" ? undefined : known.get(code));
+  return explanation ?? (language === "en" ? reason : t("That did not work: {reason}", { reason }));
 }
 
 /**
@@ -43,7 +63,7 @@ export function explain(error) {
  * @param {string} typed
  * @param {string} home
  */
-export const toAddress = (typed, home) => (typed.includes("@") ? typed.trim() : `${typed.trim()}@${home.split("@").pop()}`);
+export const toAddress = (typed, home) => typed.trim() + (typed.includes("@") ? "" : `@${home.split("@").pop()}`);
 
 /**
  * The conversation with an address from a link or another client, or null if the address is malformed.
@@ -66,18 +86,19 @@ export function toConversation(chat, address) {
 export const faceOf = (chat, conversation) => (conversation.isGroup ? conversation : chat.person(conversation.id));
 
 /** @param {Date} time */
-export const clock = (time) => CLOCK.format(time);
+export const clock = (time) => format(time, { timeStyle: "short" });
 
-/** @param {Date} time */
-export function day(time, format = LONG_DATE) {
+/** @param {Date} time @param {"full" | "short"} dateStyle */
+export function day(time, dateStyle = "full") {
   const date = new Date();
-  if (time.toDateString() === date.toDateString()) return "Today";
+  if (time.toDateString() === date.toDateString()) return t("Today");
   date.setDate(date.getDate() - 1);
-  return time.toDateString() === date.toDateString() ? "Yesterday" : format.format(time);
+  return time.toDateString() === date.toDateString() ? t("Yesterday") : format(time, { dateStyle });
 }
 
 /** @param {Date} time */
-export const shortTime = (time) => (time.toDateString() === new Date().toDateString() ? clock(time) : day(time, SHORT_DATE));
+export const shortTime = (time) =>
+  time.toDateString() === new Date().toDateString() ? clock(time) : day(time, "short");
 
 /**
  * Removes direction overrides, which can disguise the extension of a file.
@@ -90,7 +111,7 @@ export const fileName = (name) => name.replace(/\p{Bidi_Control}/gu, "");
  * @param {Conversation} conversation
  * @param {Message} message
  */
-export const authorOf = ({ isGroup, title }, { isOwn, name }) => (isOwn ? "You" : isGroup ? name : title);
+export const authorOf = ({ isGroup, title }, { isOwn, name }) => (isOwn ? t("You") : isGroup ? name : title);
 
 /** Whether a text consists of up to three emojis. @param {string} text */
 export const isEmojiOnly = (text) => EMOJIS.test(text);
@@ -99,18 +120,19 @@ export const isEmojiOnly = (text) => EMOJIS.test(text);
  * The text to show. After "/me ", it describes what the author does (XEP-0245 §2).
  * @param {Pick<Message, "name" | "body">} message
  */
-export const displayText = ({ name, body }) => (body.startsWith("/me ") ? `* ${name} ${body.slice(4)}` : body);
+export const displayText = ({ name, body }) => (body.startsWith("/me ") ? `* ${isolate(name)} ${body.slice(4)}` : body);
 
 /**
  * A one-line description of a message.
  * @param {Message} message
  */
 export function summary({ isRetracted, unsupported, invitation, file, name, body }) {
-  if (isRetracted) return "Message deleted";
-  if (unsupported) return unsupported === "call" ? "Call" : "Encrypted message";
-  if (invitation) return "Group invitation";
-  if (file) return file.isImage ? "Picture" : fileName(file.name);
-  return displayText({ name, body }).replace(/^```\w*$/gm, "").trim().slice(0, 200) || (body ? "…" : "Application data");
+  if (isRetracted) return t("Message deleted");
+  if (unsupported) return unsupported === "call" ? t("Call") : t("Encrypted message");
+  if (invitation) return t("Group invitation");
+  if (file) return file.isImage ? t("Picture") : fileName(file.name);
+  if (!body) return t("Application data");
+  return displayText({ name, body }).replace(/^```\w*$/gm, "").trim().slice(0, 200) || "…";
 }
 
 /**
@@ -120,12 +142,13 @@ export function summary({ isRetracted, unsupported, invitation, file, name, body
 export const escapePattern = (text) => text.replace(/[\\^$.*+?()[\]{}|/]/g, "\\$&");
 
 /**
- * Cuts a search result down to the text before the first word of `query` that it has, that word, and the text after it.
+ * Cuts a search result down to three parts: before, at and after the first word of `query` that it has.
  * @param {string} body
  * @param {string} query
  */
 export function excerpt(body, query, lead = EXCERPT_LEAD) {
-  const { index = 0, 0: match = "" } = new RegExp(query.trim().split(/\s+/).map(escapePattern).join("|"), "iu").exec(body) ?? {};
+  const words = new RegExp(query.trim().split(/\s+/).map(escapePattern).join("|"), "iu");
+  const { index = 0, 0: match = "" } = words.exec(body) ?? {};
   const [before, after] = [[...body.slice(0, index)], [...body.slice(index + match.length)]];
   return [
     (before.length > lead ? "…" : "") + before.slice(-lead).join(""),

@@ -1,7 +1,7 @@
 // Debian's Chromium, Firefox and WebKitGTK behind one interface. Playwright drives only its own builds of the last two.
 
 import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Builder, error } from "selenium-webdriver";
@@ -17,14 +17,20 @@ const MIN_WEBKIT_WIDTH_PX = 460;
 const CHROMIUM_FLAGS = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-component-update"];
 
 /** For each engine, the command of its driver, and its capabilities. */
-const ENGINES = {
-  chromium: [["chromedriver"], { browserName: "chrome", "goog:chromeOptions": { args: CHROMIUM_FLAGS } }],
+const enginesFor = (locale) => ({
+  chromium: [
+    ["chromedriver"],
+    { browserName: "chrome", "goog:chromeOptions": { args: [...CHROMIUM_FLAGS, `--accept-lang=${locale}`] } },
+  ],
   firefox: [
     ["geckodriver", "--binary=/usr/bin/firefox-esr", "--websocket-port=0"],
-    { browserName: "firefox", "moz:firefoxOptions": { args: ["--headless"] } },
+    {
+      browserName: "firefox",
+      "moz:firefoxOptions": { args: ["--headless"], prefs: { "intl.accept_languages": locale } },
+    },
   ],
   webkit: [["xvfb-run", "--auto-servernum", "--server-args=-screen 0 1400x1000x24", "WebKitWebDriver"], { browserName: "MiniBrowser" }],
-};
+});
 
 /** Runs in the page. Returns the last match, also in the chat's shadow tree. Only file inputs may be hidden. */
 function findInPage(selector, text) {
@@ -37,12 +43,14 @@ export class Engine {
   #process;
   #home = mkdtempSync(join(tmpdir(), "althing-browser-"));
 
-  /** Starts a browser with an empty profile, which accepts any certificate. */
-  async start(name) {
-    const [command, capabilities] = ENGINES[name];
+  /** Starts a browser with an empty profile and a locale such as "de-DE". It accepts any certificate. */
+  async start(name, locale = "en-US") {
+    const [command, capabilities] = enginesFor(locale)[name];
     const port = await findFreePort();
-    // In the C locale, WebKit reports a language that its own `Intl` rejects.
-    const env = { ...process.env, HOME: this.#home, TMPDIR: this.#home, LC_ALL: "en_US.UTF-8" };
+    // WebKit takes its language from the name of the system's locale, which must exist. An alias is enough.
+    const alias = `${locale.replace("-", "_")}.UTF-8`;
+    symlinkSync("/usr/lib/locale/C.utf8", join(this.#home, alias));
+    const env = { ...process.env, HOME: this.#home, TMPDIR: this.#home, LOCPATH: this.#home, LC_ALL: alias };
     // `timeout` passes a signal on to the browser and the X server, and ends them even if this script is killed.
     this.#process = spawn("timeout", [LIFETIME, ...command, `--port=${port}`], { env, detached: true, stdio: "ignore" });
     const url = `http://127.0.0.1:${port}`;

@@ -1,16 +1,14 @@
 // What the tests of the web chat share: locators, the check of layout and accessibility, and a team on one node.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import axe from "axe-core";
 import { Browser } from "./browser.mjs";
 import { DOMAIN } from "./person.mjs";
+import { MARKUP, PASSWORD, Site } from "./site.mjs";
 
-export const MARKUP = "<img class=markup src=x onerror=alert(1)>";
+export { MARKUP, PASSWORD };
 export const [WIDE, PHONE] = [{ width: 1440, height: 720 }, { width: 340, height: 680 }];
-export const PASSWORD = "althing-demo";
-const API_PORT = 5285;
 const STEP_MS = 30_000;
 
 export const problems = [];
@@ -65,47 +63,15 @@ export async function inspect(page, name) {
 }
 
 /** A node with the HTTP API, and a browser that reaches only this node. */
-export class Team {
-  #node;
-  #key;
+export class Team extends Site {
   #browser;
   #contexts = [];
 
   static async start(althing, node) {
-    const team = new Team();
-    const words = ["api-key", "create", "tests", "--scope", "all", "--config", node.config];
-    team.#node = node;
-    team.#key = execFileSync(althing, words, { encoding: "utf8", stdio: "pipe" }).trim();
+    const team = new Team(althing, node);
     team.#browser = await Browser.start(node);
     team.url = `https://${DOMAIN}:${node.webTls}/chat/`;
     return team;
-  }
-
-  async api(method, path, body) {
-    const headers = { Authorization: `Bearer ${this.#key}`, "Content-Type": "application/json" };
-    const response = await fetch(`http://${this.#node.address}:${API_PORT}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
-    assert.ok(response.ok, `${path}: ${await response.clone().text()}`);
-    return response.json();
-  }
-
-  /** Creates an account whose address says nothing about its owner, as applications do. */
-  async addUser(number, name) {
-    const user = `acct-${number}@${DOMAIN}`;
-    await this.api("PUT", `users/${user}`, { password: PASSWORD });
-    await this.api("PUT", `users/${user}/profile`, { full_name: name, nickname: name });
-    return user;
-  }
-
-  /** Creates a private group whose owner is the first user. */
-  async addGroup(title, ...users) {
-    const room = `${title.toLowerCase()}@conference.${DOMAIN}`;
-    const members = users.map((user, index) => ({ user, affiliation: index === 0 ? "owner" : "member" }));
-    await this.api("PUT", `rooms/${room}`, { members, options: { name: title } });
-    return room;
-  }
-
-  async send(from, to, body, more = {}) {
-    return (await this.api("POST", "messages", { from, to, body, ...more })).id;
   }
 
   /** A browser profile in which a script's dialog, an exception or a violation of the policy fails the test. */

@@ -163,6 +163,8 @@ proxyProtocol:
 
 # Serve the web chat and its library at /chat/: docs/operators/web-chat.md.
 webChat: false
+# Also route / through the Ingress or HTTPRoute, so that the bare host leads to the chat. Leave it off if a website shares the host.
+webChatAtRoot: false
 
 # WebSocket, BOSH, host-meta, uploads, invitations, plug-in routes, single sign-on and the web chat on port 443.
 ingress:

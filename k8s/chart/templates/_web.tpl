@@ -26,7 +26,10 @@
 {{- define "althing.webRoutes" -}}
 {{- $paths := list "/xmpp-websocket" "/http-bind" "/bosh" "/upload" "/file_share" "/invite" "/plugins" "/.well-known/host-meta" "/.well-known/host-meta.json" -}}
 {{- /* Only where they are needed, because a website on the same host may use these paths. */ -}}
-{{- if or .Values.webChat (.Values.config.web).chat }}{{ $paths = concat $paths (list "/chat" "/account") }}{{ end -}}
+{{- if or .Values.webChat (.Values.config.web).chat }}
+{{- $paths = concat $paths (list "/chat" "/account") -}}
+{{- if .Values.webChatAtRoot }}{{ $paths = append $paths "/" }}{{ end -}}
+{{- end -}}
 {{- if (.Values.config.sources).oidc }}{{ $paths = concat $paths (list "/sso" "/account") | uniq }}{{ end -}}
 {{- $routes := list (dict "name" "web" "port" 5282 "host" (include "althing.webHost" .) "paths" $paths) -}}
 {{- with include "althing.consoleHost" . -}}

@@ -23,7 +23,7 @@ spec:
   # A rule for each path, because older versions of the API allow only eight matches in one.
   rules:
     {{- range .paths }}
-    - matches: [{ path: { type: PathPrefix, value: {{ . }} } }]
+    - matches: [{ path: { type: {{ ternary "Exact" "PathPrefix" (eq . "/") }}, value: {{ . }} } }]
       backendRefs: [{ group: "", kind: Service, name: {{ include "althing.fullname" $ }}-web, port: {{ $route.port }}, weight: 1 }]
       {{- with dig "requestTimeout" "0s" $values }}
       timeouts: { request: {{ quote . }} }

@@ -29,7 +29,7 @@ spec:
           {{- range .paths }}
           - path: {{ . }}
             {{- /* ingress-nginx refuses a dot in paths of the other types. */}}
-            pathType: {{ ternary "ImplementationSpecific" "Prefix" (contains "." .) }}
+            pathType: {{ if eq . "/" }}Exact{{ else }}{{ ternary "ImplementationSpecific" "Prefix" (contains "." .) }}{{ end }}
             backend:
               service:
                 name: {{ include "althing.fullname" $ }}-web

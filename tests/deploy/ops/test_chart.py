@@ -598,6 +598,10 @@ def test_the_web_chat_is_opt_in(default, everything):
     assert configuration(render({"webChat": True}))["web"] == {"chat": True}
     with_ingress = render({"webChat": True, "ingress": {"enabled": True}})
     assert configuration(with_ingress)["web"]["chat"] and {"/chat", "/account"} <= paths(with_ingress)
+    assert "/" not in paths(with_ingress), "an upgrade must not take a website's home page"
+    at_root = render({"webChat": True, "webChatAtRoot": True, "ingress": {"enabled": True}})
+    root = at_root["Ingress", NAME]["spec"]["rules"][0]["http"]["paths"][-1]
+    assert (root["path"], root["pathType"]) == ("/", "Exact")
 
 
 @pytest.mark.parametrize("has_chat", [False, True])

@@ -1,6 +1,7 @@
 """Serving the web chat. tests/interop/clients/page.mjs uses it in a browser."""
 
 import contextlib
+import datetime
 import http.client
 import json
 import re
@@ -9,7 +10,8 @@ import urllib.parse
 
 import pytest
 
-from harness.endpoint import DOMAIN
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, Node
 from harness.wait import until
 
@@ -27,10 +29,16 @@ def fetch(node, path, method="GET", body=None, **headers):
         return response
 
 
+def submit(node: Node, site: str = "same-origin", **fields: str) -> http.client.HTTPResponse:
+    """Sends the form of a new invitation, as a browser does."""
+    path = re.findall(r"/invite/\w+", node.run("invite"))[0]
+    body = urllib.parse.urlencode({"password": "a long password", **fields})
+    return fetch(node, path, "POST", body, **{"Sec-Fetch-Site": site})
+
+
 def sign_up(node, name):
     """The page that a new user sees after accepting an invitation."""
-    path = re.search(r"/invite/\w+", node.run("invite"))[0]
-    response = fetch(node, path, "POST", urllib.parse.urlencode({"username": name, "password": "a long password"}))
+    response = submit(node, username=name)
     assert response.status == 200
     return response.text
 
@@ -40,7 +48,7 @@ def node(tmp_path_factory):
     """A server that has opted in by a reload."""
     config = f'invitations.enabled = true\nxmpp.domains = ["{DOMAIN}", "customer.test"]'
     with Node(tmp_path_factory.mktemp("web-chat"), config) as started:
-        assert [fetch(started, path).status for path in ("/chat/", "/chat/althing.js")] == [404, 404]
+        assert [fetch(started, path).status for path in ("/", "/chat/", "/chat/althing.js")] == [404, 404, 404]
         assert "/chat/" not in sign_up(started, "early")
         started.configure("web.chat = true")
         started.run("reload")
@@ -95,3 +103,30 @@ def test_the_settings_name_only_the_requested_domain(node):
 
 def test_an_invited_user_is_offered_the_web_chat(node):
     assert f'href="/chat/#user=ann%2B1%40{DOMAIN}"' in sign_up(node, "ann+1")
+
+
+def test_every_known_address_leads_to_the_chat(node: Node) -> None:
+    for host, origin in [(DOMAIN, ""), ("127.0.0.1", ""), ("upload.customer.test", "https://customer.test:5281")]:
+        assert fetch(node, "/", Host=host).getheader("Location") == f"{origin}/chat/"
+    assert 'href="/chat/"' in fetch(node, "/invite/forgotten").text
+
+
+def test_only_the_own_form_gets_a_login_and_it_expires_soon(node: Node) -> None:
+    for site in ("cross-site", "same-site"):
+        response = submit(node, site, username=site)
+        assert response.status == 200 and not response.getheader("Set-Cookie")
+    response = submit(node, username="cleo")
+    token = re.findall(r"token=([^&;]+)", response.getheader("Set-Cookie"))[0]
+    assert token not in response.text + node.log
+    [device] = node.rows("user", "devices", f"cleo@{DOMAIN}")
+    left = datetime.datetime.fromisoformat(device["expires"]) - datetime.datetime.now(datetime.UTC)
+    assert left <= datetime.timedelta(minutes=10)
+
+
+def test_the_name_survives_a_refusal_and_becomes_one_line_of_text(node: Node) -> None:
+    typed = ' "><b>Jörg\0\u202e\uffff\nBerg '
+    refused = submit(node, username="jo", name=typed, password="short")
+    assert 'value="&quot;&gt;&lt;b&gt;Jörg Berg"' in refused.text and not refused.getheader("Set-Cookie")
+    submit(node, username="jo", name=typed)
+    jo = Client(node).open().log_in(Account(f"jo@{DOMAIN}", "a long password"))
+    assert jo.ask("get", "<vCard xmlns='vcard-temp'/>").findtext(".//{*}FN") == '"><b>Jörg Berg'

@@ -76,13 +76,14 @@ try {
     assert.ok(await page.getByRole("link", { name: "App Store" }).isVisible());
   });
 
-  let chatUrl;
+  let chatUrl, storageState;
   await open(url, phone("Mozilla/5.0 (Linux; Android 15)", 390), async (page, shoot) => {
     await shoot("android");
     assert.ok(await page.getByRole("link", { name: "F-Droid" }).isVisible());
     const link = await page.getByRole("link", { name: "Open in the app" }).getAttribute("href");
     assert.equal(link, `xmpp:${DOMAIN}?register;preauth=${url.split("/").pop()}`);
     await page.getByText("Sign up here").click();
+    await page.getByLabel("Your name").fill("Ida Berg");
     await shoot("form");
     for (const [name, title, shot] of [[user, "Please try again", "taken"], ["invitee", "Your account is ready", "ready"]]) {
       await page.getByLabel("User name").fill(name);
@@ -96,6 +97,7 @@ try {
     await page.goto(url);
     await page.getByRole("heading", { name: "already used" }).waitFor();
     await shoot("used");
+    storageState = { cookies: await page.context().cookies(), origins: [] };
   });
 
   // Gajim and Dino cannot open an invitation, so the form must be in view.
@@ -121,10 +123,19 @@ try {
   await inviter.presence(invitee.jid, undefined);
   await invitee.leave();
 
-  const chat = await browser.newPage({ ...phone("Mozilla/5.0 (Linux; Android 15)", 390), hasTouch: true });
-  await chat.goto(chatUrl);
-  await chat.getByLabel("Password").fill("a long password");
-  await chat.getByRole("button", { name: "Log in" }).tap();
+  const chat = await browser.newPage({ ...phone("Mozilla/5.0 (Linux; Android 15)", 390), hasTouch: true, storageState });
+  // The first start fails twice: while loading, and while logging in.
+  await chat.route("**/settings.json", (route) => route.fulfill({ status: 502 }), { times: 1 });
+  let isDown = true;
+  await chat.routeWebSocket(/xmpp-websocket/, (socket) => (isDown ? socket.close() : socket.connectToServer()));
+  await chat.goto(chatUrl, { waitUntil: "commit" });
+  await chat.getByText("Retrying…").waitFor();
+  isDown = false;
+  await chat.getByTitle("Your profile").getByText("Ida Berg").waitFor();
+  assert.deepEqual(await chat.context().cookies(), []);
+  const saved = await chat.evaluate((key) => localStorage.getItem(key), `althing:${invitee.bare}`);
+  const first = new URLSearchParams(storageState.cookies[0].value).get("token");
+  assert.ok(saved && !saved.includes(first), "a phone stays logged in, with a rotated token");
   await chat.getByTitle(inviter.bare).tap();
   await chat.getByRole("textbox", { name: "Message" }).fill("Thanks for inviting me");
   await chat.getByRole("button", { name: "Send" }).tap();

@@ -154,7 +154,8 @@ def test_clients_discover_both_transports_and_chat(proxy: Proxy) -> None:
 
 @behind()
 def test_the_web_chat_works_in_chromium(proxy: Proxy) -> None:
-    assert proxy.request("GET", "/chat").headers["Location"] == "/chat/"
+    for path in ("/", "/chat"):
+        assert proxy.request("GET", path).headers["Location"] == "/chat/"
     node = proxy.node
     place = {"address": node.address, "webTls": 443, "certificate": node.certificate, "config": str(node.config_file)}
     script = pathlib.Path(__file__).with_name("chat.mjs")

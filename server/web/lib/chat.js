@@ -1,6 +1,7 @@
 // The chat that `connect` returns: starts each session, and dispatches its stanzas.
 
 import { Context } from "./context.js";
+import { findGroups, findPeople } from "./directory.js";
 import { List } from "./list.js";
 import { Push } from "./push.js";
 import { Stream } from "./stream.js";
@@ -11,8 +12,9 @@ import { NS, attr, child, stanza, xml } from "./xml.js";
 /** @import { Element } from "./parser.js" */
 
 const FEATURES = [
-  `${NS.bookmarks}+notify`, NS.caps, NS.correction, `${NS.displayed}+notify`, NS.info, NS.invitation, NS.markers, NS.moderation,
-  `${NS.nick}+notify`, NS.oob, NS.reactions, NS.reference, NS.reply, NS.retraction, NS.states, NS.styling,
+  `${NS.bookmarks}+notify`, NS.caps, NS.correction, `${NS.displayed}+notify`, NS.info, NS.invitation, NS.markers,
+  NS.moderation, `${NS.nick}+notify`, NS.oob, NS.reactions, NS.reference, NS.reply, NS.retraction,
+  NS.states, NS.styling,
 ];
 /** The hash of the identity and `FEATURES` (XEP-0115). A unit test checks it. */
 const CAPS = xml`<c xmlns="${NS.caps}" hash="sha-1" node="urn:althing:web" ver="p6ph3/proUH24K1dd26Z9QwP6u4="/>`;
@@ -20,7 +22,7 @@ const SHOW = { online: "", away: "away", busy: "dnd" };
 
 /** @param {string} node */
 const describe = (node) => xml`<query xmlns="${NS.info}"${node && xml` node="${node}"`}>
-  <identity category="client" type="web" name="Althing"/>${FEATURES.map((name) => xml`<feature var="${name}"/>`)}</query>`;
+  <identity category="client" type="web" name="Althing"/>${FEATURES.map((it) => xml`<feature var="${it}"/>`)}</query>`;
 
 /** The id of the account's last archived entry. @param {Stream} stream */
 async function readArchiveEnd(stream) {
@@ -34,7 +36,9 @@ async function readArchiveEnd(stream) {
 
 /** @type {typeof import("../althing.js").connect} */
 export async function connect(options) {
-  if (!globalThis.WebSocket) throw new ChatError("feature-not-implemented", "WebSocket is missing: use Node 22, or --experimental-websocket");
+  if (!globalThis.WebSocket) {
+    throw new ChatError("feature-not-implemented", "WebSocket is missing: use Node 22, or --experimental-websocket");
+  }
   /** @type {Chat | undefined} */
   let chat;
   const stream = new Stream(options, {
@@ -49,7 +53,8 @@ export async function connect(options) {
   try {
     await stream.start();
     // The session receives no messages before its presence, so everything after this id is new.
-    const [lastId] = await Promise.all([readArchiveEnd(stream), context.setClock(), context.discover(), push.discover()]);
+    const [lastId] =
+      await Promise.all([readArchiveEnd(stream), context.setClock(), context.discover(), push.discover()]);
     chat = new Chat(context, push, lastId);
     await chat.startSession();
     return chat;
@@ -96,7 +101,8 @@ class Chat {
 
   get features() {
     const { roomService, uploadService } = this.#context;
-    return (this.#features = keep(this.#features, { groups: Boolean(roomService), files: Boolean(uploadService), push: this.#push.isOffered }));
+    const features = { groups: Boolean(roomService), files: Boolean(uploadService), push: this.#push.isOffered };
+    return (this.#features = keep(this.#features, features));
   }
 
   get contacts() {
@@ -119,7 +125,7 @@ class Chat {
   /** @type {Api["conversations"]} */
   async conversations({ after, limit = 50 } = {}) {
     const { items, next } = await this.#list.completePage(after, limit);
-    // Offline messages arrive before the application can listen, so the list is the only way to find the unarchived ones.
+    // Offline messages arrive before the application can listen, so only the list has the unarchived ones.
     const archived = items.filter((conversation) => !conversation.endsUnarchived);
     return { items: after ? archived : [...this.#list.unarchived, ...archived], next };
   }
@@ -137,6 +143,16 @@ class Chat {
   /** @type {Api["search"]} */
   async search(text, { conversation, before, limit = 20 } = {}) {
     return this.#list.search.find(text, conversation ? this.conversation(conversation) : undefined, before, limit);
+  }
+
+  /** @type {Api["findPeople"]} */
+  findPeople(text) {
+    return findPeople(this.#context, text);
+  }
+
+  /** @type {Api["findGroups"]} */
+  findGroups(text = "") {
+    return findGroups(this.#list, text);
   }
 
   /** @type {Api["alerts"]} */
@@ -192,8 +208,8 @@ class Chat {
 
   /** @type {Api["setPresence"]} */
   setPresence(presence, status) {
-    const show = SHOW[presence];
-    const element = stanza("presence", {}, [show && xml`<show>${show}</show>`, status && xml`<status>${status}</status>`, CAPS]);
+    const show = SHOW[presence] && xml`<show>${SHOW[presence]}</show>`;
+    const element = stanza("presence", {}, [show, status && xml`<status>${status}</status>`, CAPS]);
     this.#stream.post(element);
     this.#presence = element;
   }
@@ -207,7 +223,7 @@ class Chat {
     try {
       return Boolean(child(await this.#stream.request("get", xml`<query xmlns="${NS.register}"/>`), "password"));
     } catch (error) {
-      if (["service-unavailable", "not-allowed", "forbidden"].some((code) => hasCode(error, code))) return false;
+      if (hasCode(error, "service-unavailable", "not-allowed", "forbidden")) return false;
       throw error;
     }
   }

@@ -41,21 +41,25 @@ export class Context {
   /** Finds the services (XEP-0030). A broken gateway among them must not hold up the login. */
   async discover() {
     const { stream } = this;
-    const items = await stream.request("get", xml`<query xmlns="${NS.items}"/>`, domainOf(stream.user));
+    const list = () => stream.request("get", xml`<query xmlns="${NS.items}"/>`, domainOf(stream.user));
     const found = new Deferred();
-    const checks = children(items, "item").map(async (item) => {
+    const checks = children(await list(), "item").map(async (item) => {
       const address = attr(item, "jid");
-      const info = await within(DISCOVERY_TIMEOUT_MS, stream.request("get", xml`<query xmlns="${NS.info}"/>`, address));
+      const info = await stream.request("get", xml`<query xmlns="${NS.info}"/>`, address);
       const kinds = children(info, "identity").map((it) => `${attr(it, "category")}/${attr(it, "type")}`);
       if (kinds.some((kind) => kind.startsWith("gateway/"))) return;
       if (kinds.includes("conference/text")) this.roomService ||= address;
       if (kinds.includes("store/file")) this.uploadService ||= address;
       if (this.roomService && this.uploadService) found.resolve();
     });
-    await Promise.race([found.promise, Promise.allSettled(checks)]);
+    // The delay can also be the connection's. Another round trip then waits for the late responses.
+    await within(DISCOVERY_TIMEOUT_MS, Promise.race([found.promise, Promise.allSettled(checks)])).catch(list);
   }
 
-  /** Browsers do not trust a development server's certificate, but its port without TLS has the same files. @param {string} address */
+  /**
+   * Browsers do not trust a development server's certificate, but its port without TLS has the same files.
+   * @param {string} address
+   */
   fileUrl(address) {
     const node = /^ws:\/\/((?:127(?:\.\d+){3}|localhost):\d+)\//.exec(this.stream.url)?.[1];
     const [, host, path] = /^https:\/\/([^/:]+)(?::\d+)?(\/upload\/.*)/.exec(address) ?? [];
@@ -68,14 +72,16 @@ export class Context {
     if (!this.uploadService) await this.discover();
     if (!this.uploadService) throw new ChatError("service-unavailable", "this server does not accept files");
     const type = file.type || "application/octet-stream";
-    const request = xml`<request xmlns="${NS.upload}" filename="${file.name}" size="${file.size}" content-type="${type}"/>`;
+    const request =
+      xml`<request xmlns="${NS.upload}" filename="${file.name}" size="${file.size}" content-type="${type}"/>`;
     const slot = await this.stream.request("get", request, this.uploadService);
     const put = child(slot, "put");
     const headers = new Headers({ "Content-Type": type });
     for (const header of children(put, "header")) {
       if (/^(authorization|expires)$/i.test(attr(header, "name"))) headers.set(attr(header, "name"), text(header));
     }
-    const response = await fetch(this.fileUrl(attr(put, "url")), { method: "PUT", headers, body: file, signal }).catch((cause) => {
+    const url = this.fileUrl(attr(put, "url"));
+    const response = await fetch(url, { method: "PUT", headers, body: file, signal }).catch((cause) => {
       throw signal?.aborted ? cause : new ChatError("disconnected", "the upload was interrupted", { cause });
     });
     if (!response.ok) throw new ChatError("service-unavailable", `the upload failed with status ${response.status}`);
@@ -94,7 +100,10 @@ export class Context {
     return () => added.abort();
   }
 
-  /** A listener that throws does not affect the caller. @template {keyof Events} Name @param {Name} name @param {Events[Name]} detail */
+  /**
+   * A listener that throws does not affect the caller.
+   * @template {keyof Events} Name @param {Name} name @param {Events[Name]} detail
+   */
   emit(name, detail) {
     this.#events.dispatchEvent(new CustomEvent(name, { detail }));
   }

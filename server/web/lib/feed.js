@@ -44,7 +44,10 @@ export class Feed {
     else this.#since = 0;
   }
 
-  /** Reads a page (XEP-0313), and the names of its authors. @param {Record<string, string | undefined>} filter @param {import("./xml.js").Value} position */
+  /**
+   * Reads a page (XEP-0313), and the names of its authors.
+   * @param {Record<string, string | undefined>} filter @param {import("./xml.js").Value} position
+   */
   async query(filter, position, size = PAGE_SIZE) {
     const { stream, people } = this.#context;
     const to = this.#archive;
@@ -55,7 +58,7 @@ export class Feed {
     const ends = child(payload, "set", NS.rsm);
     const [first, last] = [text(child(ends, "first")), text(child(ends, "last"))];
     const entries = results.flatMap((result) => readResult(result, stream.user) ?? []);
-    const authored = entries.filter((entry) => entry.address && (entry.content || entry.tombstone || entry.reactsTo)).reverse();
+    const authored = entries.filter((it) => it.address && (it.content || it.tombstone || it.reactsTo)).reverse();
     for (const { address, nickname } of authored) if (nickname) people.meet(address, nickname);
     await people.load(authored.map((entry) => entry.address));
     return { entries, first, last, isComplete: attr(payload, "complete") === "true" || !last };
@@ -95,7 +98,10 @@ export class Feed {
     }
   }
 
-  /** Afterwards, this archived entry is either delivered, or older than all that the feed delivers. @param {Entry} entry */
+  /**
+   * Afterwards, this archived entry is either delivered, or older than all that the feed delivers.
+   * @param {Entry} entry
+   */
   async reach({ id, time }) {
     if (!this.#cursor && time < this.#since) this.startAfter(id);
     if (!this.#seen.has(id)) await this.sync();
@@ -109,7 +115,7 @@ export class Feed {
     if (isFirst) this.#context.run(this.#readNoticed());
   }
 
-  // Another read follows only if this one has missed a live entry. Otherwise steady traffic would keep the feed polling.
+  // Another read follows only if this one has missed a live entry. Otherwise steady traffic would cause polling.
   async #readNoticed() {
     try {
       for (let covered = ""; covered !== this.#noticed && !this.#seen.has(this.#noticed); ) {
@@ -122,7 +128,7 @@ export class Feed {
     }
   }
 
-  /** Handles a live stanza. A delayed one is an offline message or a redelivery, and so has no known place. @param {Entry} entry */
+  /** Handles a live stanza. A delayed one (offline or redelivered) has no known place. @param {Entry} entry */
   receive(entry) {
     if (!entry.id && this.#noticed) this.#waiting.push(entry);
     else if (!entry.id) this.#deliver(entry);

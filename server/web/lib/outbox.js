@@ -29,17 +29,22 @@ export class Outbox {
     this.#deliver = deliver;
   }
 
-  /** Resolves once the conversation has the committed entry. @param {Outgoing["element"]} element @param {Entry} entry */
+  /**
+   * Resolves once the conversation has the committed entry.
+   * @param {Outgoing["element"]} element @param {Entry} entry
+   */
   async send(element, entry) {
     this.#stream.check(element);
-    if (this.#queue.size >= MAX_QUEUED) throw new ChatError("resource-constraint", "too many messages are waiting to be sent");
+    if (this.#queue.size >= MAX_QUEUED) {
+      throw new ChatError("resource-constraint", "too many messages are waiting to be sent");
+    }
     const done = new Deferred();
     this.#queue.set(entry.clientId, { element, entry, done });
     this.#flush();
     await done.promise;
   }
 
-  /** Finishes and returns a message that has appeared in the conversation. Some bounced messages are archived too. @param {string} id */
+  /** Finishes and returns a message that has appeared. Some bounced messages are archived too. @param {string} id */
   confirm(id) {
     const outgoing = this.#queue.get(id);
     this.#queue.delete(id);

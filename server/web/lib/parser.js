@@ -1,13 +1,15 @@
-// Parses XML, because Node and workers have no DOMParser. The server sends only well-formed XML without DTDs (RFC 6120 §11).
+// Parses XML, because Node and workers have no DOMParser. The server sends well-formed XML, no DTDs (RFC 6120 §11).
 
-const TOKENS = /<!\[CDATA\[(.*?)]]>|<\/[^>]*>|<([^\s/>?!]+)((?:\s+[^\s=]+\s*=\s*(?:"[^"]*"|'[^']*'))*)\s*(\/?)>|([^<]+)/gs;
+const TOKENS =
+  /<!\[CDATA\[(.*?)]]>|<\/[^>]*>|<([^\s/>?!]+)((?:\s+[^\s=]+\s*=\s*(?:"[^"]*"|'[^']*'))*)\s*(\/?)>|([^<]+)/gs;
 const ATTRIBUTES = /([^\s=]+)\s*=\s*(?:"([^"]*)"|'([^']*)')/g;
 /** @type {Record<string, string>} */
 const ENTITIES = { amp: "&", apos: "'", gt: ">", lt: "<", quot: '"' };
 
 /** @param {string} text */
 const unescape = (text) =>
-  text.replace(/&(?:#(x?)(\w+)|(\w+));/g, (_, hex, code, name) => ENTITIES[name] ?? String.fromCodePoint(parseInt(code, hex ? 16 : 10)));
+  text.replace(/&(?:#(x?)(\w+)|(\w+));/g, (_, hex, code, name) =>
+    ENTITIES[name] ?? String.fromCodePoint(parseInt(code, hex ? 16 : 10)));
 
 /** The parts of the DOM's `Element` that the library reads. */
 export class Element {
@@ -47,7 +49,8 @@ export function parse(text) {
   let parent = document;
   for (const [, verbatim, name, attributes = "", isEmpty, escaped] of text.matchAll(TOKENS)) {
     if (name) {
-      const values = new Map(Array.from(attributes.matchAll(ATTRIBUTES), ([, key = "", double, single]) => [key, unescape(double ?? single ?? "")]));
+      const values = new Map(Array.from(attributes.matchAll(ATTRIBUTES), ([, key = "", double, single]) =>
+        [key, unescape(double ?? single ?? "")]));
       const element = new Element(name, values, parent);
       parent.nodes.push(element);
       parent.children.push(element);

@@ -3,13 +3,15 @@
 import { ChatError, base64, coalesce, domainOf, hasCode, retry, tolerate, utf8, within } from "./util.js";
 import { NS, attr, children, form, text, xml } from "./xml.js";
 
-/** A logout waits this long for the server, which otherwise learns from the push service that the subscription is gone. */
+/** A logout waits this long for the server, which otherwise learns of it from the push service. */
 const DISABLE_WAIT_MS = 3_000;
 
 /** @param {ArrayBuffer | null} bytes */
-const base64Url = (bytes) => base64(new Uint8Array(bytes ?? [])).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+const base64Url = (bytes) =>
+  base64(new Uint8Array(bytes ?? [])).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 /** @param {string} text */
-const fromBase64Url = (text) => Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (byte) => byte.charCodeAt(0));
+const fromBase64Url = (text) =>
+  Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (byte) => byte.charCodeAt(0));
 
 export class Push {
   isOffered = false;
@@ -40,16 +42,21 @@ export class Push {
     return base64Url(subscription.options.applicationServerKey) === this.#key;
   }
 
-  /** @param {"enable" | "disable"} name @param {PushSubscription} subscription @param {import("./xml.js").Xml} [options] */
+  /**
+   * @param {"enable" | "disable"} name @param {PushSubscription} subscription @param {import("./xml.js").Xml} [options]
+   */
   async #request(name, { endpoint }, options) {
     const { stream } = this.#context;
     const node = base64Url(await crypto.subtle.digest("SHA-256", utf8(endpoint)));
-    await stream.request("set", xml`<${name} xmlns="${NS.push}" jid="${domainOf(stream.user)}" node="${node}">${options}</${name}>`);
+    const jid = domainOf(stream.user);
+    await stream.request("set", xml`<${name} xmlns="${NS.push}" jid="${jid}" node="${node}">${options}</${name}>`);
   }
 
   /** @param {ServiceWorkerRegistration} registration */
   async enable(registration) {
-    if (!this.isOffered || !registration.pushManager) throw new ChatError("service-unavailable", "the server or browser has no Web Push");
+    if (!this.isOffered || !registration.pushManager) {
+      throw new ChatError("service-unavailable", "the server or browser has no Web Push");
+    }
     this.#registration = registration;
     try {
       await this.#register();
@@ -64,11 +71,14 @@ export class Push {
     if (!manager) return;
     await this.#readKey();
     let subscription = await manager.getSubscription();
-    if (!subscription || !this.#hasServerKey(subscription)) {
+    const hasExpired = (subscription?.expirationTime ?? Infinity) <= this.#context.now();
+    if (!subscription || hasExpired || !this.#hasServerKey(subscription)) {
       // A browser refuses a second key.
       if (subscription) await this.#remove(subscription);
-      subscription = await manager.subscribe({ userVisibleOnly: true, applicationServerKey: fromBase64Url(this.#key) }).catch((cause) => {
-        throw new ChatError(cause.name === "NotAllowedError" ? "not-allowed" : "service-unavailable", cause.message, { cause });
+      const applicationServerKey = fromBase64Url(this.#key);
+      subscription = await manager.subscribe({ userVisibleOnly: true, applicationServerKey }).catch((cause) => {
+        const code = cause.name === "NotAllowedError" ? "not-allowed" : "service-unavailable";
+        throw new ChatError(code, cause.message, { cause });
       });
     }
     // The user has logged out in the meantime.

@@ -11,18 +11,43 @@ export class Socket {
   #frames = [];
   #changed = new Deferred();
   #isClosed = false;
+  #heardAt = performance.now();
+  /** @type {{time: number, timer: ReturnType<typeof setTimeout>} | undefined} */
+  #deadline;
 
   /** @param {string} url @param {string} domain */
   constructor(url, domain) {
     this.url = url;
     this.#header = xml`<open xmlns="${NS.framing}" to="${domain}" version="1.0"/>`;
     this.#socket = new WebSocket(url, "xmpp");
-    this.#socket.onopen = () => this.openStream();
+    this.#socket.onopen = () => {
+      this.#clearDeadline();
+      this.openStream();
+    };
     this.#socket.onclose = this.#socket.onerror = () => this.drop();
     this.#socket.onmessage = ({ data }) => {
+      this.#heardAt = performance.now();
+      this.#clearDeadline();
       this.#frames.push(data);
       this.#changed.resolve();
     };
+  }
+
+  get silenceMs() {
+    return performance.now() - this.#heardAt;
+  }
+
+  /** Drops the connection unless anything arrives in time. An earlier deadline stays. @param {number} ms */
+  expectWithin(ms) {
+    const time = performance.now() + ms;
+    if (this.#isClosed || (this.#deadline && this.#deadline.time <= time)) return;
+    this.#clearDeadline();
+    this.#deadline = { time, timer: setTimeout(() => this.drop(), ms) };
+  }
+
+  #clearDeadline() {
+    clearTimeout(this.#deadline?.timer);
+    this.#deadline = undefined;
   }
 
   openStream() {
@@ -54,10 +79,11 @@ export class Socket {
     }
   }
 
-  /** Ends the connection, but leaves the session resumable. It does not wait for `onclose`, which is late on a dead line. */
+  /** Ends the connection, but not the session. It does not wait for `onclose`, which is late on a dead line. */
   drop() {
     if (this.#isClosed) return;
     this.#isClosed = true;
+    this.#clearDeadline();
     this.#socket.close();
     this.#changed.resolve();
   }

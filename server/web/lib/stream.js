@@ -2,28 +2,42 @@
 
 import { Login, LoginRefused, isSuspension } from "./login.js";
 import { Socket } from "./socket.js";
-import { ChatError, Deferred, backOff, bareOf, domainOf, hasCode, nameOf, parseAddress, randomId, toChatError, utf8, within } from "./util.js";
+import {
+  ChatError, Deferred, backOff, bareOf, domainOf, hasCode, nameOf, parseAddress, randomId, toChatError, utf8, within,
+} from "./util.js";
 import { NS, attr, child, readError, stanza, text, xml } from "./xml.js";
 
 /** @import { Element } from "./parser.js" */
 /** @import { Xml } from "./xml.js" */
+/** @typedef {{to: string, results: Element[], response: Deferred<Element>}} Request */
 /**
  * @typedef {object} Handler
  * @property {() => void} onSession A new session has begun. Stanzas that are posted now go first.
  * @property {(stanza: Element) => void} onStanza
  * @property {() => void} onState
- * @property {(error: unknown) => void} onError Background work has failed, such as the application's `token` function.
+ * @property {(error: unknown) => void} onError Background work has failed, such as the `token` function.
  */
 
 const LOGIN_TIMEOUT_MS = 30_000;
 const REQUEST_TIMEOUT_MS = 60_000;
-/** Longer than a leader election, during which the server may stop reading. */
-const PROBE_INTERVAL_MS = 30_000;
+/** A healthy connection opens, or responds to a probe, within this time. */
+const PROMPT_MS = 5_000;
+/**
+ * A silence of `idleMs` causes a probe. A busy connection has `busyMs` to respond, which is longer than a leader
+ * election, during which the server may stop reading. A visible page retries at least every 6 s.
+ */
+const VISIBLE = { idleMs: 5_000, busyMs: 50_000, maxBackoffStep: 5 };
+const BACKGROUND = { idleMs: 25_000, busyMs: 30_000, maxBackoffStep: Infinity };
+/** A slow line needs seconds to send this many characters. */
+const BULK_LENGTH = 8_000;
 /** A connection that lasts this long resets the backoff. */
 const STABLE_MS = 5_000;
 /** For a server that announces no limit (XEP-0478). */
 const DEFAULT_MAX_BYTES = 60_000;
 const ACK_REQUEST = xml`<r xmlns="${NS.sm}"/>`;
+
+const isVisible = () => globalThis.document?.visibilityState === "visible";
+const pace = () => (isVisible() ? VISIBLE : BACKGROUND);
 
 export class Stream {
   /** @type {import("../althing.js").State} */
@@ -39,10 +53,15 @@ export class Stream {
   #wake = new Deferred();
   #listeners = new AbortController();
   #maxBytes = DEFAULT_MAX_BYTES;
+  /** The time that an idle connection has to respond to a probe. */
+  #patienceMs = PROMPT_MS;
+  #isProbing = false;
+  /** The number of pending requests whose response can be one large stanza, such as the roster or a picture. */
+  #downloads = 0;
   #session = { id: "", received: 0, acknowledged: 0 };
   /** @type {{element: Xml, handled: Deferred}[]} */
   #unacknowledged = [];
-  /** @type {Map<string, {to: string, results: Element[], response: Deferred<Element>}>} */
+  /** @type {Map<string, Request>} */
   #requests = new Map();
 
   /** @param {import("../althing.js").ConnectOptions} options @param {Handler} handler */
@@ -64,16 +83,40 @@ export class Stream {
   /** Resolves after the first login. */
   start() {
     const { signal } = this.#listeners;
-    globalThis.addEventListener?.("online", () => this.#wake.resolve(), { signal });
+    globalThis.addEventListener?.("online", () => this.#wakeUp(), { signal });
+    globalThis.document?.addEventListener("visibilitychange", () => isVisible() && this.#wakeUp(), { signal });
+    // Only Chromium reports a switch between Wi-Fi and mobile data. It fires the same event for a change of speed.
+    const network = Object(globalThis.navigator).connection;
+    let type = network?.type;
+    network?.addEventListener("change", () => {
+      if (network.type !== type) this.#wakeUp();
+      type = network.type;
+    }, { signal });
     globalThis.addEventListener?.("offline", () => this.#socket?.drop(), { signal });
     // A closed tab must not look online. A page that returns from the browser's cache starts a new session.
     globalThis.addEventListener?.("pagehide", () => this.#endSession(), { signal });
-    // Firefox cuts the connection as soon as a navigation begins. If the page stays after all, it starts a new session.
+    // Firefox cuts the connection as soon as a navigation begins. If the page stays, it starts a new session.
     if (globalThis.navigator?.userAgent?.includes("Firefox/")) {
       globalThis.addEventListener?.("beforeunload", () => this.#endSession(), { signal });
     }
     this.#run();
     return this.#online.promise.catch((closed) => Promise.reject(this.error ?? closed));
+  }
+
+  /** After sleep or a change of network, a connection or login that looks open is probably dead. */
+  #wakeUp() {
+    this.#wake.resolve();
+    if (this.state === "online") this.#probe();
+    this.#socket?.expectWithin(this.#patienceMs);
+  }
+
+  /** Browsers show no progress within a frame, so silence proves little while a large one may be in transit. */
+  #probe() {
+    const length = this.#unacknowledged.reduce((sum, { element }) => sum + element.text.length, 0);
+    const isBusy = this.#isProbing || this.#downloads > 0 || length > BULK_LENGTH;
+    this.#isProbing = true;
+    this.#socket?.write(ACK_REQUEST);
+    this.#socket?.expectWithin(isVisible() && !isBusy ? this.#patienceMs : pace().busyMs);
   }
 
   async #run() {
@@ -85,14 +128,19 @@ export class Stream {
       let connectedAt = Infinity;
       try {
         const socket = (this.#socket = new Socket(this.url, domainOf(this.user)));
+        const startedAt = performance.now();
+        // Some attempts get the whole timeout, so that a very slow line connects too.
+        if (isVisible() && (hasConnected ? failures % 4 < 3 : failures === 0)) socket.expectWithin(PROMPT_MS);
         const isResumed = await within(LOGIN_TIMEOUT_MS, this.#negotiate(socket));
         if (this.#isClosed) return;
         hasConnected = true;
         hasRenewed = false;
         connectedAt = performance.now();
+        // A login takes several round trips, so it measures the line.
+        this.#patienceMs = Math.max(PROMPT_MS, connectedAt - startedAt);
         await this.#serve(socket, isResumed);
       } catch (error) {
-        // A cached token expires during a long outage. The server is back, so a fresh one does not wait for the backoff.
+        // A cached token expires during a long outage. The server is back, so a fresh one skips the backoff.
         if (!hasRenewed && hasCode(error, "credentials-expired") && !(error instanceof LoginRefused)) {
           hasRenewed = true;
           this.#socket?.drop();
@@ -118,8 +166,9 @@ export class Stream {
       }
       if (performance.now() - connectedAt > STABLE_MS) failures = 0;
       this.#wake = new Deferred();
+      const pause = backOff(Math.min(failures, pace().maxBackoffStep));
       // The first attempt on a new network often fails, and must not be followed by the longest pause.
-      if (await Promise.race([backOff(failures), this.#wake.promise.then(() => true)])) failures = 0;
+      if (await Promise.race([pause, this.#wake.promise.then(() => true)])) failures = 0;
     }
   }
 
@@ -131,7 +180,7 @@ export class Stream {
     if (this.#session.id) {
       socket.write(xml`<resume xmlns="${NS.sm}" previd="${this.#session.id}" h="${this.#session.received}"/>`);
       const response = await socket.read();
-      // The count in <failed/> is not used: it includes rejected messages, whose errors are lost. Senders check the archive.
+      // The count in <failed/> includes rejected messages, whose errors are lost, so senders check the archive.
       if (response.localName === "resumed") {
         this.#acknowledge(response);
         return true;
@@ -151,6 +200,8 @@ export class Stream {
   /** Reads until the connection fails. @param {Socket} socket @param {boolean} isResumed */
   async #serve(socket, isResumed) {
     this.state = "online";
+    // The response to the request below follows the backlog, which can be large.
+    this.#isProbing = isResumed;
     if (isResumed) {
       for (const { element } of this.#unacknowledged) socket.write(element);
       socket.write(ACK_REQUEST);
@@ -160,17 +211,9 @@ export class Stream {
     }
     this.#online.resolve();
     this.#handler.onState();
-    let isAlive = true;
-    const probe = setInterval(() => {
-      if (isAlive) socket.write(ACK_REQUEST);
-      else socket.drop();
-      isAlive = false;
-    }, PROBE_INTERVAL_MS);
+    const probe = setInterval(() => socket.silenceMs >= pace().idleMs && this.#probe(), VISIBLE.idleMs);
     try {
-      while (!this.#isClosed) {
-        this.#receive(await socket.read());
-        isAlive = true;
-      }
+      while (!this.#isClosed) this.#receive(await socket.read());
     } finally {
       clearInterval(probe);
     }
@@ -200,6 +243,7 @@ export class Stream {
 
   /** @param {Element} element */
   #acknowledge(element) {
+    this.#isProbing = false;
     const count = Number(attr(element, "h"));
     const added = (count - this.#session.acknowledged) | 0;
     if (added <= 0) return;
@@ -213,15 +257,17 @@ export class Stream {
     for (const { response } of this.#requests.values()) response.reject(error);
   }
 
-  /** Throws if the stanza cannot be sent. The server would end the stream for an oversized one. @param {Xml} element */
+  /** Throws if the stanza cannot be sent. An oversized one would end the stream. @param {Xml} element */
   check(element) {
     if (this.#isClosed) throw new ChatError("closed", "the chat is closed");
     if (utf8(element.text).length > this.#maxBytes) throw new ChatError("not-acceptable", "the text is too long");
   }
 
-  /** Sends a stanza in the current session. Rejects with `disconnected` if the session is lost first. @param {Xml} element */
+  /** Sends a stanza in the current session. Rejects with `disconnected` if that is lost. @param {Xml} element */
   post(element) {
     this.check(element);
+    // The probe goes first, so that neither this stanza nor its response can delay it.
+    if (this.state === "online" && isVisible() && !this.#isProbing) this.#probe();
     const handled = new Deferred();
     this.#unacknowledged.push({ element, handled });
     if (this.state === "online") this.#socket?.write(element);
@@ -236,14 +282,15 @@ export class Stream {
   }
 
   /**
-   * Sends an idempotent IQ or room presence, again if the session is lost. Returns the response and any archive results.
+   * Sends an idempotent IQ or room presence, again if the session is lost. Returns the response and archive results.
    * @param {string} to a bare address @param {(id: string) => Xml} write
    */
   async exchange(to, write) {
     for (;;) {
       if (this.state === "reconnecting") await within(REQUEST_TIMEOUT_MS, this.#online.promise);
       const id = randomId();
-      const request = { to, results: /** @type {Element[]} */ ([]), response: /** @type {Deferred<Element>} */ (new Deferred()) };
+      /** @type {Request} */
+      const request = { to, results: [], response: new Deferred() };
       this.#requests.set(id, request);
       try {
         this.post(write(id));
@@ -260,7 +307,10 @@ export class Stream {
 
   /** Returns the payload of the IQ's result. @param {"get" | "set"} type @param {Xml} payload */
   async request(type, payload, to = this.user) {
-    return (await this.exchange(to, (id) => stanza("iq", { type, id, to: to !== this.user && to }, payload))).payload;
+    const exchange = this.exchange(to, (id) => stanza("iq", { type, id, to: to !== this.user && to }, payload));
+    if (type === "set") return (await exchange).payload;
+    this.#downloads += 1;
+    return (await exchange.finally(() => (this.#downloads -= 1))).payload;
   }
 
   #endSession() {
@@ -292,10 +342,11 @@ export class Stream {
     await this.#logInAside(undefined, new Login(this.user, { url: this.url, user: this.user, password }));
   }
 
-  /** XEP-0077 §3.3. The change revokes all device tokens, so another login fetches a new one. @param {string} password */
+  /** XEP-0077 §3.3. The change revokes all device tokens, so a login fetches a new one. @param {string} password */
   async changePassword(password) {
     this.#login.nextPassword = password;
-    const change = xml`<query xmlns="${NS.register}"><username>${nameOf(this.user)}</username><password>${password}</password></query>`;
+    const change = xml`<query xmlns="${NS.register}">
+      <username>${nameOf(this.user)}</username><password>${password}</password></query>`;
     await this.request("set", change).catch((error) => {
       if (!hasCode(error, "timeout")) this.#login.nextPassword = undefined;
       throw error;
@@ -303,7 +354,10 @@ export class Stream {
     if (this.#login.switchPassword()) await this.#logInAside().catch(this.#handler.onError);
   }
 
-  /** Closes the stream once `work` has finished. XEP-0484 §3.6: a device invalidates its token with a last login. @param {Promise<void>} work */
+  /**
+   * Closes the stream once `work` has finished. XEP-0484 §3.6: a device invalidates its token with a last login.
+   * @param {Promise<void>} work
+   */
   async logOut(work) {
     // The user can close the tab at any moment.
     const device = this.#login.forget();

@@ -33,14 +33,21 @@ export const nameOf = (address) => bareOf(address).replace(/@.*/s, "");
 /** @param {string} text */
 export const isAddress = (text) => text.length < 1024 && /^([^\s"&'/:<>@]+@)?[^\s"&'/<>@]+$/.test(text);
 
-/** Normalizes an address that a person has typed. Like the server, it folds case (RFC 3454 B.2) and drops a final dot. @param {string} text */
+/**
+ * Normalizes an address that a person has typed. Like the server, it folds case (RFC 3454 B.2) and drops a final dot.
+ * @param {string} text
+ */
 export function parseAddress(text) {
-  const address = text.trim().normalize("NFKC").toLowerCase().replaceAll("ß", "ss").replaceAll("ς", "σ").replace(/\.$/, "");
+  const address = text.trim().normalize("NFKC").toLowerCase()
+    .replaceAll("ß", "ss").replaceAll("ς", "σ").replace(/\.$/, "");
   if (!isAddress(address)) throw new ChatError("jid-malformed", `"${text}" is not an address like ben@example.org`);
   return address;
 }
 
-/** Like `parseAddress`, but it accepts the `group/nickname` of an author whose address is hidden. @param {string} text */
+/**
+ * Like `parseAddress`, but it accepts the `group/nickname` of an author whose address is hidden.
+ * @param {string} text
+ */
 export const parsePerson = (text) => parseAddress(bareOf(text)) + text.slice(bareOf(text).length);
 
 // `crypto.randomUUID` is missing on pages without TLS.
@@ -53,13 +60,20 @@ export const utf8 = (text) => new TextEncoder().encode(text);
 /** @param {Iterable<number>} bytes */
 export const base64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 
-/** The earlier snapshot if the new one has the same values, so that an application can compare by identity. @template {object} T @param {T | undefined} before @param {T} after */
+/**
+ * The earlier snapshot if the new one has the same values, so that an application can compare by identity.
+ * @template {object} T @param {T | undefined} before @param {T} after
+ */
 export function keep(before, after) {
   const [old, current] = [Object.values(before ?? {}), Object.values(after)];
-  return before && old.length === current.length && old.every((value, index) => value === current[index]) ? before : after;
+  const isSame = old.length === current.length && old.every((value, index) => value === current[index]);
+  return before && isSame ? before : after;
 }
 
-/** Removes the oldest keys beyond `size`. @template Key @param {Set<Key> | Map<Key, unknown>} keys @param {number} size */
+/**
+ * Removes the oldest keys beyond `size`.
+ * @template Key @param {Set<Key> | Map<Key, unknown>} keys @param {number} size
+ */
 export function evict(keys, size) {
   for (const key of keys.keys()) {
     if (keys.size <= size) break;
@@ -146,7 +160,11 @@ export function takeTurns() {
   };
 }
 
-/** Returns a function that runs up to `limit` tasks concurrently. The newest queued task goes first: it is for what is on screen. @param {number} limit */
+/**
+ * Returns a function that runs up to `limit` tasks concurrently. The newest queued task goes first: it is for what is
+ * on screen.
+ * @param {number} limit
+ */
 export function limitConcurrency(limit) {
   /** @type {((value: unknown) => void)[]} */
   const queued = [];

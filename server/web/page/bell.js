@@ -2,6 +2,7 @@
 
 import { show } from "./dialogs.js";
 import { button, fill, h, icon, iconButton, update } from "./dom.js";
+import { t } from "./language.js";
 import { explain } from "./text.js";
 
 /** @import { Notifier } from "./notifications.js" */
@@ -9,14 +10,23 @@ import { explain } from "./text.js";
 
 const DISMISSED_KEY = "althing-chat-offer-dismissed";
 
-const TEXTS = {
-  unsupported: "This browser cannot show notifications here. On an iPhone or iPad, choose Share, then Add to Home Screen, and open the chat from there.",
-  blocked: "Your browser blocks notifications from this site. Allow them in the site settings, next to the address bar, and then come back.",
-  off: "Notifications are off on this device.",
-  pending: "Notifications are on while this page is open.",
-  active: "Notifications are on, even when this page is closed.",
-  failed: "Notifications are on, but only while this page is open. Push messages are unavailable in this browser or on this server.",
-};
+const sentences = () => ({
+  unsupported: [
+    t("This browser cannot show notifications here."),
+    t("On an iPhone or iPad, choose Share, then Add to Home Screen, and open the chat from there."),
+  ],
+  blocked: [
+    t("Your browser blocks notifications from this site."),
+    t("Allow them in the site settings, next to the address bar, and then come back."),
+  ],
+  off: [t("Notifications are off on this device.")],
+  pending: [t("Notifications are on while this page is open.")],
+  active: [t("Notifications are on, even when this page is closed.")],
+  failed: [
+    t("Notifications are on, but only while this page is open."),
+    t("Push messages are unavailable in this browser or on this server."),
+  ],
+});
 
 /**
  * Returns the content for the element's slots.
@@ -24,14 +34,14 @@ const TEXTS = {
  * @param {LoginStorage} storage
  */
 export function renderBell(notifier, storage) {
-  const bell = iconButton("bell", "Notifications", openDialog);
+  const bell = iconButton("bell", t("Notifications"), openDialog);
   const offer = h("div", { slot: "notice", class: "offer" });
   const status = h("p", { role: "status" });
   const controls = h("div", { class: "stack", tabindex: "-1" });
 
   function openDialog() {
     render();
-    show({ root: document.body }, "Notifications", status, controls);
+    show({ root: document.body }, t("Notifications"), status, controls);
   }
 
   /** @param {Promise<unknown>} change */
@@ -46,17 +56,19 @@ export function renderBell(notifier, storage) {
     const { state, push } = notifier;
     const { isOnDevice } = storage;
     fill(bell, icon(state === "on" ? "bell" : "muted"));
-    update(status, [state, push], () => [TEXTS[state === "on" ? push : state]]);
+    update(status, [state, push], () => [sentences()[state === "on" ? push : state].join(" ")]);
     update(controls, [state, isOnDevice], () => [
-      state === "off" && !isOnDevice && h("small", {}, "Turning them on keeps you logged in on this device until you log out."),
-      state === "off" && button("Turn on", () => watch(notifier.turnOn()), "primary"),
-      state === "on" && button("Turn off", () => watch(notifier.turnOff())),
+      state === "off" && !isOnDevice &&
+        h("small", {}, t("Turning them on keeps you logged in on this device until you log out.")),
+      state === "off" && button(t("Turn on"), () => watch(notifier.turnOn()), "primary"),
+      state === "on" && button(t("Turn off"), () => watch(notifier.turnOff())),
     ]);
     if (state === "on") storage.setItem(DISMISSED_KEY, "yes");
     offer.hidden = state !== "off" || Boolean(storage.getItem(DISMISSED_KEY));
   }
 
-  fill(offer, button("Get notified of new messages", openDialog, "grow"), iconButton("close", "Not now", dismiss));
+  fill(offer, button(t("Get notified of new messages"), openDialog, "grow"),
+    iconButton("close", t("Not now"), dismiss));
   notifier.addEventListener("change", render);
   render();
   return [offer, bell];

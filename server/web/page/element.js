@@ -3,6 +3,7 @@
 import { Composer } from "./composer.js";
 import { fill, h, iconButton, update } from "./dom.js";
 import { Drafts } from "./drafts.js";
+import { language, ready, t } from "./language.js";
 import { Sidebar } from "./sidebar.js";
 import { codeOf, explain, summary, toConversation } from "./text.js";
 import { Thread } from "./thread.js";
@@ -18,16 +19,12 @@ import { Thread } from "./thread.js";
  * @property {string | null} accountUrl The page on which users manage their devices.
  * @property {boolean} isManaged The application manages contacts and groups, so the user cannot.
  * @property {(id: string | null) => void} open Opens a conversation or the list, and moves the focus there.
- * @property {(message: Message) => Promise<boolean>} reveal Opens a message's conversation at it, unless it is too far back.
+ * @property {(message: Message) => Promise<boolean>} reveal Opens a message's conversation at it, if it still exists.
  * @property {(error: unknown) => void} report
  * @property {() => void} refresh
  */
 
-const BANNERS = {
-  online: "",
-  reconnecting: "Offline. Reconnecting… Keep this page open to send queued messages.",
-  closed: "Disconnected. Reload the page to log in again.",
-};
+const STYLE_RETRY_MS = 5_000;
 
 /** Frameworks that render on a server import this module without a DOM. */
 const Base = globalThis.HTMLElement ?? Object;
@@ -68,6 +65,16 @@ export class AlthingChat extends Base {
     const href = new URL("./chat.css", import.meta.url).href.replace("/.vite/deps/", "/althing/page/");
     const style = h("link", { rel: "stylesheet", href, load, error: load });
     this.attachShadow({ mode: "open" }).append(style, this.#root);
+    // Inserting the link again repeats its request.
+    const reload = () => this.isConnected && this.#root.before(style);
+    style.addEventListener("error", () => setTimeout(reload, STYLE_RETRY_MS));
+    // An application can call `open()` before the catalogue has arrived, so the element starts in English.
+    void ready.then(() => {
+      if (!this.#app || this.#root.lang === language) return;
+      const id = this.#thread?.conversation.id ?? null;
+      this.chat = this.#chat;
+      this.open(id);
+    });
     // Properties that were set before the element was defined would hide the accessors.
     for (const name of ["storage", "chat"].filter((it) => Object.hasOwn(this, it))) {
       const value = Reflect.get(this, name);
@@ -112,6 +119,7 @@ export class AlthingChat extends Base {
       report: (error) => this.#report(error),
       refresh,
     };
+    this.#root.lang = language;
     fill(this.#root, this.#banner, this.#panes, this.#problem, this.#announcer);
     document.addEventListener("visibilitychange", refresh);
     addEventListener("focus", refresh);
@@ -134,11 +142,7 @@ export class AlthingChat extends Base {
     this.#layOut(this.#app);
   }
 
-  /**
-   * @param {string} _name
-   * @param {string | null} before
-   * @param {string | null} after
-   */
+  /** @param {string} _name @param {string | null} before @param {string | null} after */
   attributeChangedCallback(_name, before, after) {
     if (this.#app && before !== after) this.#layOut(this.#app);
   }
@@ -149,7 +153,7 @@ export class AlthingChat extends Base {
     this.#sidebar = null;
     this.open(null);
     if (!only) this.#sidebar = new Sidebar(app);
-    const hint = only ? "This conversation does not exist." : "Select a chat, or start a new one.";
+    const hint = only ? t("This conversation does not exist.") : t("Select a chat, or start a new one.");
     fill(this.#panes, this.#sidebar?.element, h("p", { class: "note welcome" }, hint));
     this.open(toConversation(app.chat, only ?? "")?.id ?? null);
   }
@@ -218,7 +222,7 @@ export class AlthingChat extends Base {
   #report(error) {
     // The banner already says so.
     if (codeOf(error) === "closed") return;
-    fill(this.#problem, explain(error), iconButton("close", "Dismiss", () => fill(this.#problem)));
+    fill(this.#problem, explain(error), iconButton("close", t("Dismiss"), () => fill(this.#problem)));
   }
 
   /** Uses a timer, because a hidden tab gets no animation frames but must update its unread count. */
@@ -234,7 +238,10 @@ export class AlthingChat extends Base {
   #render() {
     if (!this.#app) return;
     const { state } = this.#app.chat;
-    update(this.#banner, [state], () => [BANNERS[state]]);
+    update(this.#banner, [state, language], () => [
+      state === "reconnecting" && t("Offline. Reconnecting… Keep this page open to send queued messages."),
+      state === "closed" && t("Disconnected. Reload the page to log in again."),
+    ]);
     this.#thread?.render();
     this.#sidebar?.render();
     const unread = this.#sidebar?.unread ?? this.#thread?.conversation.unread ?? 0;
@@ -244,4 +251,4 @@ export class AlthingChat extends Base {
   }
 }
 
-if (globalThis.customElements && !customElements.get("althing-chat")) customElements.define("althing-chat", AlthingChat);
+if (!globalThis.customElements?.get("althing-chat")) globalThis.customElements?.define("althing-chat", AlthingChat);

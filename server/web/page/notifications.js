@@ -3,22 +3,32 @@
 // The tab that had the focus last is the leader. Only the leader shows and closes notifications, because only it can
 // have a conversation in view. It also registers for pushes, which the server sends while that tab is not connected.
 
+import { backOff } from "../lib/util.js";
 import { hasAttention } from "./dom.js";
+import { isolate, language, t } from "./language.js";
 import { device } from "./storage.js";
-import { summary } from "./text.js";
+import { pushTexts, summary } from "./text.js";
 
 /** @import { Chat, Message } from "../althing.js" */
 /** @import { LoginStorage } from "./storage.js" */
 
 /** Names the user who has turned notifications on. A browser has only one subscription. */
 const OWNER_KEY = "althing-chat-notifications";
+/** Covers about a minute. Some browsers have no push service at all. */
+const MAX_RETRIES = 10;
 
 /** iOS has these interfaces only in a page on the Home Screen. */
 const isSupported = Boolean(device && "Notification" in window && navigator.serviceWorker && navigator.locks);
 
 /** Resolves once the service worker is active. */
 async function register() {
-  await navigator.serviceWorker.register("page/worker.js", { scope: "./" });
+  const texts = new URLSearchParams({
+    ...pushTexts(),
+    _language: language,
+    _offline: t("The server cannot be reached. Retrying…"),
+    _lost: t("Open the chat to keep getting notifications."),
+  });
+  await navigator.serviceWorker.register(`page/worker.js?${texts}`, { scope: "./" });
   return navigator.serviceWorker.ready;
 }
 
@@ -42,6 +52,8 @@ export class Notifier extends EventTarget {
   #findOpen;
   #signal;
   #isLeader = false;
+  /** Counts the attempts to subscribe. Only the latest one is retried. */
+  #attempts = 0;
   /** Cancels this tab's wait for the leader's lock. */
   #candidacy = new AbortController();
   /** Showing and closing are asynchronous, and must not overtake each other. @type {Promise<unknown>} */
@@ -66,8 +78,16 @@ export class Notifier extends EventTarget {
       if (this.#isLeader && (unread === 0 || hasLeft)) this.#close((data) => data.conversation === id);
     });
     addEventListener("focus", () => this.#onFocus(), { signal });
+    // A phone can wake up without a focus event, and with its subscription gone.
+    document.addEventListener("visibilitychange", () => document.hidden || this.#subscribe(), { signal });
+    chat.on("state", (state) => state === "online" && this.push === "failed" && this.#subscribe());
+    const changes = new BroadcastChannel("althing-push-subscription");
+    changes.onmessage = () => this.#subscribe();
+    // An installed app needs the worker's offline page even without notifications.
+    if (matchMedia("(display-mode: standalone)").matches) register().catch(console.warn);
     window.addEventListener("storage", ({ key }) => key === OWNER_KEY && this.#onOwnerChange(), { signal });
     signal.addEventListener("abort", () => {
+      changes.close();
       this.#candidacy.abort();
       this.#close(() => true);
     });
@@ -79,7 +99,8 @@ export class Notifier extends EventTarget {
   get state() {
     if (!isSupported) return "unsupported";
     if (Notification.permission === "denied") return "blocked";
-    return Notification.permission === "granted" && this.#storage.getItem(OWNER_KEY) === this.#chat.user ? "on" : "off";
+    const isOwner = this.#storage.getItem(OWNER_KEY) === this.#chat.user;
+    return Notification.permission === "granted" && isOwner ? "on" : "off";
   }
 
   /** Must be called in a user gesture. */
@@ -89,7 +110,7 @@ export class Notifier extends EventTarget {
       // Without a lasting login, a closed tab would leave pushes that nobody can turn off.
       this.#storage.moveToDevice();
       this.#storage.setItem(OWNER_KEY, this.#chat.user);
-      void this.#subscribe();
+      this.#onFocus();
     }
     this.#changed();
   }
@@ -148,8 +169,9 @@ export class Notifier extends EventTarget {
     });
   }
 
-  async #subscribe() {
-    if (this.state !== "on") return;
+  async #subscribe(failures = 0) {
+    if (this.state !== "on" || !this.#isLeader || this.#signal.aborted) return;
+    const attempt = (this.#attempts += 1);
     try {
       const registration = await register();
       if (this.#chat.features.push && this.state === "on") await this.#chat.enablePush(registration);
@@ -157,6 +179,11 @@ export class Notifier extends EventTarget {
     } catch (error) {
       console.warn("Web Push is unavailable:", error);
       this.push = "failed";
+      const again = () => void (attempt === this.#attempts && this.#subscribe(failures + 1));
+      const { code, cause } = Object(error);
+      // Safari subscribes only in a user gesture. A refusal by the server is final.
+      if (cause?.name === "NotAllowedError") addEventListener("click", again, { once: true, signal: this.#signal });
+      else if (failures < MAX_RETRIES && !["not-allowed", "forbidden"].includes(code)) backOff(failures).then(again);
     }
     this.#changed();
   }
@@ -180,7 +207,7 @@ export class Notifier extends EventTarget {
       const isSuperseded = conversation.messages.findLast((it) => chat.alerts(it)) !== current;
       if (!current || isSuperseded || conversation.unread === 0 || this.#signal.aborted) return;
       const options = {
-        body: conversation.isGroup ? `${current.name}: ${summary(current)}` : summary(current),
+        body: conversation.isGroup ? `${isolate(current.name)}: ${summary(current)}` : summary(current),
         tag: `${chat.user} ${conversation.id}`,
         renotify: true,
         icon: "page/icon.png",
@@ -190,10 +217,11 @@ export class Notifier extends EventTarget {
     });
   }
 
-  /** Closes a notification whose text was deleted or edited. A push does not name its message. @param {Message} message */
+  /** Closes a notification whose text was deleted or edited. A push names no message. @param {Message} message */
   #withdraw({ id, conversation, body, isRetracted, isEdited }) {
     if (!this.#isLeader || !(isRetracted || isEdited)) return;
-    this.#close((data) => data.conversation === conversation && (data.message ?? id) === id && (isRetracted || data.body !== body));
+    this.#close((data) =>
+      data.conversation === conversation && (data.message ?? id) === id && (isRetracted || data.body !== body));
   }
 
   /** @param {(data: { conversation: string, message?: string, body?: string }) => boolean} isOutdated */

@@ -186,6 +186,8 @@ features! {
     PushPolicy since 8,
     /// Accounts are bound to people, and devices get tokens without a password of the server.
     SignOn since 8,
+    /// Shared groups can be visible to non-members.
+    VisibleGroups since 8,
 }
 
 impl Feature {

@@ -137,6 +137,15 @@ pub enum Record {
     /// The values that a domain has instead of the server's settings, by name. They follow its [`Record::Domain`].
     #[doc(hidden)]
     OwnSettings { domain: String, values: std::collections::BTreeMap<String, String> },
+    /// A [`Record::Group`] or [`Record::ExportedGroup`] whose members are visible to all users of their domain.
+    #[doc(hidden)]
+    VisibleGroup(Box<Record>),
+}
+
+impl Record {
+    pub(crate) fn visible_if(self, is_visible: bool) -> Self {
+        if is_visible { Record::VisibleGroup(Box::new(self)) } else { self }
+    }
 }
 
 /// The settings of an exported domain.

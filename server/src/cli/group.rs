@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::groups::{GetGroupVisibility, SetGroupVisibility};
 use althing_proto::jid::DomainPart;
 use althing_storage::GroupName;
 
@@ -29,6 +30,8 @@ pub(super) enum GroupCommand {
     List(ListArgs),
     /// List the members of a group
     Show(ShowArgs),
+    /// Show or change who sees the members of a group
+    Visibility(VisibilityArgs),
 }
 
 #[derive(Debug, Args)]
@@ -74,6 +77,15 @@ pub(super) struct ShowArgs {
     format: Format,
 }
 
+#[derive(Debug, Args)]
+pub(super) struct VisibilityArgs {
+    #[command(flatten)]
+    of: GroupArgs,
+    /// Only the other members, or all registered users of a member's domain
+    #[arg(value_parser = ["members", "domain"])]
+    audience: Option<String>,
+}
+
 /// The output of `group show --json`.
 #[derive(Serialize)]
 struct ShownGroup<'a> {
@@ -89,6 +101,7 @@ pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
         GroupCommand::Remove(args) => set_members(args, false),
         GroupCommand::List(args) => list(args),
         GroupCommand::Show(args) => show(args),
+        GroupCommand::Visibility(args) => visibility(args),
     }
 }
 
@@ -198,4 +211,14 @@ fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
     format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })
+}
+
+fn visibility(VisibilityArgs { of, audience }: VisibilityArgs) -> anyhow::Result<()> {
+    let (mut node, group, domain) = (of.node_options.open()?, of.group.clone(), of.domain.clone());
+    let is_visible = match audience.map(|audience| audience == "domain") {
+        Some(visible) => node.run(&SetGroupVisibility { group, domain, visible }).map(|_| visible)?,
+        None => node.run(&GetGroupVisibility { group, domain })?.visible,
+    };
+    let audience = if is_visible { "all registered users of a member's domain" } else { "its members" };
+    Ok(print_line(format_args!("{}: visible to {audience}", of.name()))?)
 }

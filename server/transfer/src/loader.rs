@@ -198,6 +198,8 @@ pub(super) struct Loader<'a> {
     continued: Vec<(String, Origin)>,
     /// The names of the groups that the source has brought so far.
     groups: BTreeSet<String>,
+    /// Whether the current record is within a [`Record::VisibleGroup`].
+    is_group_visible: bool,
     /// The groups and members of earlier imports that the source has not named again.
     memberships: BTreeSet<(String, BareJid)>,
     /// The rooms of earlier imports that have changed, each with the place of a change. A node may have them in its memory.
@@ -254,6 +256,7 @@ impl<'a> Loader<'a> {
             rooms: HashMap::new(),
             continued: Vec::new(),
             groups: BTreeSet::new(),
+            is_group_visible: false,
             memberships: BTreeSet::new(),
             changed_rooms: BTreeMap::new(),
             first_expiry: None,
@@ -342,6 +345,12 @@ impl<'a> Loader<'a> {
                 self.repair_subscriptions()?;
                 let name = GroupName { domain: domain.as_deref(), name: &name };
                 self.add_group(origin, name, &members, Some(&directories))
+            }
+            Record::VisibleGroup(group) => {
+                self.is_group_visible = true;
+                let taken = self.take(origin, *group);
+                self.is_group_visible = false;
+                taken
             }
             Record::Domain(domain) => self.end_owner().and_then(|()| self.add_domain(domain)),
             Record::OwnSettings { domain, values } => self.add_own_settings(&domain, &values),

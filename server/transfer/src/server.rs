@@ -74,6 +74,8 @@ pub enum Action<'a> {
     EndSessions { user: &'a BareJid, reason: &'a str },
     /// Creates a shared roster group, unless it exists.
     CreateGroup(&'a str),
+    /// Makes a group visible to non-members.
+    MakeVisible(althing_storage::GroupName<'a>),
     /// Adds or removes a member of a group. Incomplete if a roster is too full for all members.
     SetMember { group: &'a str, user: &'a BareJid, is_member: bool },
     /// Changes a room.

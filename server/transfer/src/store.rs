@@ -15,8 +15,8 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     AccountId, Asked, Bindings, DiskFile, ExtendedImport, FindPerson, GetAccess, GetBindings, IN_BUCKET,
-    Imported, ListDeletions, ListUploadsOf, Paged, Provisioning, ReadRoomRows, RoomPart, UpdateImport,
-    Upload, UploadId,
+    Imported, IsGroupVisible, ListDeletions, ListUploadsOf, Paged, Provisioning, ReadRoomRows, RoomPart,
+    UpdateImport, Upload, UploadId,
 };
 
 use crate::observer::{Observer, Progress};
@@ -108,6 +108,11 @@ impl Store {
         let is_supported = self.has_bindings.map_or_else(|| self.server.has_bindings(), Ok)?;
         self.has_bindings = Some(is_supported);
         is_supported.then(|| self.ask(GetBindings { user: user.clone() })).transpose()
+    }
+
+    /// Whether non-members see a group. Visible groups have the same protocol version as bindings.
+    pub(super) fn is_group_visible(&mut self, key: &str) -> anyhow::Result<bool> {
+        Ok(self.server.has_bindings()? && self.ask(IsGroupVisible { name: key.to_owned() })?)
     }
 
     /// The account other than `user` that the person in `bindings` has here.

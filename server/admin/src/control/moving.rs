@@ -35,7 +35,7 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 /// Whether an import asks this query. Any other one belongs to an export, which older command lines do not announce.
 pub(super) fn is_for_import(query: &Query) -> bool {
     matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
-        || matches!(query.name(), "GetBindings" | "FindPerson")
+        || matches!(query.name(), "GetBindings" | "FindPerson" | "IsGroupVisible")
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
         || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
         || matches!(query, Query::GetAccess(_) | Query::GetErasure(_) | Query::GetRoomTombstone(_))

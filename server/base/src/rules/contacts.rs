@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use althing_proto::jid::BareJid;
 use althing_proto::roster::Subscription;
-use althing_storage::MemberList;
+use althing_storage::{MemberList, is_domain_peer};
 
 /// The shared roster groups of an account, as of one moment.
 #[derive(Debug, Clone, Default)]
@@ -22,7 +22,26 @@ impl Groups {
     /// Whether `user` is a member of one of the groups.
     #[must_use]
     pub fn has_member(&self, user: &BareJid) -> bool {
-        self.0.iter().any(|list| list.members.contains(user))
+        self.is_shared_with(user) || self.is_visible(user)
+    }
+
+    /// Whether `user` is a member of a visible group.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_visible(&self, user: &BareJid) -> bool {
+        self.visible().is_some_and(|list| list.members.contains(user))
+    }
+
+    fn is_shared_with(&self, user: &BareJid) -> bool {
+        self.own().any(|list| list.members.contains(user))
+    }
+
+    fn own(&self) -> impl Iterator<Item = &Arc<MemberList>> {
+        self.0.iter().take_while(|list| !list.is_view())
+    }
+
+    fn visible(&self) -> Option<&Arc<MemberList>> {
+        self.0.last().filter(|list| list.is_view())
     }
 
     /// The users who are in other groups than they were `before`.
@@ -47,7 +66,7 @@ impl Groups {
 
     /// Each member once.
     fn members(&self) -> impl Iterator<Item = &BareJid> {
-        self.0.iter().enumerate().flat_map(move |(index, list)| {
+        self.own().chain(self.visible()).enumerate().flat_map(move |(index, list)| {
             let earlier = &self.0[..index];
             list.members.iter().filter(move |user| !earlier.iter().any(|list| list.members.contains(*user)))
         })
@@ -60,13 +79,16 @@ pub struct Contacts {
     /// The subscriptions that differ from what the groups give.
     own: HashMap<BareJid, Subscription>,
     groups: Groups,
+    /// The account, if it is a member of a visible group.
+    visible_owner: Option<Box<BareJid>>,
 }
 
 impl Contacts {
     /// The other members of the groups of `account`, with subscriptions in both directions.
     #[must_use]
     pub fn of_groups(account: &BareJid, groups: Groups) -> Self {
-        let mut contacts = Contacts { own: HashMap::new(), groups };
+        let visible_owner = groups.is_visible(account).then(|| Box::new(account.clone()));
+        let mut contacts = Contacts { own: HashMap::new(), groups, visible_owner };
         contacts.set(account.clone(), Subscription::None);
         contacts
     }
@@ -83,8 +105,13 @@ impl Contacts {
         self.own.get(contact).copied().unwrap_or_else(|| self.given(contact))
     }
 
-    /// Sets the subscription with `contact`.
+    /// Sets the subscription with `contact`. It cannot be less than visible groups give.
     pub fn set(&mut self, contact: BareJid, subscription: Subscription) {
+        let least = self.given_by_visibility(&contact);
+        let subscription = Subscription::new(
+            subscription.is_to() || least.is_to(),
+            subscription.is_from() || least.is_from(),
+        );
         if subscription == self.given(&contact) {
             self.own.remove(&contact);
         } else {
@@ -96,7 +123,27 @@ impl Contacts {
     pub fn iter(&self) -> impl Iterator<Item = (&BareJid, &Subscription)> {
         let own = self.own.iter().filter(|(_, subscription)| **subscription != Subscription::None);
         let members = self.groups.members().filter(|user| !self.own.contains_key(*user));
-        own.chain(members.map(|user| (user, &Subscription::Both)))
+        own.chain(members.map(|user| {
+            let is_mutual = self.groups.visible().is_none() || self.given(user).is_from();
+            (user, if is_mutual { &Subscription::Both } else { &Subscription::To })
+        }))
+    }
+
+    /// Whether `user` receives the account's presence through a visible group, and is missing from [`iter`](Self::iter).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unlisted_viewer(&self, user: &BareJid) -> bool {
+        self.given(user) == Subscription::From && !self.own.contains_key(user)
+    }
+
+    /// The subscription with `contact` that visible groups give.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn given_by_visibility(&self, contact: &BareJid) -> Subscription {
+        match &self.visible_owner {
+            Some(owner) if !is_domain_peer(owner, contact) => Subscription::None,
+            owner => Subscription::new(self.groups.is_visible(contact), owner.is_some()),
+        }
     }
 
     /// The contacts whose subscription may be another one than `before`.
@@ -108,13 +155,17 @@ impl Contacts {
     }
 
     fn given(&self, contact: &BareJid) -> Subscription {
-        if self.groups.has_member(contact) { Subscription::Both } else { Subscription::None }
+        if self.groups.is_shared_with(contact) {
+            Subscription::Both
+        } else {
+            self.given_by_visibility(contact)
+        }
     }
 }
 
 impl<const N: usize> From<[(BareJid, Subscription); N]> for Contacts {
     fn from(contacts: [(BareJid, Subscription); N]) -> Self {
-        Contacts { own: contacts.into(), groups: Groups::default() }
+        Contacts { own: contacts.into(), ..Contacts::default() }
     }
 }
 

@@ -67,6 +67,8 @@ pub struct SessionState {
     contacts: Arc<Contacts>,
     /// Whether the account is or was in a shared roster group.
     has_groups: bool,
+    /// Finds the viewers of a member of a visible group.
+    pub(super) online: Option<super::member_lists::OnlineAccounts>,
     /// The groups in the client's roster, if they are older than those of `contacts`.
     outdated_groups: Option<Groups>,
     /// Subscription requests that the user has not answered, as XML.
@@ -125,6 +127,7 @@ impl SessionState {
             avatar: Avatar::default(),
             contacts: Arc::new(contacts),
             has_groups: false,
+            online: None,
             outdated_groups: None,
             pending,
             loaded_version: version,
@@ -377,6 +380,12 @@ impl SessionState {
         if let Some(push) = &change.push {
             effects.extend(match self.pushes.changed(change.version) {
                 Next::Nothing => None,
+                // The push lacks the additions of visible groups, so the item is read from the store.
+                Next::Push if self.contacts.given_by_visibility(&change.contact) != Subscription::None => {
+                    Some(Effect::Session(SessionChange::MissingPush {
+                        since: self.pushes.withhold(change.version),
+                    }))
+                }
                 Next::Push => Some(Effect::Deliver(push.with_to(self.jid.clone()))),
                 Next::Ask(since) => Some(Effect::Session(SessionChange::MissingPush { since })),
             });
@@ -410,7 +419,7 @@ impl SessionState {
             }
         }
         if let Some(presence) = self.announced_presence().filter(|_| self.may_be_seen_by(&change.contact)) {
-            match (before.is_from(), change.subscription.is_from()) {
+            match (before.is_from(), self.subscription(&change.contact).is_from()) {
                 (false, true) => effects.push(Effect::Route(presence.with_to(change.contact))),
                 (true, false) => {
                     effects.push(Effect::Route(self.unavailable().with_to(change.contact)));

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{AccountChange, Reaction};
 use althing_engine::routing;
 use althing_proto::jid::BareJid;
-use althing_storage::{LifeCycle, LoadRoster, StorageError};
+use althing_storage::{LifeCycle, LoadOwnRoster, LoadRoster, StorageError};
 
 use super::{groups, subscription_stanza};
 
@@ -48,7 +49,8 @@ async fn end_subscriptions(node: &Arc<NodeContext>, user: &BareJid) -> Result<()
             "cannot update a removed user's groups: some members may not be notified"
         );
     }
-    let mut items = node.storage.ask(LoadRoster { owner: user.clone() }).await?.items;
+    // Members of visible groups have no stored subscription to end.
+let mut items = if node.storage.engine.supports(ProtocolFeature::VisibleGroups) && let Some(own) = node.storage.ask(LoadOwnRoster { owner: user.clone() }).await? { own.items(&[]) } else { node.storage.ask(LoadRoster { owner: user.clone() }).await?.items };
     // Connected contacts come first, because the others have no client to notify.
     items.sort_by_cached_key(|item| !is_here(node, &item.jid));
     let told = items.iter().flat_map(|item| {

@@ -107,7 +107,8 @@ pub(super) fn group(group: &Element) -> Outcome<Record> {
         domain: text(group, "domain"),
         directories: addresses(group, "directory")?,
         members: addresses(group, "member")?,
-    })
+    }
+    .visible_if(group.attr("visible") == Some("true")))
 }
 
 /// All options in a form. Unlike in the exports of other servers, an empty field is a value too.

@@ -6,7 +6,7 @@
 mod tables;
 mod uploads;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -109,17 +109,18 @@ impl Dump {
             &erlang::parse(&records.next().ok_or("the file is empty")??)?.unwrap_or(Term::Other),
         );
         let (mut index, mut has_accounts) = (Index::new()?, false);
+        let mut visible = VisibleGroups::default();
         out.each(records, |out, record| {
             let record = record?;
             out.origin.position = Position::Line(record.line);
             out.progress(record.offset, 2 * bytes);
             has_accounts |= record.bytes.starts_with(b"{passwd,");
-            list(&record, &columns, &mut index, out)
+            list(&record, &columns, &mut index, &mut visible, out)
         })?;
         if !has_accounts {
             out.warn("the dump has no accounts. If ejabberd keeps data in SQL, import that database too")?;
         }
-        let mut reader = Reader { file, columns, index: &index, done: 0, owner: Owner::None };
+        let mut reader = Reader { file, columns, index: &index, visible, done: 0, owner: Owner::None };
         let mut previous = Entry::default();
         index.visit(out, |out, entry| {
             if !entry.has_owner_of(&previous) {
@@ -225,7 +226,13 @@ fn group_key(group: &Term) -> Outcome<String> {
 }
 
 /// Adds a row to the index.
-fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Output<'_>) -> Outcome {
+fn list(
+    record: &RawRecord,
+    columns: &Columns,
+    index: &mut Index,
+    visible: &mut VisibleGroups,
+    out: &mut Output<'_>,
+) -> Outcome {
     // Other tables can have terms that the parser does not know.
     let name =
         record.bytes.get(1..).unwrap_or_default().split(|byte| *byte == b',').next().unwrap_or_default();
@@ -252,7 +259,10 @@ fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Outp
         "pubsub_node" => of(row.get("nodeid").at(0))?,
         "pubsub_item" => keyed("", node_key(row.get("itemid").at(1))?),
         "pubsub_state" => keyed("", node_key(row.get("stateid").at(1))?),
-        "sr_group" => keyed(LAST_HOST, group_key(row.get("group_host"))?),
+        "sr_group" => {
+            visible.note(text(row.get("group_host").at(1))?, row.get("opts"));
+            keyed(LAST_HOST, group_key(row.get("group_host"))?)
+        }
         "sr_user" => keyed("", group_key(row.get("group_host"))?),
         _ => of(row.get("us"))?,
     };
@@ -273,6 +283,7 @@ struct Reader<'a> {
     file: BufReader<File>,
     columns: Columns,
     index: &'a Index,
+    visible: VisibleGroups,
     /// The bytes of the rows that were read again.
     done: u64,
     owner: Owner,
@@ -371,7 +382,8 @@ impl Reader<'_> {
     }
 
     fn read_group(&mut self, row: &Term, out: &mut Output<'_>) -> Outcome {
-        let Some(name) = group_name(text(row.get("group_host").at(0))?, row.get("opts"), false, out)? else {
+        let (id, host) = (text(row.get("group_host").at(0))?, text(row.get("group_host").at(1))?);
+        let Some(name) = self.visible.group_name(id, host, row.get("opts"), false, out)? else {
             return Ok(());
         };
         let mut members = Vec::new();
@@ -379,7 +391,7 @@ impl Reader<'_> {
             members.push(address(row.get("us"))?);
             Ok(())
         })?;
-        out.put(Record::Group { name, members })
+        self.visible.put(id, host, name, members, out)
     }
 }
 
@@ -411,22 +423,71 @@ fn read_room(name: &str, host: &str, options: &Term, out: &mut Output<'_>) -> Ou
     Ok(true)
 }
 
-/// The name of a group, unless it is skipped. The members of a group here see each other. In ejabberd, each group lists the groups that
-/// its members see. `can_list_all` says whether the reader can list all users as members.
-fn group_name(id: &str, options: &Term, can_list_all: bool, out: &mut Output<'_>) -> Outcome<Option<String>> {
-    let displayed = options.get("displayed_groups").parts();
-    let is_rule =
-        (is_true(options.get("all_users")) && !can_list_all) || is_true(options.get("online_users"));
-    if is_rule || !displayed.iter().any(|group| group.text() == Some(id)) {
-        let reason =
-            "shared roster groups are only imported if they list their members, and these see each other";
-        return out.skip(reason).map(|()| None);
+/// The groups that a group of all users displays, by host.
+#[derive(Default)]
+struct VisibleGroups(HashMap<String, HashSet<String>>);
+
+impl VisibleGroups {
+    fn note(&mut self, host: &str, options: &Term) {
+        if is_true(options.get("all_users")) {
+            let displayed = options.get("displayed_groups").parts().iter().filter_map(Term::text);
+            self.0.entry(normal_host(host)).or_default().extend(displayed.map(str::to_owned));
+        }
     }
-    if displayed.len() > 1 {
-        out.skip("members of a shared roster group do not see the members of other groups")?;
+
+    fn has(&self, id: &str, host: &str) -> bool {
+        self.0.get(&normal_host(host)).is_some_and(|ids| ids.contains(id))
     }
-    let mut labels = [options.get("label"), options.get("name")].into_iter().filter_map(Term::text);
-    Ok(Some(labels.find(|name| !name.is_empty()).unwrap_or(id).to_owned()))
+
+    fn put(
+        &self,
+        id: &str,
+        host: &str,
+        name: String,
+        mut members: Vec<String>,
+        out: &mut Output<'_>,
+    ) -> Outcome {
+        let (is_visible, own_host) = (self.has(id, host), normal_host(host));
+        let is_local =
+            |jid: &String| jid.split_once('@').is_some_and(|(_, host)| normal_host(host) == own_host);
+        if is_visible && !members.iter().all(is_local) {
+            // Here, the users of that other host would see them.
+            out.skip("members from other hosts are left out of a group that all users see")?;
+            members.retain(is_local);
+        }
+        out.put(Record::Group { name, members }.visible_if(is_visible))
+    }
+
+    /// The name of a group, unless it is skipped. The members of a group here see each other. In ejabberd, each group lists the groups that
+    /// its members see. `can_list_all` says whether the reader can list all users as members.
+    fn group_name(
+        &self,
+        id: &str,
+        host: &str,
+        options: &Term,
+        can_list_all: bool,
+        out: &mut Output<'_>,
+    ) -> Outcome<Option<String>> {
+        let displayed = options.get("displayed_groups").parts();
+        let is_rule =
+            (is_true(options.get("all_users")) && !can_list_all) || is_true(options.get("online_users"));
+        let is_mutual = self.has(id, host) || displayed.iter().any(|group| group.text() == Some(id));
+        if is_true(options.get("all_users")) && !is_mutual {
+            return out
+                .omit("a group of all users is not needed to make other groups visible")
+                .map(|()| None);
+        }
+        if is_rule || !is_mutual {
+            let reason =
+                "shared roster groups are only imported if they list their members, and these see each other";
+            return out.skip(reason).map(|()| None);
+        }
+        if displayed.iter().filter_map(Term::text).any(|other| other != id && !self.has(other, host)) {
+            out.skip("members of a shared roster group do not see the members of other groups")?;
+        }
+        let mut labels = [options.get("label"), options.get("name")].into_iter().filter_map(Term::text);
+        Ok(Some(labels.find(|name| !name.is_empty()).unwrap_or(id).to_owned()))
+    }
 }
 
 /// Before ejabberd 24.06, `ejabberdctl ban_account` has only replaced the password.

@@ -10,6 +10,7 @@ use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::operations::Operation;
 use althing_admin::operations::contacts::PutContact;
 use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
+use althing_admin::operations::groups::SetGroupVisibility;
 use althing_base::config::OwnSettings;
 use althing_modules::upload::Absence;
 use althing_storage::{self as storage, Command, DiskFile, FindPerson, Imported, Person, Query};
@@ -121,6 +122,9 @@ impl Server for Connection {
                 Request::SessionKick { jid: user.to_string(), reason: Some(reason.to_owned()) }
             }
             Action::CreateGroup(key) => Request::Group { action: GroupRequest::Create { group: key.into() } },
+            Action::MakeVisible(group) => operation::<SetGroupVisibility>(
+                json!({ "group": group.name, "domain": group.domain, "visible": true }),
+            ),
             Action::SetMember { group, user, is_member } => Request::Group {
                 action: GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member },
             },

@@ -124,6 +124,7 @@ added! {
         1120 SetProvisioning since SignOn;
         1121 ReleaseAccount since SignOn;
         1122 ImportBindings since SignOn;
+        1160 SetGroupVisible since VisibleGroups;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -134,6 +135,7 @@ added! {
         1104 ListDevicePasswords since SignOn;
         1120 GetBindings since SignOn;
         1121 ListBoundAccounts since SignOn;
+        1160 IsGroupVisible since VisibleGroups;
         65000 GetSample since LargeMessages, if test;
     }
 }

@@ -9,6 +9,7 @@
 mod derived;
 mod name;
 mod ungrouped;
+mod visible;
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -23,12 +24,13 @@ use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 pub use derived::*;
 pub use name::GroupName;
 pub use ungrouped::{LoadUngroupedRoster, UngroupedRoster};
+pub use visible::*;
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%', Holds::Data);
 /// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`]. `&` user 2: the names of its derived groups.
 pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&', Holds::Data);
-pub(crate) const ROWS: &[Keyspace] = &[GROUPS, MEMBERSHIPS];
+pub(crate) const ROWS: &[Keyspace] = &[GROUPS, MEMBERSHIPS, VISIBLE];
 
 /// Maximum number of members of a group. Each of them gets all others in one stanza.
 pub const MAX_GROUP_MEMBERS: usize = 10_000;
@@ -225,6 +227,7 @@ impl Apply for DeleteGroup {
         if rows.read::<Group>(&key)?.is_some_and(|group| group.members > 0) {
             return Ok(false);
         }
+        SetGroupVisible { name: self.name.clone(), is_visible: false, nonce: 0 }.apply(rows)?;
         rows.take(key)?;
         rows.take(version_key(&self.name))?;
         Ok(true)
@@ -490,6 +493,8 @@ impl Lookup for GetGroupMembers {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use althing_proto::roster::RosterChange;
 
     use super::*;
@@ -507,6 +512,7 @@ mod tests {
         a_full_roster_is_left_out,
         a_stored_group_is_converted,
         each_contact_is_counted_once,
+        visible_groups_are_limited_and_store_no_pairs,
         a_deleted_account_leaves_a_derived_group,
     );
 
@@ -680,6 +686,27 @@ mod tests {
         assert_eq!(roster(&storage, 2).await, ["u00 none B", "u01 both A"]);
         assert_eq!(rows_of(&storage, 2).await, Some(2));
         assert_ne!(list().await.unwrap().version, before.version);
+    }
+
+    async fn visible_groups_are_limited_and_store_no_pairs(storage: Storage) {
+        let publish =
+            |name: &str| storage.run(SetGroupVisible { name: name.to_owned(), is_visible: true, nonce: 7 });
+        prepare(&storage, 2).await;
+        set(&storage, "A", 0, true).await;
+        assert_eq!(publish("A").await, Ok(GroupMemberOutcome::Changed));
+        assert_eq!(roster(&storage, 1).await, ["u00 to A"]);
+        assert_eq!(rows_of(&storage, 1).await.unwrap_or(0), 0);
+        let names: Vec<_> = (0..MAX_VISIBLE_GROUPS).map(|number| number.to_string()).collect();
+        join_all(names.iter().map(|name| storage.run(CreateGroup { name: name.clone() }))).await;
+        let outcomes = join_all(names.iter().map(|name| publish(name))).await;
+        assert_eq!(outcomes.iter().filter(|it| **it == Ok(GroupMemberOutcome::GroupFull)).count(), 1);
+    }
+
+    #[test]
+    fn golden_bytes_of_visible_groups() {
+        let change = SetGroupVisible { name: "g".to_owned(), is_visible: true, nonce: 7 };
+        assert_golden!(Command, [("048801670107", Command::from(change))]);
+        assert_golden!(Query, [("04880167", Query::from(IsGroupVisible { name: "g".to_owned() }))]);
     }
 
     #[test]

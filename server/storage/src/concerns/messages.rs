@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::accounts::{BEING_DELETED, DISABLED};
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
 use super::events::{self, Fact};
-use super::groups::{derived_groups_key, roster_item};
+use super::groups::{derived_groups_key, roster_item, visible_keys};
 use super::inbox::{AcknowledgeMessages, DeliverySession, InboxAck, InboxRow, InboxSummary, find_waiting};
 use super::privacy::denies_messages;
 use super::retention::SweepRules;
@@ -261,6 +261,7 @@ impl Apply for StoreMessage {
             }
             if owner.archive == Some(ArchiveDefault::Roster) {
                 keys.extend([item_key(user, &owner.peer.to_bare()), derived_groups_key(user)]);
+                keys.extend(visible_keys(user.domain().as_str()));
             }
         }
     }

@@ -172,7 +172,7 @@ mod tests {
         );
         assert_eq!(kinds(|kind| kind.scope == LockScope::Bucketed), "\x7f");
         assert_eq!(Lock::of_key(b"\x7f\0d\0a\0"), Lock::of_key(b"ud\0a\0"));
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m{");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m{\u{c9}");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Queue), "}");
         assert_eq!(kinds(|kind| kind.kind() == u8::MAX), "");
         assert_eq!(hash(b"a"), 0xaf63_dc4c_2962_30c0);

@@ -172,6 +172,7 @@ impl Export<'_, '_> {
             }
             let mut attributes = vec![("name", label.name)];
             attributes.extend(label.domain.map(|domain| ("domain", domain)));
+            attributes.extend(self.store.is_group_visible(&group.name)?.then_some(("visible", "true")));
             self.out.start("group", EXTENSION, &attributes)?;
             let filling =
                 directories.get(&group.name).into_iter().flatten().map(|it| ("directory", it.as_str()));

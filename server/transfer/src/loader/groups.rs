@@ -48,6 +48,8 @@ impl Loader<'_> {
         if let Some(directories) = directories {
             self.prepare_exported_group(origin, name, &users, directories)?;
         }
+        let mut is_new = users.is_empty() && directories.is_some() && self.args.only.is_empty();
+        let mut is_known = false;
         for user in users {
             if !self.is_selected(&user) {
                 continue;
@@ -57,6 +59,7 @@ impl Loader<'_> {
             let refusal = match self.store.ask(CheckImportMarks { entry: Box::new(entry.clone()) })? {
                 Some(Imported::Known) => {
                     self.report.count(Kind::GroupMembers, Effect::Known);
+                    is_known = true;
                     continue;
                 }
                 Some(_) if self.is_deleted(&user)? => {
@@ -79,8 +82,36 @@ impl Loader<'_> {
                         action: ImportAction::Put(entry.data),
                     })?;
                     self.report.count(Kind::GroupMembers, Effect::New);
+                    is_new = true;
                 }
             }
+        }
+        if is_new || is_known {
+            self.import_visibility(origin, name, is_known)?;
+        }
+        Ok(())
+    }
+
+    /// Only the first import makes a group visible, so that a later one cannot undo the operator's choice.
+    fn import_visibility(&mut self, origin: &Origin, key: &str, is_known: bool) -> anyhow::Result<()> {
+        let group = GroupName::from_key(key);
+        let label = group.to_string();
+        if self.store.is_group_visible(key)? == self.is_group_visible {
+            return Ok(());
+        }
+        if is_known || !self.is_group_visible {
+            let place = if self.is_group_visible { "in the source" } else { "here" };
+            self.report.warn(&format!(
+                "non-members see the group {label:?} only {place}; `althing group visibility` changes that"
+            ));
+        } else if !self.args.dry_run
+            && let Err(error) = self.store.server.perform(Action::MakeVisible(group))
+        {
+            self.report.skip(origin, &format!("the group {label:?} is visible only to its members: {error}"));
+        } else {
+            self.report.warn(&format!(
+                "the group {label:?} is visible to all users of its domain, as in the source"
+            ));
         }
         Ok(())
     }

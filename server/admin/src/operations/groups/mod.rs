@@ -6,6 +6,7 @@ mod delete;
 mod get;
 mod list;
 mod remove_member;
+mod visibility;
 
 use althing_modules::groups::{GroupError, check_name, has_group};
 use althing_storage::{GetGroupMembers, GroupMember, GroupName, ListDirectoryGroups};
@@ -18,6 +19,8 @@ pub use delete::DeleteGroup;
 pub use get::{GetGroup, Group, ListedGroupMember};
 pub use list::{ListGroups, ListedGroup};
 pub use remove_member::RemoveGroupMember;
+#[doc(hidden)]
+pub use visibility::{GetGroupVisibility, GroupVisibility, SetGroupVisibility};
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<CreateGroup>(),
@@ -26,6 +29,8 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<DeleteGroup>(),
     Entry::of::<AddGroupMember>(),
     Entry::of::<RemoveGroupMember>(),
+    Entry::of::<GetGroupVisibility>(),
+    Entry::of::<SetGroupVisibility>(),
 ];
 
 impl From<GroupError> for Error {

@@ -31,6 +31,7 @@ use crate::session::delivery::{IncomingStanza, STORE_RETRY_DELAY};
 use crate::session::ending;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 use crate::session::lifecycle::Event;
+use crate::session::member_lists::OnlineAccounts;
 use crate::session::outbox::Outbox;
 use crate::session::state::SessionState;
 use crate::session::state::occupants::KnownOccupants;
@@ -192,6 +193,7 @@ impl Session {
                 if let Some((own, groups)) = &shared {
                     state.set_groups(own, groups);
                 }
+                state.online = Some(OnlineAccounts(Arc::clone(&session.node.routes)));
                 state.set_rights(session.state.rights());
                 state.set_carbons(session.state.wants_carbons());
                 session.state = state.with_avatar(shown);

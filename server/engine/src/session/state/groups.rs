@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use althing_base::rules::contacts::{Contacts, Groups};
 use althing_proto::jid::BareJid;
+use althing_proto::roster::Subscription;
 use althing_storage::OwnRoster;
 
 use super::SessionState;
@@ -17,6 +18,26 @@ impl SessionState {
     #[must_use]
     pub fn groups(&self) -> Option<&Groups> {
         self.has_groups.then(|| self.contacts.groups())
+    }
+
+    /// The online users who receive the account's presence through a visible group, and whom `contacts` does not list.
+    pub(super) fn viewers(&self, contacts: &Contacts) -> Vec<BareJid> {
+        let Some(online) = self.online.as_ref().filter(|_| contacts.groups().is_visible(&self.account))
+        else {
+            return Vec::new();
+        };
+        let mut users = online.list(&|domain| domain == self.account.domain().as_str());
+        users.retain(|user| contacts.is_unlisted_viewer(user));
+        users
+    }
+
+    /// The contacts and the [`viewers`](Self::viewers), with their subscriptions.
+    pub(super) fn contacts_with<'a>(
+        &'a self,
+        viewers: &'a [BareJid],
+    ) -> impl Iterator<Item = (&'a BareJid, Subscription)> {
+        let contacts = self.contacts.iter().map(|(contact, subscription)| (contact, *subscription));
+        contacts.chain(viewers.iter().map(|viewer| (viewer, Subscription::From)))
     }
 
     /// Replaces the contacts and the subscription requests. Returns the previous contacts.
@@ -67,10 +88,16 @@ impl SessionState {
         let before = self.outdated_groups.take().unwrap_or_else(|| self.contacts.groups().clone());
         let mut pushes = Vec::new();
         let is_wanted = |contact: &&BareJid| self.pushes.is_interested() && **contact != self.account;
-        for contact in groups.changed_members(&before).into_iter().filter(is_wanted) {
+        let mut changed = groups.changed_members(&before);
+        // The subscription of every contact in the domain depends on the account's own visibility.
+        let is_toggled = groups.is_visible(&self.account) != before.is_visible(&self.account);
+        let items = if is_toggled { roster.items(&groups.0) } else { Vec::new() };
+        let local = items.iter().filter(|item| item.listed && item.jid.domain() == self.account.domain());
+        changed.extend(local.map(|item| &item.jid));
+        for contact in changed.into_iter().filter(is_wanted) {
             let item = roster.item(contact, &groups.0);
             // The changes of stored items have their own pushes.
-            if !before.has_member(contact) && item == roster.item(contact, &[]) {
+            if !is_toggled && !before.has_member(contact) && item == roster.item(contact, &[]) {
                 continue;
             }
             if pushes.len() == max_pushes {
@@ -88,7 +115,13 @@ impl SessionState {
     /// RFC 6121 §3.1.5, §3.2.2: the presence for the subscriptions that have begun or ended since `before`.
     fn subscription_changes(&self, before: &Contacts) -> Vec<Effect> {
         let (mut gained, mut lost, mut targets) = (Vec::new(), Vec::new(), Vec::new());
-        for contact in self.contacts.changed(before) {
+        let mut viewers = Vec::new();
+        let mut changed = self.contacts.changed(before);
+        if self.contacts.groups().is_visible(&self.account) != before.groups().is_visible(&self.account) {
+            viewers.extend(self.viewers(before).into_iter().chain(self.viewers(&self.contacts)));
+            changed.extend(self.contacts_with(&viewers).map(|(contact, _)| contact));
+        }
+        for contact in changed {
             let (old, new) = (before.subscription(contact), self.subscription(contact));
             match (old.is_from(), new.is_from()) {
                 (false, true) => gained.push((contact, new)),

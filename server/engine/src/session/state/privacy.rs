@@ -126,8 +126,8 @@ impl SessionState {
             // XEP-0186 §3.1.1 rule 1.
             return Effect::FanOut { stanza, to: Vec::new(), hidden: None };
         }
-        let contacts = self.contacts.iter().map(|(contact, subscription)| (contact, *subscription));
-        self.fan_out(stanza, contacts, Some(&self.account))
+        let viewers = self.viewers(&self.contacts);
+        self.fan_out(stanza, self.contacts_with(&viewers), Some(&self.account))
     }
 
     /// Sends `stanza` to those of `contacts` whom their subscription and the privacy list permit the presence, and to `own`.
@@ -267,7 +267,8 @@ impl SessionState {
             _ => None,
         };
         let mut effects = Vec::new();
-        for (contact, subscription) in self.contacts.iter() {
+        let viewers = self.viewers(&self.contacts);
+        for (contact, subscription) in self.contacts_with(&viewers) {
             if let Some(presence) = self.announced_presence().filter(|_| subscription.is_from()) {
                 let mut update_peer = |peer: Jid| match change(&peer, Kinds::PRESENCE_OUT) {
                     Some(true) => effects.push(Effect::Route(presence.with_to(peer))),

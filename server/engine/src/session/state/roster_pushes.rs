@@ -86,6 +86,13 @@ impl Pushes {
         }
     }
 
+    /// The push for `version` is not sent after all. Returns the version after which changes have to be read.
+    pub(super) fn withhold(&mut self, version: u64) -> u64 {
+        let has = version.saturating_sub(1);
+        self.client = Client::Lacks(has);
+        has
+    }
+
     /// The client was sent `version` of the roster, completely or by pushes. If the session knows a later version, returns the
     /// version after which it has to read changes from the store.
     pub fn record_sent(&mut self, version: u64) -> Option<u64> {

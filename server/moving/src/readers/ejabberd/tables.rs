@@ -141,12 +141,20 @@ impl Reader<'_> {
             out.progress(done, total);
             self.read_room(room, out)
         })?;
+        let mut visible = super::VisibleGroups::default();
+        self.database.each_row(out, "sr_group", "SELECT * FROM sr_group", &[], |_, row| {
+            // The second pass reports unreadable rows.
+            if let (Ok(host), Ok(options)) = (self.host(row), term(row, "opts")) {
+                visible.note(host, &options);
+            }
+            Ok(())
+        })?;
         self.database.each_row(
             out,
             "sr_group",
             "SELECT * FROM sr_group ORDER BY 1, 2",
             &[],
-            |out, row| self.read_group(row, out),
+            |out, row| self.read_group(row, &visible, out),
         )?;
         self.report_rest(nodes, out)?;
         uploads.read(out)
@@ -437,9 +445,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn read_group(&self, row: &Row, out: &mut Output<'_>) -> Outcome {
+    fn read_group(&self, row: &Row, visible: &super::VisibleGroups, out: &mut Output<'_>) -> Outcome {
         let (id, host, options) = (row.text("name")?, self.host(row)?, term(row, "opts")?);
-        let Some(name) = super::group_name(id, &options, true, out)? else { return Ok(()) };
+        let Some(name) = visible.group_name(id, host, &options, true, out)? else { return Ok(()) };
         let (query, values) = match super::is_true(options.get("all_users")) {
             true => self.within(host, "SELECT DISTINCT username FROM users WHERE username <> '' {host}", &[]),
             false => self.within(host, "SELECT jid FROM sr_user WHERE grp = $1 {host}", &[id]),
@@ -455,7 +463,7 @@ impl Reader<'_> {
         if members.is_empty() && super::is_true(options.get("all_users")) {
             return out.skip("a shared roster group of all users is only imported with their passwords");
         }
-        out.put(Record::Group { name, members })
+        visible.put(id, host, name, members, out)
     }
 }
 

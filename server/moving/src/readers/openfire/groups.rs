@@ -10,7 +10,8 @@ const GROUPS: &str = "
     SELECT *, count(*) OVER (PARTITION BY label, is_shown) AS uses FROM (
         SELECT g.groupname, coalesce(nullif(trim(l.propvalue), ''), g.groupname) AS label,
                coalesce(s.propvalue IN ('everybody', 'onlyGroup'), false) AS is_shown,
-               coalesce(s.propvalue = 'everybody' OR trim(o.propvalue) NOT IN ('', g.groupname), false) AS has_viewers
+               coalesce(s.propvalue = 'everybody', false) AS is_visible,
+               coalesce(trim(o.propvalue) NOT IN ('', g.groupname), false) AS has_viewers
         FROM ofgroup g
         LEFT JOIN ofgroupprop s ON s.groupname = g.groupname AND s.name = 'sharedRoster.showInRoster'
         LEFT JOIN ofgroupprop l ON l.groupname = g.groupname AND l.name = 'sharedRoster.displayName'
@@ -33,13 +34,13 @@ impl Openfire {
                 "groups that are not shown in rosters are not imported: their members would see each other",
             );
         }
-        if row.flag("has_viewers") {
-            out.skip("a group is shown only to its members here, and no longer to other users")?;
+        if row.flag("has_viewers") && !row.flag("is_visible") {
+            out.skip("a group is shown only to its members here, and no longer to selected other groups")?;
         }
         let (group, label) = (row.text("groupname")?, row.text("label")?);
         // Groups with one name would become one group.
         let name = if row.integer("uses")? == 1 { label.to_owned() } else { format!("{label} ({group})") };
-        out.put(Record::Group { name, members: self.members(group)? })
+        out.put(Record::Group { name, members: self.members(group)? }.visible_if(row.flag("is_visible")))
     }
 
     /// The addresses of the members and administrators of a group.

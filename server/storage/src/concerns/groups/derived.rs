@@ -13,9 +13,9 @@ use std::sync::Arc;
 use althing_proto::roster::RosterItem;
 
 use super::{
-    GROUPS, Grant, Group, GroupMember, MAX_GROUP_MEMBERS, MAX_GROUPS_OF_USER, MEMBERS_PER_STEP, MEMBERSHIPS,
-    add_name, grant_key, group_key, member_key, members_prefix, membership_key, remove_member, remove_name,
-    update_item,
+    GROUPS, Grant, Group, GroupMember, MAX_GROUPS_OF_USER, MEMBERS_PER_STEP, MEMBERSHIPS, add_name,
+    grant_key, group_key, member_key, members_prefix, membership_key, remove_member, remove_name,
+    update_item, visible,
 };
 use crate::concern::prelude::*;
 use crate::concern::within;
@@ -39,12 +39,12 @@ pub(super) fn grants_prefix(user: &BareJid) -> Vec<u8> {
     [MEMBERSHIPS.of(user).as_slice(), &[1]].concat()
 }
 
-fn derived_groups(rows: &impl ReadRows, user: &BareJid) -> Result<Vec<String>, Fault> {
+pub(super) fn derived_groups(rows: &impl ReadRows, user: &BareJid) -> Result<Vec<String>, Fault> {
     Ok(rows.read(&derived_groups_key(user))?.unwrap_or_default())
 }
 
 /// The version after a change. It is no counter, because a restore or a new group with the old name would repeat its values.
-fn next_version(version: u64, nonce: u64) -> u64 {
+pub(super) fn next_version(version: u64, nonce: u64) -> u64 {
     version.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(nonce | 1)
 }
 
@@ -95,10 +95,11 @@ pub(crate) fn roster_item(
     owner: &BareJid,
     contact: &BareJid,
 ) -> Result<Option<RosterItem>, Fault> {
-    match Unsettled::find(rows, owner, contact)? {
-        Some(unsettled) => Ok(Some(unsettled.item)),
-        None => rows.read(&item_key(owner, contact)),
-    }
+    let item = match Unsettled::find(rows, owner, contact)? {
+        Some(unsettled) => Some(unsettled.item),
+        None => rows.read(&item_key(owner, contact))?,
+    };
+    visible::show_stored(rows, owner, contact, item)
 }
 
 /// Lets both users have a grant for each other if one of the two lists a group, and otherwise neither.
@@ -152,7 +153,12 @@ pub struct ChangeGroupMembers {
 
 impl ChangeGroupMembers {
     /// Changes the rows of one user. Also returns whether settled items have to be updated.
-    fn change(&self, rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<(GroupMemberOutcome, bool), Fault> {
+    fn change(
+        &self,
+        rows: &mut Tx<'_, '_>,
+        user: &BareJid,
+        capacity: usize,
+    ) -> Result<(GroupMemberOutcome, bool), Fault> {
         let (name, is_member) = (self.name.as_str(), self.is_member);
         // All is read before the first decision, so that PostgreSQL needs one round trip for all users.
         let group: Option<Group> = rows.read(&group_key(name))?;
@@ -168,7 +174,7 @@ impl ChangeGroupMembers {
             Some(_) => GroupMemberOutcome::Changed,
             None if !is_member => return Ok((GroupMemberOutcome::Unchanged, false)),
             None if !has_account => return Ok((GroupMemberOutcome::NoAccount, false)),
-            None if group.members as usize >= MAX_GROUP_MEMBERS => {
+            None if group.members as usize >= capacity => {
                 return Ok((GroupMemberOutcome::GroupFull, false));
             }
             None if groups_of_user >= MAX_GROUPS_OF_USER => {
@@ -225,8 +231,9 @@ impl Apply for ChangeGroupMembers {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupMembersChanged, Refusal> {
         let before = self.version(rows)?.unwrap_or_default();
         let mut changed = GroupMembersChanged { before, after: before, ..GroupMembersChanged::default() };
+        let capacity = visible::capacity(rows, &self.name)?;
         for user in &self.users {
-            let (outcome, needs_steps) = self.change(rows, user)?;
+            let (outcome, needs_steps) = self.change(rows, user, capacity)?;
             changed.outcomes.push(outcome);
             changed.unfinished.extend(needs_steps.then(|| user.clone()));
         }
@@ -298,6 +305,9 @@ impl Lookup for GetMemberList {
     type Answer = MemberList;
 
     fn read(&self, rows: &Rows) -> Result<MemberList, Fault> {
+        if let Some((domain, group)) = visible::parse_view(&self.name) {
+            return visible::read_view(rows, &self.name, domain, group);
+        }
         let name = self.name.clone();
         let (version, found) = rows.between_batches(|tree| {
             Ok((tree.read::<u64>(&version_key(&name))?, tree.rows(&members_prefix(&name))?))
@@ -317,7 +327,7 @@ impl Lookup for GetMemberList {
 pub struct OwnRoster {
     /// See [`Roster::version`](crate::Roster::version). It does not count changes of derived items.
     pub version: u64,
-    /// The name and the [version](MemberList::version) of each group.
+    /// The name and the [version](MemberList::version) of each group, followed by those of the views of visible groups.
     pub groups: Vec<(String, u64)>,
     owner: BareJid,
     items: BTreeMap<BareJid, RosterItem>,
@@ -335,11 +345,18 @@ impl OwnRoster {
     #[must_use]
     pub fn item(&self, contact: &BareJid, lists: &[Arc<MemberList>]) -> Option<RosterItem> {
         let settled = self.settled.get(contact).map_or(&[][..], Vec::as_slice);
-        let missing = lists.iter().filter(|list| {
+        let (own, views) = lists.split_at(lists.partition_point(|list| !list.is_view()));
+        let missing = own.iter().filter(|list| {
             *contact != self.owner && !settled.contains(&list.name) && list.members.contains(contact)
         });
         let stored = self.items.get(contact).cloned();
-        missing.fold(stored, |item, list| Some(Grant::empty(contact).give(&list.name, item)))
+        let item = missing.fold(stored, |item, list| Some(Grant::empty(contact).give(&list.name, item)));
+        let Some(union) = views.last().filter(|_| visible::is_domain_peer(&self.owner, contact)) else {
+            return item;
+        };
+        let views = views.iter().filter(|view| view.members.contains(contact));
+        let groups: Vec<_> = views.filter_map(|view| Some(visible::parse_view(&view.name)?.1)).collect();
+        visible::show(item, contact, &groups, union.members.contains(&self.owner))
     }
 
     /// All items, in the order of [`Roster::items`](crate::Roster::items).
@@ -354,7 +371,7 @@ impl OwnRoster {
     }
 }
 
-/// The [`OwnRoster`] of a user; `None` if the user has never been in a derived group. Only then does the version of the roster
+/// The [`OwnRoster`] of a user; `None` if the user has never seen a derived group. Only then does the version of the roster
 /// identify its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadOwnRoster {
@@ -367,17 +384,26 @@ impl Lookup for LoadOwnRoster {
 
     fn read(&self, rows: &Rows) -> Result<Option<OwnRoster>, Fault> {
         let owner = self.owner.clone();
-        let Some(names) = rows.read::<Vec<String>>(&derived_groups_key(&owner))? else { return Ok(None) };
+        let names = rows.read::<Vec<String>>(&derived_groups_key(&owner))?;
+        let views = visible::views_of(rows, &owner)?;
+        if names.is_none() && views.is_none() {
+            return Ok(None);
+        }
         // The version is read before the grants, so a session does not skip the event of a change that comes between them.
         let roster = rosters::stored_roster(rows, &owner)?;
         let settled = rows.scan(&grants_prefix(&owner), None, usize::MAX, |key, value| {
             decode::<Grant>(&key, &value).map(|grant| (grant.contact, grant.shared))
         })?;
         let mut groups = Vec::new();
-        for name in names {
+        for name in names.into_iter().flatten() {
             let version = rows.read::<u64>(&version_key(&name))?;
             groups.push((name, version.unwrap_or_default()));
         }
+        // The account does not exist.
+        if roster.version == 0 && groups.is_empty() {
+            return Ok(None);
+        }
+        groups.extend(views.into_iter().flatten());
         let items = roster.items.into_iter().map(|item| (item.jid.clone(), item)).collect();
         Ok(Some(OwnRoster {
             version: roster.version,
@@ -405,6 +431,7 @@ pub(crate) struct ContactCounter {
     numbers: HashMap<BareJid, usize>,
     /// The numbers of the members of each group, sorted.
     groups: HashMap<String, Vec<usize>>,
+    has_views: bool,
 }
 
 impl ContactCounter {
@@ -414,6 +441,15 @@ impl ContactCounter {
         for user in users {
             names.extend(rows.read::<Vec<String>>(&derived_groups_key(user))?.unwrap_or_default());
         }
+        let one_per_domain: HashMap<_, _> = users
+            .iter()
+            .filter(|user| visible::is_registered(user))
+            .map(|user| (user.domain().as_str(), user))
+            .collect();
+        for user in one_per_domain.values() {
+            names.extend(visible::views_of(rows, user)?.and_then(|mut views| Some(views.pop()?.0)));
+        }
+        let has_views = names.iter().any(|name| visible::parse_view(name).is_some());
         // All are tried before the first error is returned, so that PostgreSQL fetches them in the same round trips.
         let lists: Vec<_> = names.into_iter().map(|name| GetMemberList { name }.read(rows)).collect();
         let (mut numbers, mut groups) = (HashMap::new(), HashMap::new());
@@ -426,13 +462,17 @@ impl ContactCounter {
             members.sort_unstable();
             groups.insert(list.name, members);
         }
-        Ok(ContactCounter { numbers, groups })
+        Ok(ContactCounter { numbers, groups, has_views })
     }
 
     /// The number of listed items among the [`OwnRoster::items`] of one of the users.
     pub(crate) fn count(&self, rows: &Rows, owner: &BareJid) -> Result<u32, Fault> {
-        let Some(&own_number) = self.numbers.get(owner) else { return rosters::count_contacts(rows, owner) };
-        let Some(roster) = (LoadOwnRoster { owner: owner.clone() }).read(rows)? else { return Ok(0) };
+        if !self.has_views && !self.numbers.contains_key(owner) {
+            return rosters::count_contacts(rows, owner);
+        }
+        let Some(roster) = (LoadOwnRoster { owner: owner.clone() }).read(rows)? else {
+            return rosters::count_contacts(rows, owner);
+        };
         let groups: Vec<_> =
             roster.groups.iter().filter_map(|(name, _)| self.groups.get_key_value(name)).collect();
         let mut is_derived = vec![false; self.numbers.len()];
@@ -445,7 +485,9 @@ impl ContactCounter {
                 is_derived[*number] = unsettled.any(|(_, members)| members.binary_search(number).is_ok());
             }
         }
-        is_derived[own_number] = false;
+        if let Some(&own_number) = self.numbers.get(owner) {
+            is_derived[own_number] = false;
+        }
         let only_stored = roster.items.values().filter(|item| {
             item.listed && self.numbers.get(&item.jid).is_none_or(|number| !is_derived[*number])
         });

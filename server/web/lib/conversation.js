@@ -1,13 +1,16 @@
 // A chat or group: the operations that applications call, and the entries that arrive for it.
 
-import { readEntry } from "./entry.js";
+import { BOUNCE, readEntry } from "./entry.js";
+import { Excerpt } from "./excerpt.js";
 import { Feed } from "./feed.js";
 import { Group } from "./group.js";
 import { writeMention } from "./mentions.js";
 import { Outbox } from "./outbox.js";
 import { parse } from "./parser.js";
 import { Timeline } from "./timeline.js";
-import { ChatError, Deferred, coalesce, keep, later, parseAddress, parsePerson, randomId, toChatError, tolerate, within } from "./util.js";
+import {
+  ChatError, Deferred, coalesce, keep, later, parseAddress, parsePerson, randomId, toChatError, tolerate, within,
+} from "./util.js";
 import { NS, privateItem, stanza, xml } from "./xml.js";
 
 /** @import { Conversation as Api, Message, MessageRef, Notify } from "../althing.js" */
@@ -34,7 +37,8 @@ function writeBody(body, mentioned, repliesTo, quotation = "", author = "") {
   const quoted = repliesTo ? `${[...quotation].slice(0, QUOTATION_LENGTH).join("").replace(/^/gm, "> ")}\n` : "";
   const reply = repliesTo && xml`<reply xmlns="${NS.reply}" id="${repliesTo}"${author && xml` to="${author}"`}/>
     <fallback xmlns="${NS.fallback}" for="${NS.reply}"><body start="0" end="${[...quoted].length}"/></fallback>`;
-  return (quoted || body) && xml`<body>${quoted}${body}</body>${reply}${mentioned.map((person) => writeMention(quoted, body, person))}`;
+  return (quoted || body) && xml`<body>${quoted}${body}</body>${reply}
+    ${mentioned.map((person) => writeMention(quoted, body, person))}`;
 }
 
 /** @implements {Api} */
@@ -42,9 +46,12 @@ export class Conversation {
   #list;
   #context;
   #feed;
-  #timeline;
   #group;
   #outbox;
+  /** The latest one. @type {Excerpt | undefined} */
+  #excerpt;
+  /** Increases whenever a message that is not loaded may have been edited or retracted. */
+  revision = 0;
   #hasAskedList = false;
   /** The messages that are being sent or have failed, by key. @type {Map<string, Message>} */
   #unsent = new Map();
@@ -67,9 +74,10 @@ export class Conversation {
     this.#list = list;
     this.#context = context;
     this.#feed = isGroup ? new Feed(context, id, (entry) => this.add(entry)) : list.feed;
-    const reader = { user: context.stream.user, nickname: () => this.#group?.nickname ?? "", nameOf: (id = "") => context.people.peek(id).name };
-    this.#timeline = new Timeline(reader, (message) => this.#update(message));
-    this.#group = isGroup ? new Group(id, list, this.#feed, this.#timeline, () => this.#announce()) : undefined;
+    const nameOf = (id = "") => context.people.peek(id).name;
+    const reader = { user: context.stream.user, nickname: () => this.#group?.nickname ?? "", nameOf };
+    this.timeline = new Timeline(reader, (message) => this.#update(message));
+    this.#group = isGroup ? new Group(id, list, this.#feed, this.timeline, () => this.#announce()) : undefined;
     if (isGroup) context.people.update(id, { isReadable: false });
     this.#outbox = new Outbox(context.stream, this.#feed, this.#group, (entry) => this.add(entry));
   }
@@ -93,21 +101,22 @@ export class Conversation {
   }
 
   get unread() {
-    return this.#timeline.unread;
+    return this.timeline.unread;
   }
 
   get messages() {
     if (!this.#areMessagesStale) return this.#messages;
     this.#areMessagesStale = false;
-    return (this.#messages = keep(this.#messages, [...this.#timeline.items.map((item) => this.#timeline.view(item)), ...this.#unsent.values()]));
+    return (this.#messages = keep(this.#messages, [...this.timeline.messages, ...this.#unsent.values()]));
   }
 
   get lastMessage() {
-    return this.messages.findLast((message) => !message.isRetracted && message.status !== "failed") ?? this.messages.at(-1) ?? null;
+    return this.messages.findLast((it) => !it.isRetracted && it.status !== "failed") ?? this.messages.at(-1) ?? null;
   }
 
   get typing() {
-    return (this.#typing = keep(this.#typing, Array.from(this.#typists.values(), ({ id }) => this.#context.people.peek(id).name)));
+    const names = Array.from(this.#typists.values(), ({ id }) => this.#context.people.peek(id).name);
+    return (this.#typing = keep(this.#typing, names));
   }
 
   get hasLeft() {
@@ -116,8 +125,9 @@ export class Conversation {
 
   /** @type {Api["history"]} */
   async history({ before, limit = 50 } = {}) {
-    const timeline = this.#timeline;
-    const findEnd = () => (before ? timeline.items.findIndex(({ entry }) => entry.id === before || entry.key === before) : timeline.items.length);
+    const { timeline } = this;
+    const findEnd = () =>
+      (before ? timeline.items.findIndex(({ entry }) => entry.id === before || entry.key === before) : timeline.items.length);
     if (before && this.#unsent.has(before)) return this.history({ limit });
     while (!timeline.start.isComplete && (timeline.preview || findEnd() < limit)) await this.#loadOlder();
     await Promise.allSettled([within(ORIGINALS_WAIT_MS, this.#findOriginals()), this.#context.people.load([this.id])]);
@@ -128,31 +138,54 @@ export class Conversation {
     return { items, next: end > limit || !timeline.start.isComplete ? (items[0]?.id ?? null) : null };
   }
 
+  /** @type {Api["around"]} */
+  async around(id) {
+    const [{ entries }] = await Promise.all([this.query({ ids: id }, "", 1), this.history({ limit: 1 })]);
+    if (!entries.length) throw new ChatError("item-not-found", "the conversation has no such message");
+    const excerpt = (this.#excerpt = new Excerpt(this, entries, (message) => this.#update(message)));
+    excerpt.isJoined = Boolean(this.timeline.find(id));
+    await Promise.all([excerpt.extend("older"), excerpt.extend("newer")]);
+    return excerpt;
+  }
+
+  /** @type {Api["recheck"]} */
+  recheck(result) {
+    return this.#list.search.recheck(this, result);
+  }
+
   #loadOlder = coalesce(async () => {
-    const { start, oldestId } = this.#timeline;
+    const { start, oldestId } = this.timeline;
     if (start.isComplete) return;
     const query = this.query({}, xml`<before>${oldestId}</before>`);
     // If the oldest loaded entry has expired, so have all before it.
     const page = await (oldestId ? query.catch(tolerate("item-not-found")) : query);
-    const entries = page?.entries.filter((entry) => entry.conversation === this.id && !entry.isAside && !entry.inviter) ?? [];
+    const entries = page?.entries.filter((entry) => this.includes(entry)) ?? [];
     const newest = entries.at(-1);
     if (newest && !oldestId) await this.#feed.reach(newest);
-    if (this.#timeline.start !== start) return;
-    this.#timeline.prepend(entries, { id: page?.first ?? "", isComplete: page?.isComplete ?? true });
+    if (this.timeline.start !== start) return;
+    this.timeline.prepend(entries, { id: page?.first ?? "", isComplete: page?.isComplete ?? true });
     this.changed();
   });
 
   /** Looks up the originals of replies that are not loaded. A failure is retried with the next message or page. */
   #findOriginals = coalesce(async () => {
-    const timeline = this.#timeline;
+    const { timeline } = this;
     await Promise.allSettled(timeline.items.filter((item) => timeline.lacksOriginal(item)).map(async ({ entry }) => {
-      timeline.setOriginal(entry, (await this.#list.search.findOriginal(this, entry).catch(tolerate("item-not-found"))) ?? null);
+      const known = this.#excerpt?.timeline.resolve(entry, entry.content?.repliesTo ?? "")?.item?.entry.id;
+      const original = await this.#list.search.findOriginal(this, entry, known).catch(tolerate("item-not-found"));
+      timeline.setOriginal(entry, original ?? null);
     }));
   });
 
+  /** The timeline that has this message. @param {string} id */
+  #timelineOf(id) {
+    return !this.timeline.find(id) && this.#excerpt ? this.#excerpt.timeline : this.timeline;
+  }
+
   /** @param {MessageRef} message */
   #find(message) {
-    const item = this.#timeline.find(typeof message === "string" ? message : message.id)?.item;
+    const id = typeof message === "string" ? message : message.id;
+    const item = this.#timelineOf(id).find(id)?.item;
     if (!item) throw new ChatError("item-not-found", "the message is not loaded, or not sent yet");
     return item;
   }
@@ -160,13 +193,19 @@ export class Conversation {
   /** @param {MessageRef} message */
   #findOwn(message) {
     const item = this.#find(message);
-    if (!this.#timeline.isOwn(item.entry)) throw new ChatError("forbidden", "only its author can change a message");
+    if (!this.timeline.isOwn(item.entry)) throw new ChatError("forbidden", "only its author can change a message");
     return item;
   }
 
-  /** The id by which others know a message. The XEPs differ in which one they prefer. @param {Entry} entry @param {string} preferred */
+  /** The id by which others know a message. @param {Entry} entry @param {string} preferred differs between XEPs */
   #referTo(entry, preferred) {
-    return this.isGroup ? entry.id : this.#timeline.unambiguousId(entry, preferred, entry.clientId, entry.originId);
+    if (this.isGroup) return entry.id;
+    return this.#timelineOf(entry.key).unambiguousId(entry, preferred, entry.clientId, entry.originId);
+  }
+
+  /** @param {Entry} entry */
+  #writeStanzaId({ id }) {
+    return xml`<stanza-id xmlns="${NS.ids}" by="${this.isGroup ? this.id : this.#context.stream.user}" id="${id}"/>`;
   }
 
   /** @param {Xml} content @param {string} [id] */
@@ -178,7 +217,8 @@ export class Conversation {
   #compose(content) {
     const key = randomId();
     const { user } = this.#context.stream;
-    const element = this.#write(xml`${content}<origin-id xmlns="${NS.ids}" id="${key}"/><store xmlns="${NS.hints}"/>`, key);
+    const element = this.#write(xml`${content}<origin-id xmlns="${NS.ids}" id="${key}"/>
+      <store xmlns="${NS.hints}"/>`, key);
     return { element, entry: { ...readEntry(parse(element.text), user, this.#context.now()), key, address: user } };
   }
 
@@ -190,9 +230,10 @@ export class Conversation {
 
   /** @param {Xml} content */
   async #sendMessage(content) {
-    const { element, entry } = this.#compose(xml`${content}<markable xmlns="${NS.markers}"/><active xmlns="${NS.states}"/>`);
+    const { element, entry } = this.#compose(xml`${content}<markable xmlns="${NS.markers}"/>
+      <active xmlns="${NS.states}"/>`);
     if (!entry.content) throw new ChatError("bad-request", "the message is empty");
-    const draft = this.#timeline.view(this.#timeline.draft(entry));
+    const draft = this.timeline.view(this.timeline.draft(entry));
     this.#ownTyping.reportedAt = 0;
     this.#unsent.set(entry.key, { ...draft, status: "sending" });
     this.changed();
@@ -204,13 +245,14 @@ export class Conversation {
       this.changed();
       throw error;
     }
-    return this.#timeline.view(this.#find(entry.key));
+    return this.timeline.view(this.#find(entry.key));
   }
 
-  /** A group that hides addresses gets the occupant's address, if the user has written there. @param {readonly string[]} ids */
+  /** An anonymous group gets the occupant's address, if the user has written there. @param {readonly string[]} ids */
   #toMentioned(ids) {
     return Array.from(new Set(ids), (id) => {
-      const latest = this.#group?.visit?.isAnonymous ? this.#timeline.items.findLast(({ entry }) => this.#timeline.addressOf(entry) === id) : undefined;
+      const latest = this.#group?.visit?.isAnonymous
+        ? this.timeline.items.findLast(({ entry }) => this.timeline.addressOf(entry) === id) : undefined;
       return { id: latest?.entry.sender ?? id, name: this.#context.people.peek(id).name };
     });
   }
@@ -220,7 +262,8 @@ export class Conversation {
     const mentioned = this.#toMentioned(mentions.map(parsePerson));
     const parent = replyTo ? this.#find(replyTo) : undefined;
     const repliesTo = parent && this.#referTo(parent.entry, parent.entry.originId);
-    return this.#sendMessage(xml`${writeBody(body, mentioned, repliesTo, parent?.content?.body, parent?.entry.sender)}${json(data)}`);
+    const text = writeBody(body, mentioned, repliesTo, parent?.content?.body, parent?.entry.sender);
+    return this.#sendMessage(xml`${text}${json(data)}`);
   }
 
   /** @type {Api["sendFile"]} */
@@ -241,14 +284,15 @@ export class Conversation {
   async edit(message, body) {
     const item = this.#findOwn(message);
     const { entry, content } = item;
-    if (!body || !content || content.unsupported) throw new ChatError("bad-request", "an edit replaces a text with another text");
+    if (!body || !content || content.unsupported) throw new ChatError("bad-request", "an edit replaces text with text");
     // XEP-0308 §4: a correction replaces the whole content, and names the `id` attribute even in a group.
-    const quotation = this.#timeline.view(item).replyTo?.body;
-    const mentioned = this.#toMentioned(content.mentions).filter(({ name }) => body.includes(`@${name}`) || !content.body.includes(`@${name}`));
+    const quotation = this.#timelineOf(entry.key).view(item).replyTo?.body;
+    const mentioned = this.#toMentioned(content.mentions)
+      .filter(({ name }) => body.includes(`@${name}`) || !content.body.includes(`@${name}`));
     const file = content.file && xml`<x xmlns="${NS.oob}"><url>${content.file.url}</url></x>`;
-    const id = this.#timeline.unambiguousId(entry, entry.clientId, entry.originId);
-    await this.#sendFollowUp(xml`${writeBody(body, mentioned, content.repliesTo, quotation, content.repliedAuthor)}${json(content.data)}${file}
-      <replace xmlns="${NS.correction}" id="${id}"/>`);
+    const id = this.#timelineOf(entry.key).unambiguousId(entry, entry.clientId, entry.originId);
+    await this.#sendFollowUp(xml`${writeBody(body, mentioned, content.repliesTo, quotation, content.repliedAuthor)}
+      ${json(content.data)}${file}<replace xmlns="${NS.correction}" id="${id}"/>`);
   }
 
   /** @type {Api["retract"]} */
@@ -266,35 +310,39 @@ export class Conversation {
   /** XEP-0377. @type {Api["report"]} */
   async report(message, reason) {
     const { entry } = this.#find(message);
-    if (this.#timeline.isOwn(entry) || (this.isGroup && !entry.nickname)) throw new ChatError("bad-request", "only another user's message can be reported");
-    const id = entry.id && xml`<stanza-id xmlns="${NS.ids}" by="${this.isGroup ? this.id : this.#context.stream.user}" id="${entry.id}"/>`;
-    const report = xml`<report xmlns="${NS.reporting}" reason="urn:xmpp:reporting:abuse">${id}${reason && xml`<text>${reason}</text>`}</report>`;
-    await this.#context.contacts.block(this.#timeline.personOf(entry), true, report);
+    const isReportable = !this.timeline.isOwn(entry) && (!this.isGroup || entry.nickname);
+    if (!isReportable) throw new ChatError("bad-request", "only another user's message can be reported");
+    const details = xml`${entry.id && this.#writeStanzaId(entry)}${reason && xml`<text>${reason}</text>`}`;
+    const report = xml`<report xmlns="${NS.reporting}" reason="urn:xmpp:reporting:abuse">${details}</report>`;
+    await this.#context.contacts.block(this.timeline.personOf(entry), true, report);
   }
 
   /** @type {Api["react"]} */
   async react(message, emojis) {
     const { entry } = this.#find(message);
     const reactions = emojis.map((emoji) => xml`<reaction>${emoji}</reaction>`);
-    await this.#sendFollowUp(xml`<reactions xmlns="${NS.reactions}" id="${this.#referTo(entry, entry.originId)}">${reactions}</reactions>`);
+    await this.#sendFollowUp(xml`<reactions xmlns="${NS.reactions}" id="${this.#referTo(entry, entry.originId)}">
+      ${reactions}</reactions>`);
   }
 
   markRead = coalesce(async () => {
     const { stream } = this.#context;
-    const timeline = this.#timeline;
+    const { timeline } = this;
     if (!timeline.summary && !timeline.items.length) await this.history({ limit: 1 });
-    const last = timeline.items.at(-1)?.entry;
-    if (!last || !this.unread) return;
-    const archived = timeline.items.findLast(({ entry }) => entry.id)?.entry;
-    if (archived) {
-      const position = xml`<displayed xmlns="${NS.displayed}">
-        <stanza-id xmlns="${NS.ids}" by="${this.isGroup ? this.id : stream.user}" id="${archived.id}"/></displayed>`;
-      await stream.request("set", privateItem(NS.displayed, this.id, position));
-    }
+    const seen = timeline.items.at(-1)?.entry;
+    if (!seen || !this.unread) return;
+    const { reportable } = timeline;
+    const last = reportable.at(-1)?.entry;
+    const archived = reportable.findLast(({ entry }) => entry.id)?.entry;
+    const position = archived && xml`<displayed xmlns="${NS.displayed}">${this.#writeStanzaId(archived)}</displayed>`;
+    if (position) await stream.request("set", privateItem(NS.displayed, this.id, position));
+    timeline.seenKey = seen.key;
+    if (!last) return this.changed();
     this.readUpTo(last.key);
     // XEP-0333 §8: markers reveal presence, so public rooms and remote strangers get none.
     if (this.#group ? this.#group.visit?.isAnonymous === false : this.#context.contacts.isFamiliar(this.id)) {
-      stream.post(this.#write(xml`<displayed xmlns="${NS.markers}" id="${this.#referTo(last, last.clientId)}"/>`, randomId()));
+      const id = this.#referTo(last, last.clientId);
+      stream.post(this.#write(xml`<displayed xmlns="${NS.markers}" id="${id}"/>`, randomId()));
     }
   });
 
@@ -355,7 +403,8 @@ export class Conversation {
     // Making an admin a member would be a demotion.
     if (!(await group.readMembers()).some((member) => member.id === user)) await group.affiliate(user, "member");
     // Unlike an invitation through the room, this one (XEP-0249) is archived in the chat, so it survives a reload.
-    const invitation = xml`<body>Join the group "${this.title}": xmpp:${this.id}?join</body><x xmlns="${NS.invitation}" jid="${this.id}"/>`;
+    const invitation = xml`<body>Join the group "${this.title}": xmpp:${this.id}?join</body>
+      <x xmlns="${NS.invitation}" jid="${this.id}"/>`;
     await this.#list.get(user).#sendMessage(invitation);
   }
 
@@ -390,7 +439,7 @@ export class Conversation {
   /** Joins if the user is a member, and the server does not list the group yet. Returns whether it has joined. */
   async joinIfAdded() {
     const group = this.#requireGroup();
-    if (group.visit || (this.#timeline.summary && !this.hasLeft)) return false;
+    if (group.visit || (this.timeline.summary && !this.hasLeft)) return false;
     await group.readMembers();
     if (!group.role) return false;
     await this.join();
@@ -398,8 +447,9 @@ export class Conversation {
     return true;
   }
 
-  get timeline() {
-    return this.#timeline;
+  /** Whether an entry from `query` belongs in the timeline. @param {Entry} entry */
+  includes(entry) {
+    return entry.conversation === this.id && !entry.isAside && !entry.inviter;
   }
 
   /** Reads a page of this conversation's archive. @type {Feed["query"]} */
@@ -409,7 +459,7 @@ export class Conversation {
 
   /** Whether the last message is one that the server's list cannot know, such as an invitation through a room. */
   get endsUnarchived() {
-    return !this.isGroup && this.#timeline.items.at(-1)?.entry.id === "";
+    return !this.isGroup && this.timeline.items.at(-1)?.entry.id === "";
   }
 
   #announce = coalesce(() => this.#context.emit("conversation", this));
@@ -423,7 +473,8 @@ export class Conversation {
   #update(message) {
     const { id, name, body } = message;
     for (const [key, unsent] of this.#unsent) {
-      if (unsent.replyTo?.id === id) this.#unsent.set(key, keep(unsent, { ...unsent, replyTo: keep(unsent.replyTo, { id, name, body }) }));
+      if (unsent.replyTo?.id !== id) continue;
+      this.#unsent.set(key, keep(unsent, { ...unsent, replyTo: keep(unsent.replyTo, { id, name, body }) }));
     }
     this.changed();
     this.#context.emit("update", message);
@@ -431,33 +482,34 @@ export class Conversation {
 
   /** Shows a person's new name. @param {string} id */
   showName(id) {
-    this.#timeline.rename(id);
+    for (const timeline of [this.timeline, this.#excerpt?.timeline]) timeline?.rename(id);
     if (id === this.id || [...this.#typists.values()].some((typist) => typist.id === id)) this.#announce();
   }
 
   /** Only the server knows how many of the messages that are not loaded are unread. */
   #askList() {
-    this.#list.refresh(this, this.#timeline.items.at(-1)?.entry.time ?? 0);
+    this.#list.refresh(this, this.timeline.items.at(-1)?.entry.time ?? 0);
   }
 
   #askListOnce() {
-    if (this.#hasAskedList || this.#timeline.summary || !(this.isGroup || this.#timeline.items.length)) return;
+    if (this.#hasAskedList || this.timeline.summary || !(this.isGroup || this.timeline.items.length)) return;
     this.#hasAskedList = true;
     this.#askList();
   }
 
   /** Handles a live stanza. @param {Entry} entry */
   receive(entry) {
-    if ((entry.state || entry.content) && !entry.isDelayed && !this.#timeline.isOwn(entry)) {
+    if ((entry.state || entry.content) && !entry.isDelayed && !this.timeline.isOwn(entry)) {
       this.#setTypist(entry, entry.state === "composing");
     }
     if (entry.topic !== undefined) this.#group?.update({ topic: entry.topic });
     // An offline message is older than all that the feed delivers.
     if (entry.isDelayed) this.#list.acceptInvitation(entry);
-    const address = this.#timeline.addressOf(entry);
+    const address = this.timeline.addressOf(entry);
     if (address && entry.nickname) this.#context.people.meet(address, entry.nickname, true);
-    // An application can post for a member who is absent. Only the archive then has the author's address. Reading it also loads the name.
-    const isUnknown = address ? entry.content && !this.#context.people.isKnown(address) : this.#group?.visit?.isAnonymous === false && entry.sender !== this.id;
+    // An application can post for an absent member. Only the archive then has the author's address and name.
+    const isUnknown = address ? entry.content && !this.#context.people.isKnown(address)
+      : this.#group?.visit?.isAnonymous === false && entry.sender !== this.id;
     if (entry.id && isUnknown) this.#feed.notice(entry.id);
     else if (entry.id || entry.content || entry.retracts || entry.reactsTo || entry.marks) this.#feed.receive(entry);
   }
@@ -467,7 +519,7 @@ export class Conversation {
     const { author } = entry;
     clearTimeout(this.#typists.get(author)?.timer);
     if (isTyping) {
-      const { id } = this.#context.people.get(this.#timeline.personOf(entry));
+      const { id } = this.#context.people.get(this.timeline.personOf(entry));
       this.#typists.set(author, { id, timer: later(TYPING_EXPIRY_MS, () => this.#setTypist(entry, false)) });
     }
     if (isTyping || this.#typists.delete(author)) this.#announce();
@@ -475,15 +527,18 @@ export class Conversation {
 
   /** Takes the next entry from the feed. @param {Entry} entry */
   add(entry) {
-    const timeline = this.#timeline;
+    const { timeline } = this;
     const outgoing = this.#outbox.confirm(entry.clientId);
     // A message that has failed with a timeout can still be committed.
     if (this.#unsent.delete(entry.clientId)) entry.key = entry.clientId;
     // Outside an anonymous group, only the server knows which markers are the user's.
     const isUnattributed = !timeline.addressOf(entry) && !this.#group?.visit;
-    const isUnplaced = entry.marks && (isUnattributed || (timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks)));
+    const isUnplaced = entry.marks
+      && (isUnattributed || (timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks)));
     if ((entry.retracts || isUnplaced) && this.unread) this.#askList();
     const message = timeline.append(entry);
+    if (timeline.strays.has(entry)) this.#excerpt?.timeline.append(entry);
+    if (timeline.strays.has(entry) && !entry.reactsTo) this.revision += 1;
     // After a reconnection, the message that ends the typing can come from the archive.
     if (message) this.#setTypist(entry, false);
     if (message || entry.reactsTo) this.#context.people.get(timeline.personOf(entry));
@@ -493,20 +548,22 @@ export class Conversation {
     // A group's feed can start at the list's last message, which skips retracted ones.
     const isOld = entry.tombstone && entry.time < this.#context.startTime;
     if (message && !isOld) this.#context.emit("message", message);
-    if (outgoing?.error) timeline.fail(entry.clientId, outgoing.error.message);
+    if (outgoing?.error) this.bounce(entry.clientId, outgoing.error);
     this.#askListOnce();
   }
 
   /** @param {string} id @param {ChatError} error */
   bounce(id, error) {
     this.#outbox.bounce(id, error);
-    this.#timeline.fail(id, error.message);
+    if (!this.timeline.fail(id, error.message) || this.isGroup) return;
+    // Without this record, the message would look sent after a reload. The record is expected to bounce too.
+    this.#sendFollowUp(xml`<bounced xmlns="${BOUNCE}" id="${id}" condition="${error.code}"/>`).catch(() => {});
   }
 
   /** Takes a read position from any of the user's devices. @param {string} id */
   readUpTo(id) {
-    this.#timeline.readUpTo(id);
-    if (!this.#timeline.find(id) && this.unread) this.#askList();
+    this.timeline.readUpTo(id);
+    if (!this.timeline.find(id) && this.unread) this.#askList();
     this.#announce();
   }
 
@@ -515,18 +572,18 @@ export class Conversation {
     if (last && last.time >= this.#context.startTime) await this.#group?.describe();
     if (last) await this.#feed.reach(last).catch((error) => this.#context.report(error));
     else this.checkPreview();
-    this.#timeline.summarize(last, unread);
+    this.timeline.summarize(last, unread);
     this.changed();
   }
 
-  /** Catches up with a group whose last message the list no longer shows, as after a retraction during a lost session. */
+  /** Catches up with a group whose last message has left the list, as after a retraction during a lost session. */
   checkPreview() {
-    if (this.#group && this.#timeline.preview) this.#context.run(this.#group.recover(true));
+    if (this.#group && this.timeline.preview) this.#context.run(this.#group.recover(true));
   }
 
   /** Handles room activity, which also reports a new or renewed membership. @param {string} id */
   noticeActivity(id) {
-    if (!this.#timeline.summary || this.hasLeft) this.#list.refresh(this, 0);
+    if (!this.timeline.summary || this.hasLeft) this.#list.refresh(this, 0);
     this.#hasAskedList = true;
     this.#group?.update({ hasLeft: false });
     if (id) this.#group?.describe().then(() => this.#feed.notice(id));
@@ -544,7 +601,8 @@ export class Conversation {
 
   /** Catches up in a new session. */
   recover() {
-    if (this.unread || (this.isGroup && this.#timeline.preview)) this.#askList();
+    this.revision += 1;
+    if (this.unread || (this.isGroup && this.timeline.preview)) this.#askList();
     if (!this.#group) return;
     this.#group.visit = undefined;
     this.#context.run(this.#group.recover());

@@ -8,6 +8,8 @@ import { NS, attr, child, children, text } from "./xml.js";
 /** @typedef {ReturnType<typeof readEntry>} Entry */
 /** @typedef {NonNullable<ReturnType<typeof readContent>>} Content */
 
+/** Records a bounce in the sender's archive, which keeps the message but not the error. */
+export const BOUNCE = "urn:althing:bounce:0";
 const MAX_REACTIONS = 20;
 const MAX_EMOJI_LENGTH = 32;
 
@@ -45,12 +47,14 @@ function readBody(message) {
 
 /** This follows `is_content` in the server's inbox module, so that unread counts agree. @param {Element} message */
 function readContent(message) {
-  const omemo = child(message, "encrypted", "eu.siacs.conversations.axolotl") ?? child(message, "encrypted", "urn:xmpp:omemo:2");
+  const omemo = child(message, "encrypted", "eu.siacs.conversations.axolotl")
+    ?? child(message, "encrypted", "urn:xmpp:omemo:2");
   if ((omemo && !child(omemo, "payload")) || child(message, "apply-to", "urn:xmpp:fasten:0")) return null;
   /** @type {import("../althing.js").Message["unsupported"]} */
   let unsupported = null;
   if (omemo || child(message, "encryption", "urn:xmpp:eme:0")) unsupported = "encrypted";
-  if (child(message, "propose", "urn:xmpp:jingle-message:0") || child(message, "invite", "urn:xmpp:call-invites:0")) unsupported = "call";
+  if (child(message, "propose", "urn:xmpp:jingle-message:0")) unsupported = "call";
+  if (child(message, "invite", "urn:xmpp:call-invites:0")) unsupported = "call";
   const json = child(message, "json", NS.json);
   const invitation = attr(child(message, "x", NS.invitation), "jid");
   if (!text(child(message, "body")) && !json && !invitation && !unsupported) return null;
@@ -109,18 +113,22 @@ export function readEntry(message, user, time, archiveId) {
     tombstone: tombstone && archiveId ? `retracted ${attr(tombstone, "id")} ${attr(tombstone, "stamp")}` : "",
     replaces: attr(child(message, "replace", NS.correction), "id"),
     retracts: attr(retraction, "id"),
+    bounces: attr(child(message, "bounced", BOUNCE), "id"),
+    bounceCondition: attr(child(message, "bounced", BOUNCE), "condition"),
     reactsTo: attr(reactions, "id"),
     emojis: [...new Set(emojis)].slice(0, MAX_REACTIONS),
     marks: attr(child(message, "displayed", NS.markers) ?? child(message, "acknowledged", NS.markers), "id"),
-    topic: isGroup && !child(message, "body") && !child(message, "thread") ? child(message, "subject")?.textContent : undefined,
+    topic: isGroup && !child(message, "body") && !child(message, "thread")
+      ? child(message, "subject")?.textContent : undefined,
     state: child(message, "*", NS.states)?.localName,
   };
 }
 
-/** Reads an archive result (XEP-0313 §4.2), whose sender the caller has verified. @param {Element} wrapper @param {string} user */
+/** Reads a result (XEP-0313 §4.2) from a verified sender. @param {Element} wrapper @param {string} user */
 export function readResult(wrapper, user) {
   const result = child(wrapper, "result", NS.mam);
   const forwarded = child(result, "forwarded", NS.forward);
   const message = child(forwarded, "message", NS.client);
-  return message && readEntry(message, user, Date.parse(attr(child(forwarded, "delay", NS.delay), "stamp")), attr(result, "id"));
+  const time = Date.parse(attr(child(forwarded, "delay", NS.delay), "stamp"));
+  return message && readEntry(message, user, time, attr(result, "id"));
 }

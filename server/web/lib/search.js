@@ -6,15 +6,18 @@ import { EXCLUDED } from "./group.js";
 import { ChatError, limitConcurrency, tolerate } from "./util.js";
 import { xml } from "./xml.js";
 
-/** @import { Message, Page } from "../althing.js" */
+/** @import { Message } from "../althing.js" */
 /** @import { Conversation } from "./conversation.js" */
 /** @import { Entry } from "./entry.js" */
-/** @typedef {Record<string, string>} Cursor For each conversation that has more, the id at which it continues. The user's address stands for all chats. */
+/**
+ * @typedef {Record<string, string | null>} Cursor For each archive, the id at which it continues, or null at its end.
+ * The user's address stands for all chats.
+ */
 
 const FULL_TEXT = "{urn:xmpp:fulltext:0}fulltext";
-const MAX_GROUPS = 20;
-/** The groups are taken from this many conversations. */
-const LISTED_CONVERSATIONS = 100;
+const LIST_PAGE_SIZE = 100;
+/** A bookmarked group can be closed to the user, or have no archive. */
+const UNREADABLE = [...EXCLUDED, "service-unavailable", "feature-not-implemented"];
 /** A search that has found nothing continues for this many rounds. */
 const MAX_ROUNDS = 3;
 /** The number of entries after a match that are checked for edits and retractions. */
@@ -24,9 +27,13 @@ const CONCURRENT_QUERIES = 4;
 
 /** Like the server, a search ignores case and accents. @param {string} text */
 const fold = (text) => text.normalize("NFKD").replace(/[\u0300-\u036f]/g, "").toUpperCase().normalize("NFC");
+/** @param {Cursor} cursor */
+const unfinished = (cursor) => Object.keys(cursor).filter((id) => cursor[id] !== null);
 
 export class Search {
   #enqueue = limitConcurrency(CONCURRENT_QUERIES);
+  /** The matching version of each result. @type {WeakMap<Message, {id: string, revision: number}>} */
+  #sources = new WeakMap();
   #list;
 
   /** @param {import("./list.js").List} list */
@@ -34,29 +41,55 @@ export class Search {
     this.#list = list;
   }
 
-  /** The current state of the message that has this version, unless it is retracted. @param {Conversation} conversation @param {Entry} entry */
+  /** The current state of a message, unless retracted. @param {Conversation} conversation @param {Entry} entry */
   async #resolve(conversation, entry) {
-    let timeline = conversation.timeline;
+    const { revision } = conversation;
+    let { timeline } = conversation;
     if (!timeline.find(entry.id)?.item) {
       // An edit can arrive after the retraction, so it counts only together with its original.
       const [before, after] = await this.#enqueue(() => Promise.all([
         entry.replaces ? conversation.query({}, xml`<before>${entry.id}</before>`) : undefined,
         conversation.query({}, xml`<after>${entry.id}</after>`, FOLLOW_UP_ENTRIES),
       ]));
-      if (!timeline.find(entry.id)?.item) timeline = timeline.excerpt([...(before?.entries ?? []), entry, ...after.entries]);
+      const entries = [...(before?.entries ?? []), entry, ...after.entries];
+      if (!timeline.find(entry.id)?.item) timeline = timeline.excerpt(entries);
     }
     const item = timeline.find(entry.id)?.item;
-    return item?.content && !conversation.timeline.isNamedByRetraction(item.entry) ? timeline.view(item) : undefined;
+    if (!item?.content) return undefined;
+    this.#sources.set(timeline.view(item), { id: entry.id, revision });
+    return timeline.view(item);
   }
 
-  /** The message to which an entry replies. Its sender's quotation can be forged, or retracted by now. @param {Conversation} conversation @param {Entry} reply */
-  async findOriginal(conversation, { id, content }) {
+  /** @param {Conversation} conversation @param {Message} result */
+  async recheck(conversation, result) {
+    const loaded = conversation.timeline.find(result.id)?.item;
+    if (loaded) return loaded.content?.body === result.body;
+    const { revision } = conversation;
+    const source = this.#sources.get(result) ?? { id: result.id, revision: -1 };
+    if (source.revision === revision) return true;
+    const current = await this.#lookUp(conversation, source.id).catch(tolerate(...EXCLUDED));
+    if (current?.body === result.body) this.#sources.set(result, { id: source.id, revision });
+    return current?.body === result.body;
+  }
+
+  /** @param {Conversation} conversation @param {string} id an archive id */
+  async #lookUp(conversation, id) {
+    const [entry] = (await this.#enqueue(() => conversation.query({ ids: id }, "", 1))).entries;
+    return entry && this.#resolve(conversation, entry);
+  }
+
+  /**
+   * The message to which an entry replies. Its sender's quotation can be forged, or retracted by now.
+   * @param {Conversation} conversation @param {Entry} reply @param {string} [archiveId] the original's, if known
+   */
+  async findOriginal(conversation, { id, content }, archiveId) {
     const { repliesTo = "", quotation = "" } = content ?? {};
-    // In a chat, a reply has its client's id of the original. The archive has no filter for that, but the quotation leads to it.
+    // In a chat, a reply names a client's id. The archive has no filter for that, but the quotation leads to it.
     const [word] = quotation.replace(/.*\n/s, "").split(/\s+/).sort((a, b) => b.length - a.length);
-    const filter = conversation.isGroup || !word ? { ids: repliesTo } : { [FULL_TEXT]: [...word].slice(0, MAX_WORD_LENGTH).join("") };
+    if (archiveId || conversation.isGroup || !word) return this.#lookUp(conversation, archiveId ?? repliesTo);
+    const filter = { [FULL_TEXT]: [...word].slice(0, MAX_WORD_LENGTH).join("") };
     const { entries } = await this.#enqueue(() => conversation.query(filter, xml`<before>${id}</before>`));
-    const original = entries.findLast((entry) => [entry.id, entry.clientId, entry.originId, entry.replaces].includes(repliesTo));
+    const original = entries.findLast((it) => [it.id, it.clientId, it.originId, it.replaces].includes(repliesTo));
     return original && this.#resolve(conversation, original);
   }
 
@@ -68,43 +101,60 @@ export class Search {
       throw new ChatError("bad-request", "`before` must be the `next` of an earlier search");
     }
     if (only) return { [only.id]: "" };
-    const groups = (await this.#list.page(null, LISTED_CONVERSATIONS)).items.filter((it) => it.isGroup).slice(0, MAX_GROUPS);
-    return Object.fromEntries([this.#list.context.stream.user, ...groups.map((group) => group.id)].map((id) => [id, ""]));
+    const list = this.#list;
+    // Listing a group adds it to `groups`.
+    for (let page; page?.next !== null; ) page = await list.page(page?.next, LIST_PAGE_SIZE);
+    const ids = [list.context.stream.user, ...list.groups.keys(), ...list.bookmarked.map(({ id }) => id)];
+    return Object.fromEntries(ids.map((id) => [id, ""]));
   }
 
-  /** The newest matching entries of all archives. It advances the cursor past them. @param {string} text @param {Conversation | undefined} only @param {Cursor} cursor @param {number} limit */
+  /** @param {string} id */
+  #archiveOf(id) {
+    return id === this.#list.context.stream.user ? this.#list.feed : this.#list.get(id);
+  }
+
+  /**
+   * The newest matching entries of all archives. It advances the cursor past them.
+   * @param {string} text @param {Conversation | undefined} only @param {Cursor} cursor @param {number} limit
+   */
   async #match(text, only, cursor, limit) {
-    const pages = await Promise.all(Object.entries(cursor).map(async ([id, before]) => {
-      const archive = only ?? (id === this.#list.context.stream.user ? this.#list.feed : this.#list.get(id));
-      const query = this.#enqueue(() => archive.query({ [FULL_TEXT]: text }, xml`<before>${before}</before>`, limit));
-      return { id, page: await query.catch(tolerate("item-not-found", ...(only ? [] : EXCLUDED))) };
+    const pages = await Promise.all(unfinished(cursor).map(async (id) => {
+      const position = xml`<before>${cursor[id]}</before>`;
+      const query = this.#enqueue(() => (only ?? this.#archiveOf(id)).query({ [FULL_TEXT]: text }, position, limit));
+      const isOptional = !only && id !== this.#list.context.stream.user;
+      return { id, page: await query.catch(tolerate("item-not-found", ...(isOptional ? UNREADABLE : []))) };
     }));
-    const matches = pages.flatMap(({ page }) => page?.entries.toReversed() ?? []).sort((a, b) => b.time - a.time).slice(0, limit);
+    const entries = pages.flatMap(({ page }) => page?.entries.toReversed() ?? []);
+    const matches = entries.sort((a, b) => b.time - a.time).slice(0, limit);
     for (const { id, page } of pages) {
       const taken = page?.entries.filter((entry) => matches.includes(entry)) ?? [];
       if (page && taken.length < page.entries.length) cursor[id] = taken[0]?.id ?? cursor[id] ?? "";
       else if (page && !page.isComplete) cursor[id] = page.first;
-      else delete cursor[id];
+      else cursor[id] = null;
     }
     return matches;
   }
 
-  /** @param {string} text @param {Conversation | undefined} only @param {string | null | undefined} before @param {number} limit @returns {Promise<Page<Message>>} */
-  async find(text, only, before, limit) {
+  /** @param {string} text @param {Conversation} [only] @param {string | null} [before] */
+  async find(text, only, before, limit = 20) {
     const words = fold(text).split(/\s+/).filter(Boolean);
     const cursor = words.length ? await this.#start(only, before) : {};
-    const hasMore = () => Object.keys(cursor).length > 0;
     /** @type {Map<string, Message>} */
     const found = new Map();
-    for (let round = 0; round < MAX_ROUNDS && !found.size && hasMore(); round += 1) {
+    for (let round = 0; round < MAX_ROUNDS && !found.size && unfinished(cursor).length; round += 1) {
       const messages = await Promise.all((await this.#match(text, only, cursor, limit)).map(async (entry) => {
         const body = entry.content?.body ?? "";
-        const conversation = !entry.inviter && words.every((word) => fold(body).includes(word)) && this.#list.route(entry);
+        const conversation = !entry.inviter && words.every((it) => fold(body).includes(it)) && this.#list.route(entry);
         const message = conversation && (await this.#resolve(conversation, entry).catch(tolerate("item-not-found")));
         return message && message.body === body ? [message] : [];
       }));
       for (const message of messages.flat()) found.set(`${message.conversation} ${message.id}`, message);
     }
-    return { items: [...found.values()], next: hasMore() ? JSON.stringify(cursor) : null };
+    const [open, total] = [unfinished(cursor), Object.keys(cursor).length];
+    const id = open.find((it) => cursor[it]) ?? "";
+    const query = id ? this.#archiveOf(id).query({ ids: cursor[id] ?? "" }, "", 1) : undefined;
+    const time = (await query?.catch(tolerate(...EXCLUDED)))?.entries[0]?.time;
+    const progress = { done: total - open.length, total, reached: time ? new Date(time) : null };
+    return { items: [...found.values()], next: open.length ? JSON.stringify(cursor) : null, progress };
   }
 }

@@ -43,22 +43,24 @@ export class Timeline {
   #log = [];
   #capacity = KEPT_ENTRIES;
   #length = 0;
-  /** By archive id or key, and by author and client-chosen id. A reused id means the latest entry. @type {Map<string, Place>} */
+  /** By archive id or key, and by author and client id. A reused id means the latest. @type {Map<string, Place>} */
   #places = new Map();
   /** The real addresses of authors. @type {Map<string, string>} */
   #addresses = new Map();
   /** The user's published read positions, which can arrive early or out of order. @type {Set<string>} */
   #readIds = new Set();
+  /** The key of the last message that was on this screen, even if only as a placeholder. */
+  seenKey = "";
   #readByUser = -1;
   #readByOthers = -1;
   /** @type {WeakMap<Entry, string>} */
   #errors = new WeakMap();
   /** @type {WeakMap<Entry, Message>} */
   #views = new WeakMap();
-  /** For replies whose originals are not loaded: the original as the archive has it, or null. @type {Map<Entry, Message | null>} */
+  /** For replies whose originals are not loaded: the archived original. @type {Map<Entry, Message | null>} */
   #originals = new Map();
-  /** The ids in retractions of messages that are not loaded. @type {Set<string>} */
-  #retractedIds = new Set();
+  /** The follow-ups to messages that are not loaded. @type {Set<Entry>} */
+  strays = new Set();
   #reader;
   #user;
   #onUpdate;
@@ -68,6 +70,10 @@ export class Timeline {
     this.#reader = reader;
     this.#user = reader.user;
     this.#onUpdate = onUpdate;
+  }
+
+  get messages() {
+    return this.items.map((item) => this.view(item));
   }
 
   /** The archive id before which older entries are found. */
@@ -100,7 +106,7 @@ export class Timeline {
     return ids.find((id) => this.#places.get(`${entry.author} ${id}`)?.item?.entry === entry) ?? entry.id;
   }
 
-  /** The entry that a reply, reaction or marker names. In a group, only archive ids are unique. @param {Entry} entry @param {string} id */
+  /** The target of a reply, reaction or marker. Groups use archive ids. @param {Entry} entry @param {string} id */
   resolve(entry, id) {
     const other = this.isOwn(entry) ? entry.conversation : this.#user;
     const names = entry.isGroup ? [id] : [id, `${other} ${id}`, `${entry.author} ${id}`];
@@ -126,7 +132,9 @@ export class Timeline {
       const isModeration = entry.isGroup && entry.sender === entry.conversation;
       target = isModeration ? this.find(entry.retracts)?.item : this.#findOwn(entry, entry.retracts);
       if (target) target.content = null;
-      else this.#retractedIds.add(entry.retracts);
+    } else if (entry.bounces && this.isOwn(entry)) {
+      target = this.#findOwn(entry, entry.bounces);
+      if (target && !this.#errors.has(target.entry)) this.#errors.set(target.entry, entry.bounceCondition);
     } else if (entry.reactsTo) {
       target = this.resolve(entry, entry.reactsTo)?.item;
       target?.reactions.set(author, entry);
@@ -134,7 +142,7 @@ export class Timeline {
       item = target = this.#findOwn(entry, entry.replaces);
       if (item?.content && content) Object.assign(item, { content, isEdited: true });
     } else if (content || entry.tombstone) {
-      // A client's resend has the same origin-id. In a group, the corrections of a retracted message have the same tombstone.
+      // A resend has the same origin-id. In a group, the corrections of a retracted message have the same tombstone.
       const twin = this.#findOwn(entry, entry.tombstone || entry.originId);
       if (twin?.entry.originId === entry.originId && twin.entry.content?.body === content?.body) {
         item = target = twin;
@@ -145,6 +153,7 @@ export class Timeline {
       }
       if (this.isOwn(entry)) this.#readByUser = position;
     }
+    if (!target && (entry.retracts || entry.replaces || entry.reactsTo)) this.strays.add(entry);
     const marked = this.resolve(entry, entry.marks)?.position ?? -1;
     const names = [entry.clientId, entry.originId, entry.tombstone].map((id) => item && id && `${author} ${id}`);
     for (const name of [entry.id, entry.key, ...names]) {
@@ -158,7 +167,7 @@ export class Timeline {
   #refold() {
     this.items = [];
     this.#places.clear();
-    this.#retractedIds.clear();
+    this.strays.clear();
     this.#length = 0;
     this.#readByUser = this.#readByOthers = -1;
     if (this.#log.some((entry) => entry.id === this.preview?.id)) this.preview = undefined;
@@ -173,7 +182,8 @@ export class Timeline {
     if (this.#log.length >= this.#capacity + TRIMMED_ENTRIES) this.#trim();
     this.learn(entry.author, entry.address);
     const { summary } = this;
-    const counted = entry.retracts && summary?.unread ? this.#unreadIn(-1, this.#summaryPosition).slice(-summary.unread) : [];
+    const counted = entry.retracts && summary?.unread
+      ? this.#unreadIn(-1, this.#summaryPosition).slice(-summary.unread) : [];
     const wasRead = this.#readByOthers;
     this.#log.push(entry);
     const target = this.#fold(entry);
@@ -198,22 +208,24 @@ export class Timeline {
     this.#refold();
   }
 
-  /** A separate timeline for entries from further back. @param {Entry[]} entries */
-  excerpt(entries) {
-    const excerpt = new Timeline(this.#reader, () => {});
-    excerpt.#addresses = new Map(this.#addresses);
-    excerpt.prepend(entries, excerpt.start);
-    return excerpt;
+  /** A separate timeline for older entries. @param {Entry[]} entries @param {(message: Message) => void} onUpdate */
+  excerpt(entries, onUpdate = () => {}) {
+    return new Timeline(this.#reader, onUpdate).replace(entries, this);
   }
 
-  /** Whether a message from further back has a retraction here. The archive keeps those of remote authors. @param {Entry} entry */
-  isNamedByRetraction({ id, clientId, originId }) {
-    return [id, clientId, originId].some((name) => this.#retractedIds.has(name));
+  /** Sets an excerpt's entries, and applies the loaded follow-ups. @param {Entry[]} entries @param {Timeline} loaded */
+  replace(entries, loaded) {
+    const ids = new Set(entries.map((entry) => entry.id));
+    this.#addresses = new Map(loaded.#addresses);
+    this.#log = [...loaded.strays].filter((entry) => !ids.has(entry.id));
+    this.prepend(entries, this.start);
+    return this;
   }
 
   /** Whether this is a reply whose original has to be looked up in the archive. @param {Item} item */
   lacksOriginal({ entry, content, parent }) {
-    return Boolean(content && entry.content?.repliesTo) && !parent && entry !== this.preview && !this.#originals.has(entry);
+    return Boolean(content && entry.content?.repliesTo) && !parent && entry !== this.preview
+      && !this.#originals.has(entry);
   }
 
   /** @param {Entry} reply @param {Message | null} original */
@@ -232,7 +244,8 @@ export class Timeline {
   rename(id) {
     const isShown = (/** @type {Entry | undefined} */ entry) => entry && this.personOf(entry) === id;
     this.#refresh(this.items.filter(({ entry, parent, reactions }) =>
-      isShown(entry) || isShown(parent?.entry) || this.#originals.get(entry)?.from === id || [...reactions.values()].some(isShown)));
+      isShown(entry) || isShown(parent?.entry) || this.#originals.get(entry)?.from === id
+        || [...reactions.values()].some(isShown)));
   }
 
   /** Updates the mentions after the user's nickname has changed. */
@@ -249,7 +262,7 @@ export class Timeline {
     this.#refold();
   }
 
-  /** Takes a row of the conversation list, which the feed has reached. @param {Entry | undefined} last @param {number} unread */
+  /** Takes a list row that the feed has reached. @param {Entry | undefined} last @param {number} unread */
   summarize(last, unread) {
     this.summary = { key: last?.key ?? "", unread };
     if (!last) return;
@@ -272,26 +285,41 @@ export class Timeline {
     evict(this.#readIds.add(id), KEPT_READ_IDS);
   }
 
-  /** Records that one of the user's messages has bounced. @param {string} clientId @param {string} error */
+  /** Records a bounce, and returns whether it is news. @param {string} clientId @param {string} error */
   fail(clientId, error) {
     const item = this.#places.get(`${this.#user} ${clientId}`)?.item;
-    if (!item) return;
+    if (!item || this.#errors.has(item.entry)) return false;
     this.#errors.set(item.entry, error);
     this.#refresh([item]);
+    return true;
   }
 
   get #summaryPosition() {
     return this.find(this.summary?.key ?? "")?.position ?? -1;
   }
 
-  /** The messages that count as unread between two positions, including the second. @param {number} after @param {number} until */
+  /** The messages that can count as unread. @param {number} after a position @param {number} until inclusive */
   #unreadIn(after, until) {
     const newer = this.items.slice(this.items.findLastIndex((item) => item.position <= after) + 1);
     return newer.filter((item) => item.position <= until && item.content && !this.isOwn(item.entry));
   }
 
   get unread() {
-    const read = Math.max(this.#readByUser, ...Array.from(this.#readIds, (id) => this.find(id)?.position ?? -1));
+    return this.#countUnread([...this.#readIds, this.seenKey]);
+  }
+
+  /** The messages that a new read position may cover. An encrypted one stays unread for a device that can show it. */
+  get reportable() {
+    const count = this.#countUnread([...this.#readIds]);
+    const unread = count ? this.#unreadIn(-1, Infinity).slice(-count) : [];
+    const hidden = unread.find((item) => item.content?.unsupported === "encrypted");
+    if (!hidden) return this.items;
+    return hidden === unread[0] ? [] : this.items.slice(0, this.items.indexOf(hidden));
+  }
+
+  /** @param {string[]} readIds */
+  #countUnread(readIds) {
+    const read = Math.max(this.#readByUser, ...readIds.map((id) => this.find(id)?.position ?? -1));
     const summarized = this.#summaryPosition;
     const older = Math.min(this.summary?.unread ?? 0, read < 0 ? Infinity : this.#unreadIn(read, summarized).length);
     return older + this.#unreadIn(Math.max(read, summarized), Infinity).length;
@@ -316,8 +344,8 @@ export class Timeline {
     for (const item of items) {
       const [before, after] = [this.#views.get(item.entry), this.#describe(item)];
       // `data` is compared by identity, because a deeply nested one would overflow the stack.
-      const isSame = before?.data === after.data && JSON.stringify({ ...before, data: 0 }) === JSON.stringify({ ...after, data: 0 });
-      if (isSame) continue;
+      const [old, current] = [before, after].map((view) => JSON.stringify({ ...view, data: 0 }));
+      if (before?.data === after.data && old === current) continue;
       this.#views.set(item.entry, after);
       if (before) this.#onUpdate(after);
     }
@@ -340,7 +368,7 @@ export class Timeline {
       from: this.personOf(entry),
       name: nameOf(entry),
       isOwn,
-      mentionsMe: !isOwn && content !== null && isMention(content, this.#user, entry.conversation, this.#reader.nickname()),
+      mentionsMe: !isOwn && !!content && isMention(content, this.#user, entry.conversation, this.#reader.nickname()),
       time: new Date(entry.time),
       body: content?.body ?? "",
       isUnstyled: content?.isUnstyled ?? false,

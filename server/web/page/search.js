@@ -1,6 +1,7 @@
 // Message search: the results below the conversation list.
 
 import { arrange, button, fill, h, update, useArrowKeys } from "./dom.js";
+import { t } from "./language.js";
 import { excerpt, explain, shortTime } from "./text.js";
 
 /** @import { Message } from "../althing.js" */
@@ -8,18 +9,18 @@ import { excerpt, explain, shortTime } from "./text.js";
 
 /** A busy conversation's results are checked no more often than this. */
 const RECHECK_MS = 1_000;
+/** A search pauses after this many new results. */
+const BATCH_SIZE = 20;
 
 export class Search {
   #app;
-  #list = h("ul", { "aria-label": "Messages found" });
+  #list = h("ul", { "aria-label": t("Messages found") });
   #status = h("div", { class: "note", role: "status" });
   element = h("div", { class: "results" }, this.#list, this.#status);
   /** Replaced for each query, so that late responses change nothing. */
   #query = { text: "", hits: /** @type {Message[]} */ ([]), isStarted: false };
   /** @type {WeakMap<Message, HTMLElement>} */
   #rows = new WeakMap();
-  /** The hits that are shown in full, because their conversation cannot scroll to them. @type {Set<string>} */
-  #expanded = new Set();
   /** The conversations whose check is scheduled. @type {Set<string>} */
   #stale = new Set();
 
@@ -33,7 +34,7 @@ export class Search {
   prepare(text) {
     if (text === this.#query.text) return;
     this.#query = { text, hits: [], isStarted: false };
-    fill(this.#status, text && button("Search in messages", () => this.start()));
+    fill(this.#status, text && button(t("Search in messages"), () => this.start()));
   }
 
   start() {
@@ -46,11 +47,7 @@ export class Search {
     arrange(this.#list, this.#query.hits.map((hit) => this.#renderHit(hit)));
   }
 
-  /**
-   * Removes a conversation's hits that have been deleted or edited. No event names a message that is not loaded, so this
-   * asks the server again.
-   * @param {string} conversation
-   */
+  /** Removes a conversation's hits that have been deleted or edited. @param {string} conversation */
   recheck(conversation) {
     if (this.#stale.has(conversation) || !this.#query.hits.some((hit) => hit.conversation === conversation)) return;
     this.#stale.add(conversation);
@@ -64,23 +61,10 @@ export class Search {
   /** @param {string} conversation */
   async #verify(conversation) {
     const query = this.#query;
-    const doubtful = new Set(query.hits.filter((hit) => hit.conversation === conversation));
-    const oldest = [...doubtful].at(-1);
-    if (!oldest) return;
-    /** @type {Message[]} */
-    const found = [];
-    /** @type {string | null} */
-    let before = null;
-    do {
-      /** @type {import("../althing.js").Page<Message>} */
-      const page = await this.#app.chat.search(query.text, { conversation, before });
-      found.push(...page.items);
-      before = page.next;
-    } while (before && !found.some(({ time }) => time < oldest.time));
-    query.hits = query.hits.flatMap((hit) => {
-      const current = doubtful.has(hit) ? found.find(({ id }) => id === hit.id) : hit;
-      return current?.body === hit.body ? hit : (current ?? []);
-    });
+    await Promise.all(query.hits.filter((hit) => hit.conversation === conversation).map(async (hit) => {
+      const isCurrent = await this.#app.chat.conversation(conversation).recheck(hit);
+      if (!isCurrent) query.hits = query.hits.filter((it) => it !== hit);
+    }));
     this.#app.refresh();
   }
 
@@ -88,27 +72,25 @@ export class Search {
   async #load(before) {
     const query = this.#query;
     const count = query.hits.length;
-    fill(this.#status, "Searching…");
+    const bar = h("progress", { "aria-label": t("Searching…") });
+    // A screen reader would announce every date.
+    const date = h("span", { "aria-hidden": "true" });
+    fill(this.#status, t("Searching…"), bar, date);
     try {
       do {
-        const { items, next } = await this.#app.chat.search(query.text, { before });
-        query.hits.push(...items);
+        const { items, next, progress } = await this.#app.chat.search(query.text, { before });
+        query.hits = [...query.hits, ...items].sort((a, b) => b.time.getTime() - a.time.getTime());
+        if (progress.done) bar.setAttribute("value", String(progress.done / progress.total));
+        fill(date, progress.reached && shortTime(progress.reached));
+        for (const hit of items) this.recheck(hit.conversation);
+        this.#app.refresh();
         before = next;
-      } while (before && query.hits.length === count && query === this.#query);
-      const more = before && button("More results", () => this.#load(before));
-      if (query === this.#query) fill(this.#status, more, query.hits.length === 0 && "No messages found.");
+      } while (before && query.hits.length < count + BATCH_SIZE && query === this.#query);
+      const more = before && button(t("More results"), () => this.#load(before));
+      if (query === this.#query) fill(this.#status, more, query.hits.length === 0 && t("No messages found."));
     } catch (error) {
-      if (query === this.#query) fill(this.#status, explain(error), button("Retry", () => this.#load(before)));
+      if (query === this.#query) fill(this.#status, explain(error), button(t("Retry"), () => this.#load(before)));
     }
-    this.#app.refresh();
-  }
-
-  /** @param {Message} hit */
-  async #reveal(hit) {
-    if (await this.#app.reveal(hit)) return;
-    this.#expanded.add(hit.id);
-    this.#app.report(new Error("This message is too far back to open. The search result now shows its full text."));
-    this.#app.refresh();
   }
 
   /** @param {Message} hit */
@@ -117,14 +99,14 @@ export class Search {
     const item = this.#rows.get(hit) ?? h("li");
     this.#rows.set(hit, item);
     const conversation = chat.conversation(hit.conversation);
-    const author = hit.isOwn ? "You" : conversation.isGroup && chat.person(hit.from).name;
-    const isExpanded = this.#expanded.has(hit.id);
-    update(item, [conversation.title, author, isExpanded], () => {
-      const [start, match, end] = excerpt(hit.body, this.#query.text, isExpanded ? Infinity : undefined);
-      return [h("button", { type: "button", class: "hit", click: () => this.#reveal(hit) },
+    const author = hit.isOwn ? t("You") : conversation.isGroup && chat.person(hit.from).name;
+    update(item, [conversation.title, author], () => {
+      const [start, match, end] = excerpt(hit.body, this.#query.text);
+      return [h("button", { type: "button", class: "hit", click: () => this.#app.reveal(hit) },
         h("b", { class: "line" }, conversation.title),
         h("small", {}, shortTime(hit.time)),
-        h("span", { class: "preview" }, author && h("bdi", {}, `${author}: `), h("bdi", {}, start, match && h("mark", {}, match), end)),
+        h("span", { class: "preview" }, author && h("bdi", {}, `${author}: `),
+          h("bdi", {}, start, match && h("mark", {}, match), end)),
       )];
     });
     return item;

@@ -3,6 +3,7 @@
 import { hasTouchKeyboard } from "./composer.js";
 import { canModerate, chooseNotify, showDetails } from "./details.js";
 import { arrange, avatar, button, fill, h, hasAttention, icon, iconButton, update, useArrowKeys } from "./dom.js";
+import { t } from "./language.js";
 import { renderMessage } from "./message.js";
 import { day, explain, faceOf } from "./text.js";
 
@@ -12,9 +13,7 @@ import { day, explain, faceOf } from "./text.js";
 const WINDOW = 100;
 /** A conversation with more unread messages opens at the newest one. */
 const MAX_REVEALED = 500;
-/** A search result is opened only if it is among this many of the newest messages, because all of them are rendered. */
-const MAX_SOUGHT = 2_000;
-/** Older messages are loaded within this distance of the top. */
+/** More messages are loaded within this distance of either end. */
 const PRELOAD_PX = 400;
 /** The view follows new messages within this distance of the bottom. */
 const FOLLOW_PX = 40;
@@ -24,12 +23,13 @@ const GROUP_MS = 5 * 60_000;
 export class Thread {
   #context;
   #title = h("div", { class: "title" });
-  #mute = iconButton("bell", "Mute group", () => chooseNotify(this.#context.app, this.#context.conversation));
+  #mute = iconButton("bell", t("Mute group"), () => chooseNotify(this.#context.app, this.#context.conversation));
   #top = h("div", { class: "note" });
   #list = h("ol");
   #typing = h("div", { class: "typing", "aria-hidden": "true" }, h("i"), h("i"), h("i"));
-  #scroller = h("div", { class: "messages", tabindex: "0", role: "group", "aria-label": "Messages" }, this.#top, this.#list, this.#typing);
-  #jump = iconButton("down", "Go to the newest message", () => this.#follow());
+  #scroller = h("div", { class: "messages", tabindex: "0", role: "group", "aria-label": t("Messages") },
+    this.#top, this.#list, this.#typing);
+  #jump = iconButton("down", t("Go to the newest message"), () => this.#follow());
   #notice = h("div", { class: "note" });
   #resizes = new ResizeObserver(() => this.render());
   /** @type {Map<string, HTMLElement>} The rendered messages by key, oldest first. */
@@ -42,9 +42,12 @@ export class Thread {
   #loading = "idle";
   #hasLoaded = false;
   #isFollowing = true;
+  #isSeeking = false;
   #scrollTop = 0;
   /** @type {string | undefined} The id of the search result that is highlighted. */
   #sought;
+  /** @type {import("../althing.js").Excerpt | undefined} Replaces the newest messages, for an old search result. */
+  #excerpt;
   #firstLoad;
 
   /** @param {Context} context */
@@ -54,10 +57,10 @@ export class Thread {
     this.conversation = conversation;
     this.element = h("div", { class: conversation.isGroup ? "thread in-group" : "thread" },
       h("div", { class: "bar" },
-        iconButton("back", "Back to chats", () => app.open(null)),
+        iconButton("back", t("Back to chats"), () => app.open(null)),
         this.#title,
         this.#mute,
-        iconButton("info", "Details", () => showDetails(app, conversation)),
+        iconButton("info", t("Details"), () => showDetails(app, conversation)),
       ),
       h("div", { class: "viewport" }, this.#scroller, this.#jump),
       this.#notice,
@@ -74,30 +77,32 @@ export class Thread {
     this.#firstLoad = this.#load(null);
   }
 
-  /** Scrolls to a message. Returns false if it is too far back. @param {string} id */
+  get #messages() {
+    return (this.#excerpt ?? this.conversation).messages;
+  }
+
+  /** Scrolls to a message, however old. @param {string} id */
   async reveal(id) {
-    const { conversation } = this;
-    const find = () => conversation.messages.findIndex((message) => message.id === id);
-    const isWanted = () => this.#sought === id && this.element.isConnected;
+    const isSought = (/** @type {{id: string}} */ message) => message.id === id;
     this.#sought = id;
-    await this.#firstLoad;
-    /** @type {string | null | undefined} */
-    let before = conversation.messages[0]?.id;
-    while (before && find() < 0 && conversation.messages.length < MAX_SOUGHT && isWanted()) {
-      ({ next: before } = await conversation.history({ before }));
+    this.#isSeeking = true;
+    try {
+      await this.#firstLoad;
+      const excerpt = this.conversation.messages.some(isSought) ? undefined : await this.conversation.around(id);
+      if (this.#sought !== id) return;
+      this.#excerpt = excerpt;
+      const row = this.#renderBackTo(this.#messages.findIndex(isSought));
+      row?.focus({ preventScroll: true });
+      if (row) this.#scroller.scrollTop = row.offsetTop - this.#scroller.clientHeight / 3;
+    } finally {
+      if (this.#sought === id) this.#isSeeking = false;
+      this.render();
     }
-    if (!isWanted()) return true;
-    const row = this.#renderBackTo(find());
-    row?.focus({ preventScroll: true });
-    this.#scroller.scrollTop = row ? row.offsetTop - this.#scroller.clientHeight / 3 : this.#scroller.scrollTop;
-    if (!row) this.#sought = undefined;
-    this.render();
-    return Boolean(row);
   }
 
   /** Stops following, and returns the row of a loaded message. @param {number} index */
   #renderBackTo(index) {
-    const { messages } = this.conversation;
+    const messages = this.#messages;
     const message = messages[index];
     if (!message) return undefined;
     this.render();
@@ -127,6 +132,7 @@ export class Thread {
     const anchor = [...this.#rows.values()].find((row) => bottomOf(row) > scroller.scrollTop);
     const before = anchor ? bottomOf(anchor) : 0;
     this.#renderMessages(older);
+    if (this.#excerpt?.isJoined) this.#excerpt = undefined;
     this.#typing.hidden = this.conversation.typing.length === 0;
     if (this.#isFollowing) scroller.scrollTop = scroller.scrollHeight;
     else if (anchor?.isConnected && bottomOf(anchor) !== before) scroller.scrollTop += bottomOf(anchor) - before;
@@ -140,9 +146,12 @@ export class Thread {
     // Users of a remote server can choose the names of local users.
     const [domain, ownDomain] = [id, app.chat.user].map((address) => address.split("@").pop());
     const contact = app.chat.contacts.find((known) => known.id === id);
-    const presence = contact?.isPending ? "request sent" : contact?.presence;
-    let subtitle = isGroup ? topic || "Group" : [domain !== ownDomain && domain, presence].filter(Boolean).join(" · ");
-    if (typing.length > 0) subtitle = isGroup ? `${typing.join(", ")} typing…` : "typing…";
+    const presences = { online: t("online"), away: t("away"), busy: t("busy"), offline: t("offline") };
+    const presence = contact?.isPending ? t("request sent") : contact && presences[contact.presence];
+    let subtitle = isGroup ? topic || t("Group")
+      : [domain !== ownDomain && domain, presence].filter(Boolean).join(" · ");
+    const names = typing.join(", ");
+    if (names) subtitle = isGroup ? t("{names} typing…", { names, count: typing.length }) : t("typing…");
     update(this.#title, [title, subtitle, face, presence], () => [
       avatar(face, contact?.presence),
       h("div", { class: "grow" }, h("h2", { class: "line" }, title), h("small", { class: "line" }, subtitle)),
@@ -154,17 +163,18 @@ export class Thread {
     composer.element.hidden = isBlocked || hasLeft;
     update(this.#notice, [isBlocked, hasLeft], () =>
       isBlocked
-        ? ["You have blocked this user.", button("Unblock", () => app.chat.unblock(id).catch(app.report))]
-        : [hasLeft && "You are no longer in this group."],
+        ? [t("You have blocked this user."), button(t("Unblock"), () => app.chat.unblock(id).catch(app.report))]
+        : [hasLeft && t("You are no longer in this group.")],
     );
   }
 
   /** @param {number} older */
   #renderMessages(older) {
     const { app, conversation, composer } = this.#context;
-    const { messages } = conversation;
+    const messages = this.#messages;
     const { pattern } = composer.mentions;
-    const start = this.#isFollowing ? messages.length - WINDOW : messages.findIndex(({ key }) => this.#rows.has(key)) - older;
+    const first = messages.findIndex(({ key }) => this.#rows.has(key));
+    const start = this.#isFollowing ? messages.length - WINDOW : first - older;
     const shown = messages.slice(Math.max(0, start));
     this.#rows = new Map(shown.map((message, index) => {
       const previous = shown[index - 1];
@@ -179,7 +189,7 @@ export class Thread {
       const mentions = message.body.includes("@") ? pattern : undefined;
       update(row, [message, date, isFirstUnread, author, mentions, canModerate(app, conversation)], () => [
         date && h("div", { class: "divider" }, date),
-        isFirstUnread && h("div", { class: "divider unread" }, "Unread messages"),
+        isFirstUnread && h("div", { class: "divider unread" }, t("Unread messages")),
         ...renderMessage(this.#context, message, mentions),
       ]);
       return [message.key, row];
@@ -188,15 +198,18 @@ export class Thread {
   }
 
   #follow() {
-    this.#sought = undefined;
+    this.#sought = this.#excerpt = undefined;
+    this.#isSeeking = false;
     this.#isFollowing = true;
+    this.#scrollTop = 0;
     this.render();
   }
 
   /** Only scrolling up stops following: growing content and a shrinking window do not. */
   #trackScrolling() {
     const { scrollTop, scrollHeight, clientHeight } = this.#scroller;
-    if (scrollHeight - scrollTop - clientHeight < FOLLOW_PX) this.#isFollowing = true;
+    if (this.#excerpt) this.#isFollowing = false;
+    else if (scrollHeight - scrollTop - clientHeight < FOLLOW_PX) this.#isFollowing = true;
     else if (scrollTop < this.#scrollTop) this.#isFollowing = false;
     this.#scrollTop = scrollTop;
     this.#jump.hidden = this.#isFollowing;
@@ -204,19 +217,33 @@ export class Thread {
 
   #onScroll() {
     this.#trackScrolling();
-    if (!this.#hasLoaded || this.#scroller.clientHeight === 0) return;
+    if (!this.#hasLoaded || this.#isSeeking || this.#scroller.clientHeight === 0) return;
     const { app, conversation } = this.#context;
     if (this.#isFollowing && conversation.unread > 0 && hasAttention() && app.chat.state === "online") {
       conversation.markRead().catch(app.report);
     }
-    if (this.#scrollTop < PRELOAD_PX && this.#loading === "idle") this.#showOlder();
+    if (this.#loading !== "idle") return;
+    const below = this.#scroller.scrollHeight - this.#scrollTop - this.#scroller.clientHeight;
+    if (this.#excerpt && below < PRELOAD_PX) void this.#extend("newer");
+    else if (this.#scrollTop < PRELOAD_PX) this.#showOlder();
+  }
+
+  /** @param {"older" | "newer"} side */
+  async #extend(side) {
+    this.#loading = "loading";
+    const isLoaded = await this.#excerpt?.extend(side).then(() => true, this.#context.app.report);
+    this.#loading = "idle";
+    // After a failure, scrolling causes another attempt.
+    if (isLoaded) this.render();
   }
 
   #showOlder() {
-    const [first] = this.conversation.messages;
+    const [first] = this.#messages;
     if (!first) return;
     if (!this.#rows.has(first.key)) {
       if (!this.#isFollowing) this.render(WINDOW);
+    } else if (this.#excerpt) {
+      if (this.#excerpt.hasOlder) void this.#extend("older");
     } else if (first.key !== this.#oldest) {
       void this.#load(first.id);
     }
@@ -225,15 +252,15 @@ export class Thread {
   /** @param {string | null} before */
   async #load(before) {
     this.#loading = "loading";
-    fill(this.#top, "Loading…");
+    fill(this.#top, t("Loading…"));
     try {
       let { next } = await this.conversation.history({ before });
       while (next && this.#lacksUnread) ({ next } = await this.conversation.history({ before: next }));
       if (!next) this.#oldest = this.conversation.messages[0]?.key;
-      fill(this.#top, !next && "Messages that you send here are not end-to-end encrypted.");
+      fill(this.#top, !next && t("Messages that you send here are not end-to-end encrypted."));
     } catch (error) {
       this.#loading = "failed";
-      fill(this.#top, explain(error), button("Retry", () => this.#load(before)));
+      fill(this.#top, explain(error), button(t("Retry"), () => this.#load(before)));
       return;
     }
     if (!this.#hasLoaded) this.#revealUnread();

@@ -1,0 +1,81 @@
+// Old search results, and honest message states, against the model in server.js.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { NS, attr, child } from "../lib/xml.js";
+import { BEN, Server, TEAM, bodies, edit, error, numbers, retract, until } from "./server.js";
+
+/** Collects the children with this name of all stanzas that the server receives from now on. */
+function watch(server, name, namespace) {
+  const seen = [];
+  server.intercept = (stanza) => {
+    if (child(stanza, name, namespace)) seen.push(child(stanza, name, namespace));
+    return false;
+  };
+  return seen;
+}
+
+for (const [id, peer] of [[BEN, BEN], [TEAM, `${TEAM}/ben`]]) {
+  const texts = [...numbers(20, "before "), "pin", ...numbers(60, "after ")];
+  async function findOldMessage(t) {
+    const server = new Server();
+    for (const body of texts) server.say(peer, body, { id: body });
+    const { chat } = await server.connect(t);
+    const conversation = chat.conversation(id);
+    await conversation.enter();
+    const { items: [hit], progress } = await chat.search("pin", { conversation: id });
+    assert.deepEqual(progress, { done: 1, total: 1, reached: null });
+    return { server, conversation, hit };
+  }
+
+  test(`an old result in ${id} opens with its surroundings, which grow without a gap`, async (t) => {
+    const { server, conversation, hit } = await findOldMessage(t);
+    const excerpt = await conversation.around(hit.id);
+    await conversation.send("new", { replyTo: hit });
+    await until(() => conversation.lastMessage.replyTo.body === "pin");
+    assert.deepEqual(bodies(excerpt.messages), texts.slice(13, 28));
+    server.commit(peer, edit("pin", "edited"));
+    await until(() => bodies(excerpt.messages).includes("edited"));
+    while (excerpt.hasOlder) await excerpt.extend("older");
+    while (!excerpt.isJoined) await excerpt.extend("newer");
+    assert.deepEqual(bodies(excerpt.messages), [...texts.with(20, "edited"), "new"]);
+  });
+
+  test(`a result in ${id} is looked up after a retraction, but not after a new message`, async (t) => {
+    const { server, conversation, hit } = await findOldMessage(t);
+    await conversation.send("new");
+    const queries = watch(server, "query", NS.mam);
+    assert.deepEqual([await conversation.recheck(hit), queries.length], [true, 0]);
+    server.commit(peer, retract(id === TEAM ? hit.id : "pin"));
+    await conversation.send("newer");
+    assert.equal(await conversation.recheck(hit), false);
+  });
+}
+
+test("the read position stops before an encrypted message", async (t) => {
+  const server = new Server();
+  const { ben } = await server.connect(t);
+  const requests = watch(server, "pubsub", NS.pubsub);
+  const plain = server.say(BEN, "plain");
+  server.commit(BEN, `<body>?</body><encrypted xmlns="urn:xmpp:omemo:2"><payload/></encrypted>`);
+  for (const body of ["later", "last"]) {
+    server.say(BEN, body);
+    await until(() => ben.lastMessage?.body === body);
+    await ben.markRead();
+    assert.equal(ben.unread, 0);
+  }
+  const positions = requests.flatMap((it) => child(child(child(it, "publish"), "item"), "*", NS.displayed) ?? []);
+  assert.deepEqual(positions.map((it) => attr(child(it, "stanza-id", NS.ids), "id")), [plain]);
+});
+
+test("a bounced message is still failed after a reload", async (t) => {
+  const server = new Server();
+  const { chat, ben } = await server.connect(t);
+  const { key } = await ben.send("lost");
+  server.push(`<message from="${BEN}" id="${key}" type="error">${error("service-unavailable")}</message>`);
+  await until(() => ben.lastMessage.status === "failed");
+  await ben.send("fine");
+  await chat.close();
+  const { items } = await (await server.connect(t)).ben.history();
+  assert.deepEqual(items.map((it) => [it.status, it.error]), [["failed", "service-unavailable"], ["sent", null]]);
+});

@@ -127,7 +127,7 @@ export class Conversation {
   async history({ before, limit = 50 } = {}) {
     const { timeline } = this;
     const findEnd = () =>
-      (before ? timeline.items.findIndex(({ entry }) => entry.id === before || entry.key === before) : timeline.items.length);
+      before ? timeline.items.findIndex(({ entry }) => [entry.id, entry.key].includes(before)) : timeline.items.length;
     if (before && this.#unsent.has(before)) return this.history({ limit });
     while (!timeline.start.isComplete && (timeline.preview || findEnd() < limit)) await this.#loadOlder();
     await Promise.allSettled([within(ORIGINALS_WAIT_MS, this.#findOriginals()), this.#context.people.load([this.id])]);

@@ -4,6 +4,8 @@ import { takeTurns } from "./util.js";
 import { xml } from "./xml.js";
 
 /** @import { Excerpt as Api, Message } from "../althing.js" */
+/** @import { Conversation } from "./conversation.js" */
+/** @import { Entry } from "./entry.js" */
 
 /** @implements {Api} */
 export class Excerpt {
@@ -13,10 +15,7 @@ export class Excerpt {
   #conversation;
   #entries;
 
-  /**
-   * @param {import("./conversation.js").Conversation} conversation @param {import("./entry.js").Entry[]} entries
-   * @param {(message: Message) => void} onUpdate
-   */
+  /** @param {Conversation} conversation @param {Entry[]} entries @param {(message: Message) => void} onUpdate */
   constructor(conversation, entries, onUpdate) {
     this.#conversation = conversation;
     this.#entries = entries;

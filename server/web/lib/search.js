@@ -9,10 +9,7 @@ import { xml } from "./xml.js";
 /** @import { Message } from "../althing.js" */
 /** @import { Conversation } from "./conversation.js" */
 /** @import { Entry } from "./entry.js" */
-/**
- * @typedef {Record<string, string | null>} Cursor For each archive, the id at which it continues, or null at its end.
- * The user's address stands for all chats.
- */
+/** @typedef {Record<string, string | null>} Cursor The id at which each archive continues, or null at its end. */
 
 const FULL_TEXT = "{urn:xmpp:fulltext:0}fulltext";
 const LIST_PAGE_SIZE = 100;
@@ -108,7 +105,7 @@ export class Search {
     return Object.fromEntries(ids.map((id) => [id, ""]));
   }
 
-  /** @param {string} id */
+  /** The user's address stands for all chats. @param {string} id */
   #archiveOf(id) {
     return id === this.#list.context.stream.user ? this.#list.feed : this.#list.get(id);
   }

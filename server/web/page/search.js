@@ -54,17 +54,14 @@ export class Search {
     setTimeout(() => {
       this.#stale.delete(conversation);
       // After a failure, the next change of the conversation causes another attempt.
-      this.#verify(conversation).catch(() => {});
+      for (const hit of this.#query.hits) if (hit.conversation === conversation) this.#verify(hit).catch(() => {});
     }, RECHECK_MS);
   }
 
-  /** @param {string} conversation */
-  async #verify(conversation) {
-    const query = this.#query;
-    await Promise.all(query.hits.filter((hit) => hit.conversation === conversation).map(async (hit) => {
-      const isCurrent = await this.#app.chat.conversation(conversation).recheck(hit);
-      if (!isCurrent) query.hits = query.hits.filter((it) => it !== hit);
-    }));
+  /** @param {Message} hit */
+  async #verify(hit) {
+    if (await this.#app.chat.conversation(hit.conversation).recheck(hit)) return;
+    this.#query.hits = this.#query.hits.filter((it) => it !== hit);
     this.#app.refresh();
   }
 

@@ -49,6 +49,20 @@ export interface Events {
   error: ChatError;
 }
 
+export interface SearchPage extends Page<Message> {
+  /** Counts archives: one for all chats, and one per group. `reached` is the position in an unfinished one. */
+  progress: { done: number; total: number; reached: Date | null };
+}
+
+/** Consecutive messages from anywhere in a conversation. A change emits `conversation`. */
+export interface Excerpt {
+  readonly messages: readonly Message[];
+  readonly hasOlder: boolean;
+  /** It has reached the loaded messages, and now equals the conversation's `messages`. Continue with `history`. */
+  readonly isJoined: boolean;
+  extend(side: "older" | "newer"): Promise<void>;
+}
+
 export interface Page<Item> {
   items: Item[];
   /** The cursor for the next page, or null on the last one. */
@@ -86,10 +100,10 @@ export interface Chat {
   person(id: string): Person;
   /**
    * Searches the server's archives for messages that contain all words of `text`, newest first. Without `conversation`,
-   * it covers all chats and the 20 most recently active groups. `before` is a page's `next`, and `limit` defaults to 20.
+   * it covers all chats and groups, including bookmarked ones. `before` is a page's `next`, and `limit` defaults to 20.
    * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions.
    */
-  search(text: string, options?: { conversation?: string; before?: string | null; limit?: number }): Promise<Page<Message>>;
+  search(text: string, options?: { conversation?: string; before?: string | null; limit?: number }): Promise<SearchPage>;
   /**
    * Finds other users of the domain by the start of a name. Needs full access. Rejects with `service-unavailable` if
    * user search is off, and with `resource-constraint` at its rate limit.
@@ -197,6 +211,10 @@ export interface Conversation {
    * to `messages`. `limit` defaults to 50.
    */
   history(options?: { before?: string | null; limit?: number }): Promise<Page<Message>>;
+  /** Loads the surroundings of a message of any age. Only the latest excerpt is updated and can be acted on. */
+  around(id: string): Promise<Excerpt>;
+  /** Whether a search result still has its text. It asks the server only after an edit, retraction or lost session. */
+  recheck(result: Message): Promise<boolean>;
   /**
    * Resolves once the message is committed. If it is rejected, it stays in `messages` as `failed`. `mentions` has the ids
    * of the users to notify; write `@` and their `Person.name` in the body.
@@ -214,7 +232,7 @@ export interface Conversation {
   report(message: MessageRef, reason?: string): Promise<void>;
   /** Replaces the user's reactions to a message. */
   react(message: MessageRef, emojis: readonly string[]): Promise<void>;
-  /** Marks all messages as read, on all of the user's devices. Repeating it costs nothing. */
+  /** Marks all messages as read; for other devices and senders, only up to an encrypted one. Repeating it is free. */
   markRead(): Promise<void>;
   /** Call this on each keystroke. Typing ends automatically after a pause or a message. */
   setTyping(isTyping?: boolean): void;

@@ -27,6 +27,10 @@ bench-postgres: bench-binary $(VENV)/.installed ## compare the CPU time of a sto
 bench-conversations: bench-binary $(VENV)/.installed ## time the first page of 50 and of 5,000 conversations
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/conversations.py
 
+bench-search: bench-binary $(VENV)/.installed ## measure a search in 200,000 messages, and chat beside ten searchers; BASELINE, MESSAGES, SECONDS
+	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/search.py \
+		$(call option,baseline,BASELINE) $(call option,messages,MESSAGES) $(call option,seconds,SECONDS) $(OPTIONS)
+
 bench-api: bench-binary $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/api.py $(OPTIONS)
 

@@ -261,18 +261,19 @@ def test_a_search_finds_words_in_the_archive_of_a_user(api, ann, ben):
     assert api.request("GET", f"{ann.path}/messages?text={'a' * 1025}").error == "invalid"
 
 
-def test_a_search_examines_a_part_of_a_long_archive_and_says_where_it_goes_on(api, ann, ben):
+def test_a_search_continues_through_a_long_room_archive(api, ann, ben):
     room = ben.create_room()
     ben.send(room, "first needle", *["hay"] * 1050, "last needle", kind="groupchat")
     path = f"/v1/rooms/{room}/messages"
-    page = api.get(path, text="first", order="newest_first")
-    assert page["items"] == [] and page["next"]
     assert bodies(api.items(path, text="needle")) == ["first needle", "last needle"]
     assert bodies(api.items(path, text="needle", order="newest_first")) == ["last needle", "first needle"]
     found, answer = search(ben, "needle", room)
-    assert (found, answer[0].get("complete")) == (["first needle"], None)
-    found, answer = search(ben, "needle", room, f"<after>{answer.findtext('.//{*}last')}</after>")
-    assert (found, answer[0].get("complete")) == (["last needle"], "true")
+    # The number of pages depends on the speed of the machine.
+    while not answer[0].get("complete"):
+        more, answer = search(ben, "needle", room, f"<after>{answer.findtext('.//{*}last')}</after>")
+        found += more
+    assert found == ["first needle", "last needle"]
+    assert search(ann, "first", room)[0] == ["first needle"], "a reader need not be an occupant"
     ben.configure(room, membersonly=1)
     assert outcome(search(ann, "needle", room)[1]) == "forbidden"
 

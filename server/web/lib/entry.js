@@ -52,12 +52,15 @@ function readContent(message) {
   if ((omemo && !child(omemo, "payload")) || child(message, "apply-to", "urn:xmpp:fasten:0")) return null;
   /** @type {import("../althing.js").Message["unsupported"]} */
   let unsupported = null;
-  if (omemo || child(message, "encryption", "urn:xmpp:eme:0")) unsupported = "encrypted";
+  const body = text(child(message, "body"));
+  const pgp = child(message, "x", "jabber:x:encrypted") ?? child(message, "openpgp", "urn:xmpp:openpgp:0");
+  const isPgpOrOtr = body && (pgp || body.startsWith("?OTR:"));
+  if (omemo || isPgpOrOtr || child(message, "encryption", "urn:xmpp:eme:0")) unsupported = "encrypted";
   if (child(message, "propose", "urn:xmpp:jingle-message:0")) unsupported = "call";
   if (child(message, "invite", "urn:xmpp:call-invites:0")) unsupported = "call";
   const json = child(message, "json", NS.json);
   const invitation = attr(child(message, "x", NS.invitation), "jid");
-  if (!text(child(message, "body")) && !json && !invitation && !unsupported) return null;
+  if (!body && !json && !invitation && !unsupported) return null;
   return {
     ...readBody(message),
     repliesTo: attr(child(message, "reply", NS.reply), "id"),

@@ -1,5 +1,6 @@
 // The open conversation: its header, and its messages with endless scrolling.
 
+import { retry } from "../lib/util.js";
 import { hasTouchKeyboard } from "./composer.js";
 import { canModerate, chooseNotify, showDetails } from "./details.js";
 import { arrange, avatar, button, fill, h, hasAttention, icon, iconButton, update, useArrowKeys } from "./dom.js";
@@ -254,7 +255,7 @@ export class Thread {
     this.#loading = "loading";
     fill(this.#top, t("Loading…"));
     try {
-      let { next } = await this.conversation.history({ before });
+      let { next } = await retry(() => this.conversation.history({ before }));
       while (next && this.#lacksUnread) ({ next } = await this.conversation.history({ before: next }));
       if (!next) this.#oldest = this.conversation.messages[0]?.key;
       fill(this.#top, !next && t("Messages that you send here are not end-to-end encrypted."));

@@ -116,7 +116,7 @@ fn unescape(text: &str) -> Option<String> {
 }
 
 /// The form in which texts are compared. ASCII composes only with accents, so its runs skip the slow normalization.
-fn fold(mut text: &str) -> String {
+pub(crate) fn fold(mut text: &str) -> String {
     let mut folded = String::with_capacity(text.len());
     while let Some(start) = text.bytes().position(|byte| !byte.is_ascii()) {
         let (ascii, rest) = text.split_at(start);

@@ -1,7 +1,9 @@
 // The input of a conversation. It outlives the view, so a draft or upload survives switching conversations.
 
-import { confirmAction } from "./dialogs.js";
+import { cleanPhoto } from "../lib/picture.js";
+import { form, show } from "./dialogs.js";
 import { h, iconButton, update } from "./dom.js";
+import { listOf, t } from "./language.js";
 import { Mentions } from "./mentions.js";
 import { isEditable } from "./message.js";
 import { authorOf, summary } from "./text.js";
@@ -19,11 +21,11 @@ export class Composer {
   #conversation;
   /** @type {{ message: Message, isEdit: boolean, draft: string } | null} The message being replied to or edited. */
   #target = null;
-  /** @type {string | undefined} The id of the message that the saved draft replies to, until that message is loaded. */
+  /** @type {string | undefined} The id of the message that the saved draft replies to, until it is loaded. */
   #savedReply;
   #quote = h("div", { class: "pending" });
   #uploads = h("div", { role: "status" });
-  #input = h("textarea", { rows: "1", dir: "auto", placeholder: "Message", "aria-label": "Message" });
+  #input = h("textarea", { rows: "1", dir: "auto", placeholder: t("Message"), "aria-label": t("Message") });
   /** Called when the user sends something. */
   onSend = () => {};
 
@@ -40,7 +42,7 @@ export class Composer {
     this.#savedReply = draft?.replyTo;
     const picker = h("input", { type: "file", multiple: true, hidden: true });
     picker.addEventListener("change", () => {
-      for (const file of [...(picker.files ?? [])]) void this.#upload(file);
+      this.#attach([...(picker.files ?? [])], true).catch(app.report);
       picker.value = "";
     });
     this.#input.addEventListener("keydown", (event) => this.#onKey(event));
@@ -58,10 +60,10 @@ export class Composer {
       this.#uploads,
       this.#quote,
       h("div", { class: "entry" },
-        app.chat.features.files && iconButton("attach", "Attach files", () => picker.click()),
+        app.chat.features.files && iconButton("attach", t("Attach files"), () => picker.click()),
         picker,
         this.#input,
-        iconButton("send", "Send", () => this.#submit()),
+        iconButton("send", t("Send"), () => this.#submit()),
       ),
     );
   }
@@ -112,9 +114,42 @@ export class Composer {
     const files = [...(transfer?.files ?? [])];
     if (files.length === 0) return;
     event.preventDefault();
-    confirmAction(this.#app, `Send ${files.map(({ name }) => name).join(", ")}?`, "Send", () => {
-      for (const file of files) void this.#upload(file);
+    this.#attach(files, false).catch(this.#app.report);
+  }
+
+  /**
+   * Sends files. Asks first if a photo would be changed, or would keep its location.
+   * @param {File[]} files
+   * @param {boolean} isConfirmed
+   */
+  async #attach(files, isConfirmed) {
+    /** @type {(File | null)[]} */
+    const cleaned = [];
+    const row = this.#uploads.appendChild(h("div", { class: "pending" }, t("Loading…")));
+    try {
+      // One at a time, because a decoded photo can take 200 MB.
+      for (const file of files) cleaned.push(await cleanPhoto(file));
+    } finally {
+      row.remove();
+    }
+    const isChanged = cleaned.some((file) => file && !files.includes(file));
+    const risky = files.filter((_, index) => !cleaned[index]).map(({ name }) => name);
+    const original = h("input", { type: "checkbox" });
+    const send = () => {
+      for (const [index, file] of files.entries()) void this.#upload(original.checked ? file : cleaned[index] ?? file);
+    };
+    if (isConfirmed && !isChanged && risky.length === 0) return send();
+    const warning = t("The location cannot be removed from {names}.", { names: listOf(risky) });
+    const fields = [
+      isChanged && h("label", { class: "check" }, original, t("Send the original, in full size and with its location")),
+      risky.length > 0 && h("p", { class: "error", role: "alert" }, warning),
+    ];
+    const question = form(risky.length > 0 ? t("Send anyway") : t("Send"), fields, () => {
+      dialog.close();
+      send();
     });
+    const dialog = show(this.#app, t("Send {names}?", { names: listOf(files.map(({ name }) => name)) }), question);
+    if (risky.length === 0) question.querySelector("button")?.focus();
   }
 
   /**
@@ -132,11 +167,12 @@ export class Composer {
     const { message, isEdit } = this.#target ?? {};
     update(this.#quote, [message, isEdit], () => {
       if (!message) return [];
-      const author = message.isOwn ? "yourself" : authorOf(this.#conversation, message);
-      const title = h("b", { class: "line" }, isEdit ? "Editing" : `Replying to ${author}`);
+      const name = authorOf(this.#conversation, message);
+      const replying = message.isOwn ? t("Replying to yourself") : t("Replying to {name}", { name });
+      const title = h("b", { class: "line" }, isEdit ? t("Editing") : replying);
       return [
         h("blockquote", { class: "grow" }, title, h("bdi", { class: "line" }, summary(message))),
-        iconButton("close", "Cancel", () => {
+        iconButton("close", t("Cancel"), () => {
           this.#clearTarget();
           this.focus();
         }),
@@ -210,8 +246,8 @@ export class Composer {
   async #upload(file) {
     const upload = new AbortController();
     const row = h("div", { class: "pending" },
-      h("span", { class: "line grow" }, `Uploading ${file.name}…`),
-      iconButton("close", "Cancel upload", () => upload.abort()),
+      h("span", { class: "line grow" }, t("Uploading {name}…", { name: file.name })),
+      iconButton("close", t("Cancel upload"), () => upload.abort()),
     );
     this.#uploads.append(row);
     this.onSend();

@@ -3,8 +3,10 @@
 import { canModerate } from "./details.js";
 import { confirmAction, pickReaction, reportMessage, showPicture } from "./dialogs.js";
 import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
+import { locale, t } from "./language.js";
+import { playerType, renderPlayer } from "./player.js";
 import { parseStyling } from "./styling.js";
-import { APPS_URL, authorOf, clock, displayText, fileName, isEmojiOnly, isOwnUpload, summary } from "./text.js";
+import { APPS_URL, authorOf, clock, displayText, explain, fileName, isEmojiOnly, isOwnUpload, summary } from "./text.js";
 
 /** @import { Attachment, Conversation, Message } from "../althing.js" */
 /** @import { Composer } from "./composer.js" */
@@ -26,15 +28,15 @@ export function renderMessage(context, message, mentions) {
     ? tinted(h("bdi", { class: "author", title: message.from }, message.name), message.from)
     : spoken(`${authorOf(conversation, message)}:`);
   const meta = h("bdi", { class: "meta" },
-    message.isEdited && !message.isRetracted && "edited ",
-    h("time", { datetime: time.toISOString(), title: time.toLocaleString() }, clock(time)),
-    isOwn && status !== "failed" && h("span", { role: "img", "aria-label": status, title: status }, icon(status)),
+    message.isEdited && !message.isRetracted && `${t("edited")} `,
+    h("time", { datetime: time.toISOString(), title: time.toLocaleString(locale) }, clock(time)),
+    isOwn && status !== "failed" && statusIcon(status),
   );
   return [
     h("div", { class: isMention ? "bubble mentions-me" : "bubble" },
       showsAuthor && avatar(app.chat.person(message.from)),
       author,
-      isMention && spoken("mentions you:"),
+      isMention && spoken(t("mentions you:")),
       replyTo && quotation(conversation, replyTo),
       h("div", { class: "body", dir: "auto" }, ...content(app, message, mentions), meta),
       (status === "sent" || status === "read") && !message.isRetracted && actions(context, message),
@@ -44,15 +46,22 @@ export function renderMessage(context, message, mentions) {
   ];
 }
 
+/** @param {"sending" | "sent" | "read"} status */
+function statusIcon(status) {
+  const title = { sending: t("sending"), sent: t("sent"), read: t("read") }[status];
+  return h("span", { role: "img", "aria-label": title, title }, icon(status));
+}
+
 /**
  * @param {Conversation} conversation
  * @param {NonNullable<Message["replyTo"]>} replyTo
  */
 function quotation(conversation, { id, name, body }) {
   const original = conversation.messages.findLast((message) => message.id === id);
+  const missing = id ? t("Message deleted") : t("Earlier message");
   return h("blockquote", {},
     h("b", { class: "line" }, original ? authorOf(conversation, original) : name),
-    h("bdi", { class: "line" }, original ? summary(original) : body || (id ? "Message deleted" : "Earlier message")),
+    h("bdi", { class: "line" }, original ? summary(original) : body || missing),
   );
 }
 
@@ -69,14 +78,17 @@ function content(app, message, mentions) {
   const { body, file, invitation } = message;
   if (message.isRetracted) return [h("i", {}, summary(message))];
   if (message.unsupported) {
-    const need = message.unsupported === "call" ? "To make and answer calls" : "To read it";
-    return [h("i", {}, `${summary(message)}. ${need}, use `, link(APPS_URL, "an XMPP app"), ".")];
+    const advice = message.unsupported === "call"
+      ? t("Call. To make and answer calls, use an XMPP app.")
+      : t("Encrypted message. This page cannot show it. Read it in your XMPP app, or ask for it without encryption.");
+    return [h("i", {}, advice, " ", link(APPS_URL, t("XMPP apps")))];
   }
   if (invitation) {
     const join = () => app.chat.joinGroup(invitation).then(({ id }) => app.open(id), app.report);
     // The button replaces the link that the text has for other clients.
     const text = body.replace(`: xmpp:${invitation}?join`, "") || summary(message);
-    return [h("p", { class: "text", title: invitation }, text), !message.isOwn && button("Join group", join, "primary")];
+    const accept = !message.isOwn && button(t("Join group"), join, "primary");
+    return [h("p", { class: "text", title: invitation }, text), accept];
   }
   if (!body && !file) return [h("i", {}, summary(message))];
   const text = h("span", { class: isEmojiOnly(body) ? "text large" : "text" });
@@ -112,15 +124,18 @@ function createStyled({ style, children }) {
  * @param {Attachment} file
  */
 function attachment(app, message, file) {
-  const { name, isImage } = file;
+  const name = fileName(file.name);
   const url = app.chat.fileUrl(file);
   const isLocal = isOwnUpload(file.url, app.uploadUrl) || isOwnUpload(url, app.uploadUrl);
-  const source = h("small", {}, isLocal ? "Download" : `Open on ${new URL(url).host}`);
-  const download = link(url, icon("file"), h("span", {}, h("bdi", {}, fileName(name)), source));
+  const source = h("small", {}, isLocal ? t("Download") : t("Open on {host}", { host: new URL(url).host }));
+  const download = link(url, icon("file"), h("span", {}, h("bdi", {}, name), source));
   download.className = "attachment";
-  if (!isLocal || !isImage) return download;
-  const picture = h("button", { type: "button", class: "picture", click: () => showPicture(app, message, url, fileName(name)) });
-  picture.append(h("img", { loading: "lazy", src: url, alt: fileName(name), error: () => picture.replaceWith(download) }));
+  const type = (isLocal || url.startsWith("https:")) && playerType(name);
+  // The link stays, because a browser that lacks a video's codec may play only its sound, and report no error.
+  if (type) return h("div", {}, renderPlayer(app.root, { key: message.key, type, url, name, isLocal }), download);
+  if (!isLocal || !file.isImage) return download;
+  const picture = h("button", { type: "button", class: "picture", click: () => showPicture(app, message, url, name) });
+  picture.append(h("img", { loading: "lazy", src: url, alt: name, error: () => picture.replaceWith(download) }));
   return picture;
 }
 
@@ -131,13 +146,13 @@ function attachment(app, message, file) {
 function actions(context, message) {
   const { app, conversation, composer } = context;
   const remove = () => (message.isOwn ? conversation.retract(message) : conversation.moderate(message));
-  const confirmRemoval = () => confirmAction(app, "Delete this message for everyone?", "Delete", remove);
+  const confirmRemoval = () => confirmAction(app, t("Delete this message for everyone?"), t("Delete"), remove);
   return h("div", { class: "actions" },
-    iconButton("react", "React", () => pickReaction(app, (emoji) => toggleReaction(context, message, emoji))),
-    iconButton("reply", "Reply", () => composer.reply(message)),
-    isEditable(message) && iconButton("edit", "Edit", () => composer.edit(message)),
-    (message.isOwn || canModerate(app, conversation)) && iconButton("delete", "Delete", confirmRemoval),
-    !message.isOwn && iconButton("flag", "Report", () => reportMessage(app, conversation, message)),
+    iconButton("react", t("React"), () => pickReaction(app, (emoji) => toggleReaction(context, message, emoji))),
+    iconButton("reply", t("Reply"), () => composer.reply(message)),
+    isEditable(message) && iconButton("edit", t("Edit"), () => composer.edit(message)),
+    (message.isOwn || canModerate(app, conversation)) && iconButton("delete", t("Delete"), confirmRemoval),
+    !message.isOwn && iconButton("flag", t("Report"), () => reportMessage(app, conversation, message)),
   );
 }
 
@@ -148,7 +163,8 @@ function actions(context, message) {
 function reactions(context, message) {
   const buttons = message.reactions.map(({ emoji, names, isOwn }) => {
     const click = () => toggleReaction(context, message, emoji);
-    return h("button", { type: "button", "aria-pressed": String(isOwn), title: names.join(", "), click }, `${emoji} ${names.length}`);
+    const attributes = { type: "button", "aria-pressed": String(isOwn), title: names.join(", "), click };
+    return h("button", attributes, `${emoji} ${names.length}`);
   });
   return h("div", { class: "reactions" }, ...buttons);
 }
@@ -172,8 +188,8 @@ function failure({ app, conversation, composer }, message) {
   const discard = () => conversation.retract(message).catch(app.report);
   const retry = () => Promise.all([discard(), composer.send(message.body, message.replyTo?.id)]).catch(app.report);
   return h("div", { class: "failure" },
-    h("span", { class: "error" }, `Not delivered: ${message.error ?? ""}`),
-    !message.file && button("Retry", retry),
-    button("Discard", discard),
+    h("span", { class: "error" }, t("Not delivered: {reason}", { reason: explain(message.error ?? "") })),
+    !message.file && button(t("Retry"), retry),
+    button(t("Discard"), discard),
   );
 }

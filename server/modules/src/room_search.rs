@@ -19,6 +19,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{DescribePublicRooms, DescribedRoom, StorageError};
 
+use super::archive::search::fold;
 use super::rooms::operator::Options;
 use super::rooms::options_in;
 use super::roster::storage_failed;
@@ -233,7 +234,7 @@ impl Position {
 }
 
 struct Search {
-    /// In lower case. Each has to occur in one of the searched texts.
+    /// Without case and accents. Each has to occur in one of the searched texts.
     terms: Vec<String>,
     in_name: bool,
     in_description: bool,
@@ -249,7 +250,7 @@ impl Search {
     fn read(dialect: &Dialect, request: &Element, form: &Element) -> Result<Self, StanzaError> {
         let answers = dialect.answers(&Form::parse(form).map_err(bad_request)?)?;
         let text = answers.text("q");
-        let terms: Vec<_> = text.replace('"', " ").split_whitespace().map(str::to_lowercase).collect();
+        let terms: Vec<_> = text.replace('"', " ").split_whitespace().map(fold).collect();
         let refuse = |error_type, detail: &str, text: &str| {
             error(error_type, StanzaCondition::BadRequest, Element::bare(detail, ERRORS), text)
         };
@@ -311,7 +312,7 @@ impl Search {
             (self.in_address, room.as_str()),
         ];
         let searched: Vec<_> =
-            texts.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| text.to_lowercase()).collect();
+            texts.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| fold(text)).collect();
         let matches = self.terms.iter().all(|term| searched.iter().any(|text| text.contains(term)));
         matches.then_some(Found { room, occupants, options })
     }

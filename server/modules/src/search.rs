@@ -4,6 +4,7 @@
 //! nodes, and there is nothing to build when a node starts. A search looks up one field in the directory, reads a
 //! limited number of entries, and compares the other fields.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use althing_base::config::Config;
 use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::wire;
+use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
@@ -21,8 +23,9 @@ use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_proto::{ns, vcard};
-use althing_storage::{SearchDirectory, Word};
+use althing_storage::{GetAccountStatus, ListAccounts, LoadDocument, MAX_WORDS, SearchDirectory, Storage, StorageError, Word};
 
+use super::archive::search::fold;
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec, truncate_to_bytes};
 
@@ -34,6 +37,12 @@ const CANDIDATES: u64 = 1_000;
 
 /// Maximum length of a field in the directory, in bytes.
 const MAX_TEXT: usize = 200;
+
+/// The form field `search`, as in Openfire. It matches the words of all names, ignoring case and accents.
+const ANY_NAME: SearchField = SearchField { name: "search", label: "Any Name", number: 6 };
+
+/// Number of accounts that one request to the store checks.
+const ACCOUNTS_AT_ONCE: usize = 50;
 
 /// A field by which users can be searched.
 struct SearchField {
@@ -99,6 +108,7 @@ impl Module for Search {
                 );
             }
         };
+if is_anonymous(&from.to_bare()) && wanted.conditions.iter().any(|it| it.field == ANY_NAME.number) { return Outcome::refuse(packet, StanzaCondition::Forbidden); }
         let settings = &view.node.config().search;
         let rate = Rate::per_hour(settings.per_hour, settings.burst);
         if !view.node.state::<Searches>().0.admit(from.to_bare(), rate) {
@@ -116,7 +126,7 @@ struct Searches(Limiter);
 fn fields() -> Element {
     let form = Form::ask("User search").instruct(INSTRUCTIONS).typed(ns::SEARCH);
     let form =
-        FIELDS.iter().fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
+        FIELDS.iter().chain([&ANY_NAME]).fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
     // `user` is in the form only: the schema has no such element.
     let plain = FIELDS.iter().filter(|field| field.name != "user");
     Element::builder("query", ns::SEARCH)
@@ -168,7 +178,7 @@ impl SearchRequest {
             None => query.get_child(name, ns::SEARCH).map(Element::text),
         };
         let mut conditions = Vec::new();
-        for SearchField { name, number, .. } in FIELDS {
+        for SearchField { name, number, .. } in FIELDS.iter().chain([&ANY_NAME]) {
             let text = value(name).unwrap_or_default();
             let (text, is_prefix) = match text.trim().strip_suffix('*') {
                 Some(start) => (start, true),
@@ -208,9 +218,16 @@ fn comparable(text: &str) -> String {
     truncate_to_bytes(&out, MAX_TEXT).to_owned()
 }
 
+/// The words of a name, without case and accents.
+fn words_of(name: &str) -> Vec<String> {
+let folded = fold(name);
+let words = folded.split(|c: char| c.is_whitespace() || c.is_ascii_punctuation()).filter(|word| !word.is_empty());
+words.map(|word| truncate_to_bytes(word, MAX_TEXT).to_owned()).collect()
+}
+
 /// The directory entry of a user: given and family name, nickname, mail address. The fields must not change, because
 /// entries are stored. A new format needs another type, which is recognized by its length.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct DirectoryEntry {
     first: String,
     last: String,
@@ -219,6 +236,11 @@ struct DirectoryEntry {
 }
 
 impl DirectoryEntry {
+fn name_words(&self, user: &BareJid) -> Vec<String> {
+let local = user.node().map_or("", |node| node.as_str());
+[self.first.as_str(), &self.last, &self.nick, local].into_iter().flat_map(words_of).collect()
+}
+
     fn field(&self, number: u8) -> &str {
         match number {
             2 => &self.first,
@@ -233,7 +255,10 @@ impl DirectoryEntry {
 /// Returns the words by which the directory finds the owner of a vCard, and the directory entry. Both are empty if the
 /// vCard is private.
 pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
-    let Some(names) = vcard::names(vcard) else { return (Vec::new(), Bytes::new()) };
+    let Some(mut names) = vcard::names(vcard) else { return (Vec::new(), Bytes::new()) };
+// Many clients set only the full name.
+let full = vcard.get_child("FN", ns::VCARD).map(Element::text).unwrap_or_default();
+if names.given.is_empty() && names.family.is_empty() && full.trim() != names.nick { full.trim().clone_into(&mut names.given); }
     let kept = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
     let shown = DirectoryEntry {
         first: kept(&names.given),
@@ -246,7 +271,10 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
         1 => Word { field: 1, text: truncate_to_bytes(local, MAX_TEXT).to_owned() },
         number => Word { field: number, text: comparable(shown.field(number)) },
     });
-    let words = texts.filter(|word| !word.text.is_empty()).collect();
+    let mut seen = HashSet::new();
+let parts = shown.name_words(owner).into_iter().filter(|text| seen.insert(text.clone()));
+let texts = texts.chain(parts.map(|text| Word { field: ANY_NAME.number, text }));
+let words = texts.filter(|word| !word.text.is_empty()).take(MAX_WORDS).collect();
     // Encoding cannot fail for this type.
     (words, wire::encode(&shown).unwrap_or_default().into())
 }
@@ -255,22 +283,8 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
 fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeContext>) -> Outcome {
     let (storage, results, packet) = (node.storage.clone(), node.config().search.results, packet.clone());
     Outcome::background(async move {
-        let Some(first) = wanted.conditions.first().cloned() else { return Vec::new() };
-        let found = storage
-            .ask(SearchDirectory {
-                domain: domain.clone(),
-                word: Word { field: first.field, text: first.text },
-                begins: first.is_prefix,
-                limit: CANDIDATES,
-            })
-            .await;
-        match found {
-            Ok(found) => {
-                let entries = found.into_iter().filter_map(|(user, shown)| {
-                    let shown: DirectoryEntry = wire::decode(&shown).ok()?;
-                    matches(&user, &shown, &wanted.conditions).then_some((user, shown))
-                });
-                let entries: Vec<_> = entries.take(results).collect();
+match find_users(&storage, &domain, &wanted.conditions, results).await {
+Ok(entries) => {
                 let query = if wanted.form { table(&entries) } else { items(&entries) };
                 vec![Effect::Route(packet.stanza.result(Some(query)))]
             }
@@ -279,8 +293,57 @@ fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeC
     })
 }
 
+/// The users who may meet a condition, some of them repeatedly. Those without a directory entry come last.
+async fn candidates(storage: &Storage, domain: &str, condition: &Condition) -> Result<Vec<(BareJid, Option<DirectoryEntry>)>, StorageError> {
+let lookup = |field, text: &str, begins| SearchDirectory { domain: domain.to_owned(), word: Word { field, text: text.to_owned() }, begins, limit: CANDIDATES };
+let Condition { field, text, is_prefix } = condition;
+let (mut lookups, mut accounts) = (Vec::new(), Vec::new());
+if *field == ANY_NAME.number {
+let Some(longest) = words_of(text).into_iter().max_by_key(String::len) else { return Ok(Vec::new()) };
+lookups.push(lookup(*field, &longest, *is_prefix));
+// A vCard from an earlier release lacks these words. It is found by the start of a field, or among the first entries.
+lookups.extend((1..=4).map(|field| lookup(field, text.split(' ').next().unwrap_or(text), true)));
+lookups.push(lookup(1, "", true));
+if let Ok(user) = BareJid::new(&format!("{}@{domain}", local_part(text))) {
+accounts = storage.ask(ListAccounts::of(domain, Some(&user), ACCOUNTS_AT_ONCE)).await?.rows;
+accounts.insert(0, user);
+}
+} else {
+lookups.push(lookup(*field, text, *is_prefix));
+}
+let listed = storage.ask(lookups).await?.into_iter().flatten();
+let listed = listed.map(|(user, shown)| (user, wire::decode(&shown).ok()));
+Ok(listed.chain(accounts.into_iter().map(|user| (user, None))).collect())
+}
+
+/// Up to `limit` enabled, registered users who meet all conditions.
+async fn find_users(storage: &Storage, domain: &str, conditions: &[Condition], limit: usize) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
+let Some(first) = conditions.first() else { return Ok(Vec::new()) };
+let (mut seen, mut found, unnamed) = (HashSet::new(), Vec::new(), DirectoryEntry::default());
+let mut users = candidates(storage, domain, first).await?;
+users.retain(|(user, shown)| seen.insert(user.clone()) && !is_anonymous(user) && matches(user, shown.as_ref().unwrap_or(&unnamed), conditions));
+for users in users.chunks(ACCOUNTS_AT_ONCE) {
+let queries: Vec<_> = users.iter().map(|(user, _)| GetAccountStatus { user: user.clone() }).collect();
+let statuses = storage.ask(queries).await?;
+for ((user, shown), status) in users.iter().zip(statuses) {
+if found.len() == limit { return Ok(found); }
+// A vCard without a directory entry is private.
+let vcard = LoadDocument { user: user.clone(), document: ns::VCARD.to_owned() };
+if status.is_some_and(|status| status.disabled.is_none()) && (shown.is_some() || storage.ask(vcard).await?.is_none()) {
+found.push((user.clone(), shown.clone().unwrap_or_default()));
+}
+}
+}
+Ok(found)
+}
+
 fn matches(user: &BareJid, shown: &DirectoryEntry, conditions: &[Condition]) -> bool {
     conditions.iter().all(|Condition { field, text, is_prefix }| {
+if *field == ANY_NAME.number {
+let words = shown.name_words(user);
+let is_found = |term: &String| words.iter().any(|word| word == term || *is_prefix && word.starts_with(term));
+return words_of(text).iter().all(is_found);
+}
         let has = match field {
             1 => user
                 .node()
@@ -348,7 +411,8 @@ mod tests {
         let vcard = vcard("<N><FAMILY>Capulet</FAMILY><GIVEN>Ju  Li</GIVEN></N><NICKNAME>JuliC</NICKNAME>");
         let (words, shown) = listing(&owner, &vcard);
         let texts: Vec<_> = words.iter().map(|word| (word.field, word.text.as_str())).collect();
-        assert_eq!(texts, [(1, "juliet"), (4, "julic"), (3, "capulet"), (2, "ju li")]);
+        assert_eq!(texts[4..], ["ju", "li", "capulet", "julic", "juliet"].map(|text| (6, text)));
+assert_eq!(texts[..4], [(1, "juliet"), (4, "julic"), (3, "capulet"), (2, "ju li")]);
         let shown: DirectoryEntry = wire::decode(&shown).unwrap();
         assert_eq!((&*shown.first, &*shown.email), ("Ju  Li", ""));
         let matching = |field, text, is_prefix| matches(&owner, &shown, &[condition(field, text, is_prefix)]);

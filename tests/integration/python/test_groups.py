@@ -265,3 +265,77 @@ def test_a_domain_group_and_a_server_wide_group_share_a_roster_group(node):
     node.run("group", "delete", group, "--domain", DOMAIN)
     ann.expect({ben: ("none",)}, [])
     ben.expect({}, [])
+
+
+def set_visible(node, group, visible):
+    node.api.put(f"/v1/groups/{group}/visibility", {"visible": visible})
+
+
+@pytest.mark.gate
+def test_non_members_see_a_visible_group(node):
+    ann, ben = Member(node), Member(node)
+    sales, shop = create_group(node, ann), create_group(node, ben)
+    assert "all registered users" in node.run("group", "visibility", sales, "domain")
+    ben.expect({ann: ("to", sales)}, [ann])
+    ann.expect({}, [])
+    set_visible(node, shop, True)
+    ann.expect({ben: ("both", shop)}, [ben])
+    ben.expect({ann: ("both", sales)}, [ann])
+
+    new, both = Member(node), {ann: ("to", sales), ben: ("to", shop)}
+    new.expect(both, [ann, ben])
+    for action, available in (("block", [ben]), ("unblock", [ann, ben])):
+        ann.ask("set", f"<{action} xmlns='urn:xmpp:blocking'><item jid='{new.jid}'/></{action}>")
+        new.expect(both, available)
+    for presence, available in (("<presence type='unavailable'/>", [ben]), ("<presence/>", [ann, ben])):
+        ann.client.send(presence)
+        new.expect(both, available)
+    node.api.put("/v1/users/outsider@b.test", {})
+    assert node.api.items("/v1/users/outsider@b.test/contacts") == []
+
+    removal = f"<query xmlns='{ROSTER}'><item jid='{ann.jid}' subscription='remove'/></query>"
+    assert outcome(new.client.ask("set", removal)) == "not-allowed"
+    new.edit(ann, groups="<group>Own</group>")
+    set_member(node, "PUT", sales, ben)
+    new.expect({ann: ("to", "Own", sales), ben: ("to", sales, shop)}, [ann, ben])
+    version = new.ask_roster().get("ver")
+    node.api.delete(f"/v1/groups/{shop}")
+    new.expect({ann: ("to", "Own", sales), ben: ("to", sales)}, [ann, ben])
+    set_visible(node, sales, False)
+    new.expect({ann: ("none", "Own")}, [])
+    ben.expect({ann: ("both", sales)}, [ann])
+    new.log_in()
+    assert len(new.ask_roster(version)) == 1
+    node.api.put(f"/v1/groups/{shop}")
+    assert node.api.get(f"/v1/groups/{shop}/visibility") == {"visible": False}
+
+
+def test_visibility_survives_imports_exports_and_backups(tmp_path):
+    def key(name):
+        return f'{{<<"{name}">>,<<"{DOMAIN}">>}}'
+
+    def contacts(node):
+        return [item["contact"] for item in Api(node).items(f"/v1/users/cem@{DOMAIN}/contacts")]
+
+    tables = {"passwd": "us,password", "sr_group": "group_host,opts", "sr_user": "us,group_host"}
+    rows = ["{tables,[" + ",".join(f"{{{table},[{{attributes,[{it}]}}]}}" for table, it in tables.items()) + "]}"]
+    rows += [f'{{passwd,{key(user)},<<"secret">>}}' for user in ("ann", "ben", "cem")]
+    rows += [f"{{sr_user,{key(user)},{key(group)}}}" for user, group in (("ann", "sales"), ("ben", "board"))]
+    for group, options in (
+        ("sales", ""),
+        ("board", '{displayed_groups,[<<"board">>]}'),
+        ("users", '{all_users,true},{displayed_groups,[<<"sales">>,<<"missing">>]}'),
+    ):
+        rows.append(f"{{sr_group,{key(group)},[{options}]}}")
+    (tmp_path / "dump").write_text(".\n".join([*rows, ""]))
+    with Node(tmp_path / "old", API) as old:
+        assert "visible to all users" in old.run("import", tmp_path / "dump")
+        old.run("backup", tmp_path / "backup")
+        old.run("export", tmp_path / "export.xml")
+        old.run("group", "visibility", "sales", "members")
+        assert "only in the source" in old.run("import", tmp_path / "dump")
+        assert contacts(old) == []
+    for command, source in (("restore", "backup"), ("import", "export.xml")):
+        with Node(tmp_path / command, API) as new:
+            new.run(command, tmp_path / source)
+            assert contacts(new) == [f"ann@{DOMAIN}"]

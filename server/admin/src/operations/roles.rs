@@ -32,7 +32,7 @@ pub(super) const IN_DOMAINS: Permissions = &[
     ),
     (
         &[Administrator],
-        "delete_user get_ownership transfer_ownership put_room put_room_member destroy_room create_group set_group_visibility delete_group",
+        "delete_user get_ownership transfer_ownership put_room put_room_member destroy_room create_group delete_group",
     ),
 ];
 

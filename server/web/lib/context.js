@@ -56,10 +56,7 @@ export class Context {
     await within(DISCOVERY_TIMEOUT_MS, Promise.race([found.promise, Promise.allSettled(checks)])).catch(list);
   }
 
-  /**
-   * Browsers do not trust a development server's certificate, but its port without TLS has the same files.
-   * @param {string} address
-   */
+  /** Avoids a development server's untrusted certificate by using its port without TLS. @param {string} address */
   fileUrl(address) {
     const node = /^ws:\/\/((?:127(?:\.\d+){3}|localhost):\d+)\//.exec(this.stream.url)?.[1];
     const [, host, path] = /^https:\/\/([^/:]+)(?::\d+)?(\/upload\/.*)/.exec(address) ?? [];
@@ -100,10 +97,7 @@ export class Context {
     return () => added.abort();
   }
 
-  /**
-   * A listener that throws does not affect the caller.
-   * @template {keyof Events} Name @param {Name} name @param {Events[Name]} detail
-   */
+  /** Never throws. @template {keyof Events} Name @param {Name} name @param {Events[Name]} detail */
   emit(name, detail) {
     this.#events.dispatchEvent(new CustomEvent(name, { detail }));
   }

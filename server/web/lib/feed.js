@@ -98,10 +98,7 @@ export class Feed {
     }
   }
 
-  /**
-   * Afterwards, this archived entry is either delivered, or older than all that the feed delivers.
-   * @param {Entry} entry
-   */
+  /** Delivers this archived entry, unless it is older than the feed's start. @param {Entry} entry */
   async reach({ id, time }) {
     if (!this.#cursor && time < this.#since) this.startAfter(id);
     if (!this.#seen.has(id)) await this.sync();

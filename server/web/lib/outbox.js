@@ -29,10 +29,7 @@ export class Outbox {
     this.#deliver = deliver;
   }
 
-  /**
-   * Resolves once the conversation has the committed entry.
-   * @param {Outgoing["element"]} element @param {Entry} entry
-   */
+  /** Resolves once the conversation has it. @param {Outgoing["element"]} element @param {Entry} entry */
   async send(element, entry) {
     this.#stream.check(element);
     if (this.#queue.size >= MAX_QUEUED) {

@@ -3,6 +3,8 @@
 import { ChatError, base64, coalesce, domainOf, hasCode, retry, tolerate, utf8, within } from "./util.js";
 import { NS, attr, children, form, text, xml } from "./xml.js";
 
+/** @import { Xml } from "./xml.js" */
+
 /** A logout waits this long for the server, which otherwise learns of it from the push service. */
 const DISABLE_WAIT_MS = 3_000;
 
@@ -42,9 +44,7 @@ export class Push {
     return base64Url(subscription.options.applicationServerKey) === this.#key;
   }
 
-  /**
-   * @param {"enable" | "disable"} name @param {PushSubscription} subscription @param {import("./xml.js").Xml} [options]
-   */
+  /** @param {"enable" | "disable"} name @param {PushSubscription} subscription @param {Xml} [options] */
   async #request(name, { endpoint }, options) {
     const { stream } = this.#context;
     const node = base64Url(await crypto.subtle.digest("SHA-256", utf8(endpoint)));

@@ -11,7 +11,6 @@ export class Socket {
   #frames = [];
   #changed = new Deferred();
   #isClosed = false;
-  #heardAt = performance.now();
   /** @type {{time: number, timer: ReturnType<typeof setTimeout>} | undefined} */
   #deadline;
 
@@ -26,15 +25,10 @@ export class Socket {
     };
     this.#socket.onclose = this.#socket.onerror = () => this.drop();
     this.#socket.onmessage = ({ data }) => {
-      this.#heardAt = performance.now();
       this.#clearDeadline();
       this.#frames.push(data);
       this.#changed.resolve();
     };
-  }
-
-  get silenceMs() {
-    return performance.now() - this.#heardAt;
   }
 
   /** Drops the connection unless anything arrives in time. An earlier deadline stays. @param {number} ms */

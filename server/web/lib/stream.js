@@ -22,10 +22,7 @@ const LOGIN_TIMEOUT_MS = 30_000;
 const REQUEST_TIMEOUT_MS = 60_000;
 /** A healthy connection opens, or responds to a probe, within this time. */
 const PROMPT_MS = 5_000;
-/**
- * A silence of `idleMs` causes a probe. A busy connection has `busyMs` to respond, which is longer than a leader
- * election, during which the server may stop reading. A visible page retries at least every 6 s.
- */
+/** A silence of `idleMs` causes a probe. `busyMs` outlasts a leader election, in which the server may not read. */
 const VISIBLE = { idleMs: 5_000, busyMs: 50_000, maxBackoffStep: 5 };
 const BACKGROUND = { idleMs: 25_000, busyMs: 30_000, maxBackoffStep: Infinity };
 /** A slow line needs seconds to send this many characters. */
@@ -211,9 +208,10 @@ export class Stream {
     }
     this.#online.resolve();
     this.#handler.onState();
-    const probe = setInterval(() => socket.silenceMs >= pace().idleMs && this.#probe(), VISIBLE.idleMs);
+    let heardAt = performance.now();
+    const probe = setInterval(() => performance.now() - heardAt >= pace().idleMs && this.#probe(), VISIBLE.idleMs);
     try {
-      while (!this.#isClosed) this.#receive(await socket.read());
+      for (; !this.#isClosed; heardAt = performance.now()) this.#receive(await socket.read());
     } finally {
       clearInterval(probe);
     }
@@ -354,10 +352,7 @@ export class Stream {
     if (this.#login.switchPassword()) await this.#logInAside().catch(this.#handler.onError);
   }
 
-  /**
-   * Closes the stream once `work` has finished. XEP-0484 §3.6: a device invalidates its token with a last login.
-   * @param {Promise<void>} work
-   */
+  /** Closes after `work`. A last login invalidates the token (XEP-0484 §3.6). @param {Promise<void>} work */
   async logOut(work) {
     // The user can close the tab at any moment.
     const device = this.#login.forget();

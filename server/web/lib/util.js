@@ -33,10 +33,7 @@ export const nameOf = (address) => bareOf(address).replace(/@.*/s, "");
 /** @param {string} text */
 export const isAddress = (text) => text.length < 1024 && /^([^\s"&'/:<>@]+@)?[^\s"&'/<>@]+$/.test(text);
 
-/**
- * Normalizes an address that a person has typed. Like the server, it folds case (RFC 3454 B.2) and drops a final dot.
- * @param {string} text
- */
+/** Like the server, folds an address's case (RFC 3454 B.2) and drops a final dot. @param {string} text */
 export function parseAddress(text) {
   const address = text.trim().normalize("NFKC").toLowerCase()
     .replaceAll("ß", "ss").replaceAll("ς", "σ").replace(/\.$/, "");
@@ -44,10 +41,7 @@ export function parseAddress(text) {
   return address;
 }
 
-/**
- * Like `parseAddress`, but it accepts the `group/nickname` of an author whose address is hidden.
- * @param {string} text
- */
+/** Also accepts the `group/nickname` of an author whose address is hidden. @param {string} text */
 export const parsePerson = (text) => parseAddress(bareOf(text)) + text.slice(bareOf(text).length);
 
 // `crypto.randomUUID` is missing on pages without TLS.
@@ -70,10 +64,7 @@ export function keep(before, after) {
   return before && isSame ? before : after;
 }
 
-/**
- * Removes the oldest keys beyond `size`.
- * @template Key @param {Set<Key> | Map<Key, unknown>} keys @param {number} size
- */
+/** Removes the oldest keys. @template Key @param {Set<Key> | Map<Key, unknown>} keys @param {number} size */
 export function evict(keys, size) {
   for (const key of keys.keys()) {
     if (keys.size <= size) break;
@@ -160,11 +151,7 @@ export function takeTurns() {
   };
 }
 
-/**
- * Returns a function that runs up to `limit` tasks concurrently. The newest queued task goes first: it is for what is
- * on screen.
- * @param {number} limit
- */
+/** Limits concurrent tasks. The newest queued one goes first, since it is on screen. @param {number} limit */
 export function limitConcurrency(limit) {
   /** @type {((value: unknown) => void)[]} */
   const queued = [];

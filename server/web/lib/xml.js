@@ -76,27 +76,17 @@ function escape(value) {
     .replace(/[<>&"'\r]/g, (character) => `&#${character.charCodeAt(0)};`);
 }
 
-/**
- * Line breaks and indentation in the template are dropped.
- * @param {TemplateStringsArray} parts @param {(Value | Value[])[]} values
- */
+/** Drops line breaks and indentation. @param {TemplateStringsArray} parts @param {(Value | Value[])[]} values */
 export const xml = (parts, ...values) =>
   new Xml(parts.map((part, index) => part.replace(/\n */g, "") + escape(values[index])).join(""));
 
-/**
- * @param {"iq" | "message" | "presence"} name
- * @param {Record<string, Value>} attributes
- * @param {Value | Value[]} [content]
- */
+/** @param {string} name @param {Record<string, Value>} attributes @param {Value | Value[]} [content] */
 export function stanza(name, attributes, content) {
   const written = Object.entries(attributes).map(([key, value]) => value && xml` ${key}="${value}"`);
   return xml`<${name} xmlns="${NS.client}"${written}>${content}</${name}>`;
 }
 
-/**
- * A submitted form (XEP-0004), without the undefined fields.
- * @param {string} type @param {Record<string, Value>} fields
- */
+/** A submitted form (XEP-0004) of the defined fields. @param {string} type @param {Record<string, Value>} fields */
 export function form(type, fields) {
   const written = Object.entries(fields).map(
     ([name, value]) => value !== undefined && xml`<field var="${name}"><value>${value}</value></field>`,
@@ -105,10 +95,7 @@ export function form(type, fields) {
     <field var="FORM_TYPE" type="hidden"><value>${type}</value></field>${written}</x>`;
 }
 
-/**
- * Publishes an item to the user's own devices (XEP-0223).
- * @param {string} node @param {string} id @param {Xml} payload
- */
+/** Publishes a private item (XEP-0223). @param {string} node @param {string} id @param {Xml} payload */
 export function privateItem(node, id, payload) {
   const options = form(`${NS.pubsub}#publish-options`, {
     "pubsub#persist_items": "true",
@@ -120,10 +107,7 @@ export function privateItem(node, id, payload) {
     <publish-options>${options}</publish-options></pubsub>`;
 }
 
-/**
- * Writes a parsed element, optionally with other content.
- * @param {Element} element @param {Xml} [content] @returns {Xml}
- */
+/** Writes a parsed element. @param {Element} element @param {Xml} [content] @returns {Xml} */
 export function copy(element, content) {
   const attributes = new Map(element.attributes).set("xmlns", element.namespaceURI);
   for (const name of element.attributes.keys()) {

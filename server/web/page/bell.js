@@ -28,11 +28,7 @@ const sentences = () => ({
   ],
 });
 
-/**
- * Returns the content for the element's slots.
- * @param {Notifier} notifier
- * @param {LoginStorage} storage
- */
+/** Returns the content for the element's slots. @param {Notifier} notifier @param {LoginStorage} storage */
 export function renderBell(notifier, storage) {
   const bell = iconButton("bell", t("Notifications"), openDialog);
   const offer = h("div", { slot: "notice", class: "offer" });

@@ -172,10 +172,7 @@ export class AlthingChat extends Base {
     fill(this.#root);
   }
 
-  /**
-   * Shows the conversation with this address, or only the list.
-   * @param {string | null} id
-   */
+  /** Shows the conversation with this address, or only the list. @param {string | null} id */
   open(id) {
     const app = this.#app;
     if (!app) throw new Error("Set the element's chat property and add it to the document before calling open().");

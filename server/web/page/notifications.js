@@ -60,8 +60,7 @@ export class Notifier extends EventTarget {
   #queue = Promise.resolve();
 
   /**
-   * @param {Chat} chat
-   * @param {LoginStorage} storage
+   * @param {Chat} chat @param {LoginStorage} storage
    * @param {() => string | null} findOpen returns the id of the open conversation
    * @param {AbortSignal} signal ends with the chat
    */

@@ -36,10 +36,7 @@ const isChat = ({ url }) => url.split(/[?#]/)[0] === worker.registration.scope;
 const findPage = async () =>
   (await worker.clients.matchAll({ type: "window", includeUncontrolled: true })).find(isChat);
 
-/**
- * @param {PushMessageData | null} data
- * @returns {Partial<import("../althing.js").PushPayload>}
- */
+/** @param {PushMessageData | null} data @returns {Partial<import("../althing.js").PushPayload>} */
 function readPayload(data) {
   try {
     return Object.fromEntries(Object.entries(data?.json()).filter(([, value]) => value && typeof value === "string"));

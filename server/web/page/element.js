@@ -19,7 +19,7 @@ import { Thread } from "./thread.js";
  * @property {string | null} accountUrl The page on which users manage their devices.
  * @property {boolean} isManaged The application manages contacts and groups, so the user cannot.
  * @property {(id: string | null) => void} open Opens a conversation or the list, and moves the focus there.
- * @property {(message: Message) => Promise<boolean>} reveal Opens a message's conversation at it, if it still exists.
+ * @property {(message: Message) => Promise<void>} reveal Opens a message's conversation at it.
  * @property {(error: unknown) => void} report
  * @property {() => void} refresh
  */
@@ -207,12 +207,7 @@ export class AlthingChat extends Base {
   /** @param {Message} message */
   async #reveal({ id, conversation }) {
     this.#navigate(conversation);
-    try {
-      return (await this.#thread?.reveal(id)) ?? true;
-    } catch (error) {
-      this.#report(error);
-      return true;
-    }
+    await this.#thread?.reveal(id).catch((error) => this.#report(error));
   }
 
   /** @param {unknown} error */

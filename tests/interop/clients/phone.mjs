@@ -126,7 +126,7 @@ async function tunnel() {
   await until("an attempt that hangs", () => links.length > before);
   network = "up";
   await banner.waitFor({ state: "hidden" });
-  const readArchive = async () => (await team.api("GET", `users/${BEN}/conversations/${ANN}/messages`)).items;
+  const readArchive = async () => (await team.api("GET", `users/${BEN}/messages`)).items;
   await until("one copy", async () => (await readArchive()).filter(({ body }) => body === "from the tunnel").length === 1);
   drop();
 }

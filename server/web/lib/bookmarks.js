@@ -90,12 +90,7 @@ export class Bookmarks {
   }
 
   /** Stores a new setting or, without one, that the user has joined. @param {string} id @param {Notify} [value] */
-  save(id, value) {
-    return this.#inTurn(() => this.#save(id, value));
-  }
-
-  /** @param {string} id @param {Notify} [value] */
-  async #save(id, value) {
+  save = (id, value) => this.#inTurn(async () => {
     if (value !== undefined && !VALUES.includes(value)) {
       throw new ChatError("bad-request", `notify must be one of ${VALUES.join(", ")}`);
     }
@@ -106,7 +101,7 @@ export class Bookmarks {
     const changed = value ? withSetting(bookmark, value) : copy(bookmark);
     await this.#stream.request("set", privateItem(NS.bookmarks, id, changed));
     this.#set(id, parse(changed.text));
-  }
+  });
 
   /** @param {string} id */
   async remove(id) {

@@ -241,12 +241,7 @@ export class List {
   }
 
   /** Takes turns, as rows do not name their request. @param {string | null | undefined} after @param {number} limit */
-  page(after, limit) {
-    return this.#inTurn(() => this.#read(after, limit));
-  }
-
-  /** @param {string | null | undefined} after @param {number} limit */
-  async #read(after, limit) {
+  page = (after, limit) => this.#inTurn(async () => {
     const { stream, people, contacts } = this.context;
     const query = xml`<inbox xmlns="${NS.inbox}">
       <set xmlns="${NS.rsm}"><max>${limit}</max>${after && xml`<after>${after}</after>`}</set></inbox>`;
@@ -277,7 +272,7 @@ export class List {
       next: child(payload, "more", NS.details) ? text(child(child(payload, "set", NS.rsm), "last")) : null,
       oldestTime: Math.min(...rows.map((row) => row.last?.time ?? Infinity)),
     };
-  }
+  });
 
   /** Rereads down to this conversation or time. @param {Conversation | null} conversation @param {number} time */
   refresh(conversation, time) {

@@ -162,12 +162,7 @@ export class People {
   }
 
   /** Each change rewrites the whole vCard, so changes take turns. @type {Chat["setProfile"]} */
-  save(changes) {
-    return this.#inTurn(() => this.#save(changes));
-  }
-
-  /** @type {Chat["setProfile"]} */
-  async #save({ name, picture }) {
+  save = ({ name, picture }) => this.#inTurn(async () => {
     const { stream } = this.#context;
     const photo = picture && (await writePicture(picture));
     const replaced = [...(name === undefined ? [] : ["FN", "NICKNAME"]), ...(picture === undefined ? [] : ["PHOTO"])];
@@ -182,5 +177,5 @@ export class People {
     // This notifies contacts. The server announces the picture itself (XEP-0398).
     await stream.request("set", xml`<pubsub xmlns="${NS.pubsub}">
       <publish node="${NS.nick}"><item id="current"><nick xmlns="${NS.nick}">${line}</nick></item></publish></pubsub>`);
-  }
+  });
 }

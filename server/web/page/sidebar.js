@@ -1,9 +1,10 @@
 // The conversation list, with search and contact requests.
 
+import { retry } from "../lib/util.js";
 import { showAccount } from "./account.js";
 import { startChat, startGroup } from "./dialogs.js";
 import { arrange, avatar, button, fill, h, icon, iconButton, spoken, update, useArrowKeys } from "./dom.js";
-import { t } from "./language.js";
+import { isolate, t } from "./language.js";
 import { countUnread, hasWordStart, loadUnread } from "./mentions.js";
 import { Search } from "./search.js";
 import { explain, faceOf, shortTime, summary, toConversation } from "./text.js";
@@ -130,7 +131,7 @@ export class Sidebar {
     let preview = t("No messages yet");
     if (typing.length > 0) preview = t("typing…");
     else if (last?.isOwn) preview = t("You: {text}", { text: summary(last) });
-    else if (last) preview = isGroup ? `${last.name}: ${summary(last)}` : summary(last);
+    else if (last) preview = isGroup ? `${isolate(last.name)}: ${summary(last)}` : summary(last);
     const time = last && shortTime(last.time);
     update(row, [title, unread, preview, time, presence, face, notify], () => [
       avatar(face, presence),
@@ -146,9 +147,8 @@ export class Sidebar {
   /** Shows the address too, because a stranger can choose any name. @param {Person} person */
   #renderRequest({ id, name }) {
     const { chat, report } = this.#app;
-    const [before, after] = t("{name} wants to add you as a contact.", { name: "\0" }).split("\0");
     return h("div", { class: "request", role: "group", "aria-label": t("Contact request from {name}", { name }) },
-      h("p", {}, before, h("b", {}, h("bdi", {}, name)), after, h("small", { class: "line" }, id)),
+      h("p", {}, t("{name} wants to add you as a contact.", { name }), h("small", { class: "line" }, id)),
       button(t("Accept"), () => chat.addContact(id).catch(report), "primary"),
       button(t("Decline"), () => chat.removeContact(id).catch(report)),
       button(t("Block"), () => chat.removeContact(id).then(() => chat.block(id)).catch(report)),
@@ -166,7 +166,7 @@ export class Sidebar {
     this.#next = null;
     fill(this.#end, t("Loading…"));
     try {
-      const { items, next } = await this.#app.chat.conversations({ after });
+      const { items, next } = await retry(() => this.#app.chat.conversations({ after }));
       for (const conversation of items) this.track(conversation);
       this.#next = next;
       this.#isComplete = !next;

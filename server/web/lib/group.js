@@ -227,14 +227,14 @@ export class Group {
   /** Enters, and makes the group last in the list and on the user's other devices, as far as the login may. */
   async join() {
     await this.enter();
-    const remember = async () => {
-      if (this.visit && !this.role) {
-        const nick = form(`${NS.muc}#register`, { "muc#register_roomnick": resourceOf(this.visit.address) });
-        await this.#request("set", xml`<query xmlns="${NS.register}">${nick}</query>`);
-      }
-      await this.#bookmarks.save(this.#id);
-    };
-    await remember().catch(tolerate("forbidden")).catch((error) => this.#context.report(error));
+    // A moderated group may have nobody present to approve a membership. The bookmark then keeps the user as a guest.
+    const attempt = (/** @type {Promise<unknown>} */ step) =>
+      step.catch(tolerate("forbidden", "recipient-unavailable")).catch((error) => this.#context.report(error));
+    if (this.visit && !this.role) {
+      const nick = form(`${NS.muc}#register`, { "muc#register_roomnick": resourceOf(this.visit.address) });
+      await attempt(this.#request("set", xml`<query xmlns="${NS.register}">${nick}</query>`));
+    }
+    await attempt(this.#bookmarks.save(this.#id));
   }
 
   async leave() {

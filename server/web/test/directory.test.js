@@ -59,6 +59,8 @@ test("open and bookmarked groups are found, and joined with the user's name", as
   assert.deepEqual((await chat.conversations()).items, []);
   assert.deepEqual((await chat.findGroups("TEA")).map((it) => [it.title, it.description]), [["Team", ""], ["tea", "At five"]]);
   await until(() => chat.person(ANN).name !== "ann");
+  // The group is moderated, and nobody can approve a membership.
+  serve(server, (query) => query.namespaceURI === NS.register && error("recipient-unavailable"));
   await chat.joinGroup(TEAM);
   assert.equal(server.session.nick, `${TEAM}/Ann Berg`);
   assert.equal(attr(parse(server.bookmarks.get(TEAM)), "autojoin"), "true");

@@ -6,7 +6,9 @@ import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom
 import { locale, t } from "./language.js";
 import { playerType, renderPlayer } from "./player.js";
 import { parseStyling } from "./styling.js";
-import { APPS_URL, authorOf, clock, displayText, explain, fileName, isEmojiOnly, isOwnUpload, summary } from "./text.js";
+import {
+  APPS_URL, authorOf, clock, displayText, explain, fileName, isEmojiOnly, isOwnUpload, summary,
+} from "./text.js";
 
 /** @import { Attachment, Conversation, Message } from "../althing.js" */
 /** @import { Composer } from "./composer.js" */

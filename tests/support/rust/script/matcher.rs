@@ -1,9 +1,16 @@
 //! Compares stanzas with templates. Attributes and children can have any order, but unexpected ones are an error.
 
+use std::ops::Range;
+use std::time::{Duration, UNIX_EPOCH};
+
 use althing_proto::ns;
+use althing_proto::time::Timestamp;
 use minidom::Element;
 
 use super::captures::Captures;
+
+/// The age of a message that a busy machine has delayed: from the server's `DELAY_AFTER` to longer than any script runs.
+const LATE_AGE: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(1000);
 
 /// The difference between a stanza and its template, with the path to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,8 +68,14 @@ fn may_be_added(element: &Element, namespace: &str, name: &str) -> bool {
 
 fn children(template: &Element, got: &Element, captures: &mut Captures, path: &str) -> Result<(), Mismatch> {
     let expected: Vec<&Element> = template.children().collect();
-    let arrived: Vec<&Element> =
+    let mut arrived: Vec<&Element> =
         got.children().filter(|child| !may_be_left_out(got, child) || wants(&expected, child)).collect();
+    if path == "message" && !template.has_child("delay", ns::DELAY) {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        if let Some(index) = arrived.iter().position(|child| is_late_delivery(got, child, now)) {
+            arrived.remove(index);
+        }
+    }
     let text = template.text();
     let open = text.contains("{children}");
     let text = text.replace("{children}", "");
@@ -98,6 +111,17 @@ fn may_be_left_out(parent: &Element, child: &Element) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether `child` is the `<delay/>` (XEP-0203) that the receiver's server adds to a message that really is late.
+fn is_late_delivery(message: &Element, child: &Element, now: Duration) -> bool {
+    let receiver = message.attr("to").or(message.attr("from"));
+    let domain = receiver.and_then(|jid| jid.split('/').next()?.rsplit('@').next());
+    let stamp = child.attr("stamp").and_then(Timestamp::from_xep0082);
+    let age = stamp.map(|stamp| now.saturating_sub(Duration::from_millis(stamp.as_millis())));
+    child.is("delay", ns::DELAY)
+        && domain.is_some_and(|domain| child.attr("from") == Some(domain))
+        && age.is_some_and(|age| LATE_AGE.contains(&age))
 }
 
 /// Whether the template contains this child.
@@ -221,6 +245,26 @@ mod tests {
         check(template, &format!("<iq><error type='cancel'>{body}</error></iq>")).unwrap();
         check(template, &format!("<iq><error type='cancel' by='x'>{body}{text}</error></iq>")).unwrap();
         assert!(check(template, &format!("<iq><error type='wait'>{body}</error></iq>")).is_err());
+    }
+
+    #[test]
+    fn only_a_late_message_may_have_an_unexpected_delay() {
+        let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let delay = |from: &str, age: u64| {
+            let stamp = Timestamp::from_millis((now - age) * 1000).to_xep0082();
+            format!("<delay xmlns='urn:xmpp:delay' from='{from}' stamp='{stamp}'/>")
+        };
+        let message = |inner: &str| format!("<message to='a@b/c'>{inner}</message>");
+        let (plain, late) = (message(""), message(&delay("b", 2)));
+        check(&plain, &late).unwrap();
+        check(&late, &late).unwrap();
+        assert!(check(&late, &plain).is_err(), "it was asked for");
+        assert!(check(&message(&plain), &message(&late)).is_err(), "it is nested");
+        for wrong in [delay("a@b", 2), delay("b", 86_400), delay("b", 2).repeat(2)] {
+            assert!(check(&plain, &message(&wrong)).is_err(), "{wrong}");
+        }
+        let prompt = elements(&(plain + &delay("b", 1))).unwrap();
+        assert!(!is_late_delivery(&prompt[0], &prompt[1], Duration::from_secs(now)));
     }
 
     #[test]

@@ -23,7 +23,8 @@ export function showAccount(app) {
   async function setPicture(file) {
     fill(problem);
     await chat.setProfile({ picture: file }).catch((error) => {
-      fill(problem, codeOf(error) === "not-acceptable" ? t("Choose a PNG, JPEG, GIF or WebP picture.") : explain(error));
+      const isUnreadable = codeOf(error) === "not-acceptable";
+      fill(problem, isUnreadable ? t("Choose a PNG, JPEG, GIF or WebP picture.") : explain(error));
     });
   }
 

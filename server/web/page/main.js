@@ -91,10 +91,7 @@ function showLogin(address = "", notice = "") {
   else signOn.focus();
 }
 
-/**
- * @param {Chat} chat
- * @param {LoginStorage} storage
- */
+/** @param {Chat} chat @param {LoginStorage} storage */
 function showChat(chat, storage) {
   const element = new AlthingChat();
   const session = new AbortController();

@@ -58,10 +58,7 @@ export class LoginStorage {
     return this.#storage?.getItem(key) ?? null;
   }
 
-  /**
-   * @param {string} key
-   * @param {string} value
-   */
+  /** @param {string} key @param {string} value */
   setItem(key, value) {
     this.#storage?.setItem(key, value);
   }

@@ -17,4 +17,5 @@ export default [
       ],
     },
   },
+  { files: ["lib/*.js", "page/*.js"], rules: { "max-len": ["error", 120] } },
 ];

@@ -2,9 +2,9 @@
 
 /** @typedef {Record<string, string | Partial<Record<Intl.LDMLPluralRule, string>>>} Catalogue */
 
-/** English needs only its singular forms. @type {Catalogue} */
+/** English needs only the texts that depend on a count. @type {Catalogue} */
 export const ENGLISH = {
-  "{count} members": { one: "{count} member" },
+  "{names} typing…": { one: "{names} is typing…", other: "{names} are typing…" },
 };
 
 const LOAD_TIMEOUT_MS = 5_000;

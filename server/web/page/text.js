@@ -47,15 +47,22 @@ const formats = {};
 const format = (time, options) =>
   (formats[JSON.stringify([locale, options])] ??= new Intl.DateTimeFormat(locale, options)).format(time);
 
+const megabytes = (/** @type {number} */ bytes) =>
+  (bytes / 1e6).toLocaleString(locale, { style: "unit", unit: "megabyte", maximumSignificantDigits: 4 });
+
 /** @param {unknown} error */
 export const codeOf = (error) => String(error instanceof Error && "code" in error ? error.code : error);
 
 /** @param {unknown} error */
 export function explain(error) {
   const [known, code, reason] = [errors(), codeOf(error), error instanceof Error ? error.message : String(error)];
+  const [, limit] = /^File too large\D*(\d+) bytes/.exec(reason) ?? [];
+  if (limit) return t("File too large. The maximum is {size}.", { size: megabytes(Number(limit)) });
   // This condition has many causes, such as a failed upload. The general wording is only for errors without a text.
   const explanation = known.get(reason) ?? (code === "service-unavailable" ? undefined : known.get(code));
-  return explanation ?? (language === "en" ? reason : t("That did not work: {reason}", { reason }));
+  // The page's own errors have no code, and are already translated.
+  const isTranslated = language === "en" || code === String(error);
+  return explanation ?? (isTranslated ? reason : t("That did not work: {reason}", { reason }));
 }
 
 /**

@@ -147,17 +147,12 @@ function showChat(chat, storage) {
 
 /**
  * A conversation that has notified the user is on the first page.
- * @param {Chat} chat
- * @param {Conversation} conversation
+ * @param {Chat} chat @param {Conversation} conversation
  */
 const isListed = (chat, conversation) =>
   chat.conversations().then(({ items }) => items.includes(conversation), () => false);
 
-/**
- * Queued messages exist only in memory.
- * @param {Chat} chat
- * @param {AbortSignal} signal
- */
+/** Queued messages exist only in memory. @param {Chat} chat @param {AbortSignal} signal */
 function warnOfUnsentMessages(chat, signal) {
   const unsent = new Set();
   chat.on("conversation", ({ id, messages }) => {

@@ -11,11 +11,16 @@ async function reloadWhenReachable() {
   else setTimeout(reloadWhenReachable, POLL_INTERVAL_MS);
 }
 
-import("./main.js").catch((error) => {
+async function load() {
+  if (!document.styleSheets[0]?.cssRules.length) throw new Error("cannot load the style sheet");
+  await import("./main.js");
+}
+
+addEventListener("load", () => load().catch((error) => {
   console.error(error);
   // The browser is too old.
   if (error instanceof SyntaxError) return;
   const failedLoads = history.state?.failedLoads ?? 0;
   history.replaceState({ ...history.state, failedLoads: failedLoads + 1 }, "");
   setTimeout(reloadWhenReachable, POLL_INTERVAL_MS * failedLoads);
-});
+}));

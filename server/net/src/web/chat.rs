@@ -276,8 +276,9 @@ impl<'a> Settings<'a> {
         let files = [sources(hosts), sources(self.demo_nodes.iter().copied())].concat();
         let demo_sockets = self.demo_sockets();
         let sockets = sources(demo_sockets.iter().map(String::as_str).chain(self.websocket_url));
-        // Profile pictures arrive in stanzas.
-        format!("{POLICY}; img-src 'self' data:{files}; connect-src 'self'{files}{sockets}")
+        // Profile pictures arrive in stanzas. Audio and video from another host load only after a click.
+        let media = format!("img-src 'self' data:{files}; media-src 'self' https:{files}");
+        format!("{POLICY}; {media}; connect-src 'self'{files}{sockets}")
     }
 }
 

@@ -1,25 +1,37 @@
-// A short tour of the invitation page, the web chat and the console in one browser engine, wide and at a phone's width.
+// A newcomer's first ten minutes at a phone's width, and then a short tour of the console, in one browser engine.
 // Usage: node engines.mjs chromium|firefox|webkit ALTHING NODE USER PASSWORD   (the user is in xmpp.admins)
-// SCREENSHOTS names a folder that keeps the pictures.
+// SCREENSHOTS names a folder that keeps the pictures. BROWSER_LOCALE replaces de-DE.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import axe from "axe-core";
 import { Key } from "selenium-webdriver";
 import { DOMAIN, XmppJs } from "./person.mjs";
+import { API_PORT, MARKUP, PASSWORD, Site } from "./site.mjs";
 import { Engine } from "./webdriver.mjs";
 
 const [name, althing, described, admin, adminPassword] = process.argv.slice(2);
 const node = JSON.parse(described);
 const ORIGIN = `https://${node.address}:${node.webTls}`;
-const API_PORT = 5285;
-const PASSWORD = "a long password";
 const PICTURE = join(import.meta.dirname, "../../../docs/images/console.png");
 const WIDTHS = { wide: 1200, phone: 360 };
+const LOCALE = process.env.BROWSER_LOCALE ?? "de-DE";
+const LANGUAGE = new Intl.Locale(LOCALE).language;
+const CATALOGUE = join(import.meta.dirname, `../../../server/web/page/languages/${LANGUAGE}.json`);
+const ISOLATED = "isolated.test";
+const NEWCOMER = `${name}@${DOMAIN}`;
+const ROOM = `lunch@conference.${DOMAIN}`;
+/** Breaks out of an attribute, a replacement pattern or a placeholder, unless it stays text. */
+const HOSTILE = `">${MARKUP} $& {name}`;
+
+const texts = LANGUAGE === "en" ? null : JSON.parse(readFileSync(CATALOGUE, "utf8"));
+const t = (text) => (texts ? (texts[text] ?? assert.fail(`no translation of "${text}"`)) : text);
 
 const problems = [];
 const fail = (error) => problems.push(String(error.stack ?? error));
+const site = new Site(althing, node);
 const browser = new Engine();
 const friend = new XmppJs(`xmpp://${node.address}:${node.c2s}`, admin, adminPassword, fail);
 const evaluate = (script, ...values) => browser.driver.executeScript(script, ...values);
@@ -34,9 +46,10 @@ const watch = () => evaluate(() => {
   addEventListener("securitypolicyviolation", ({ blockedURI }) => window.problems.push(`blocked: ${blockedURI}`));
 });
 
-/** The page must have its styles, fit both widths, and have recorded no problem. */
-async function inspect(page) {
-  for (const [size, width] of Object.entries(WIDTHS)) {
+/** The page must have its styles, fit these widths, and have recorded no problem. */
+async function inspect(page, sizes = ["wide", "phone"]) {
+  for (const size of sizes) {
+    const width = WIDTHS[size];
     await browser.resize(width);
     await browser.until(`${page} fits ${width} px`, () => evaluate(() => {
       const parts = document.querySelector("althing-chat")?.shadowRoot.querySelectorAll(".panes, .messages, .chats, dialog") ?? [];
@@ -49,25 +62,68 @@ async function inspect(page) {
   assert.deepEqual(await evaluate(() => window.problems?.splice(0) ?? []), [], page);
 }
 
+/** A newcomer's page must also be in their language, be accessible, and show nothing that it should not. */
+async function audit(page, sizes = ["phone"]) {
+  await inspect(page, sizes);
+  const { language, hasMarkup, html, hasAxe } = await evaluate(() => {
+    const root = document.querySelector("althing-chat")?.shadowRoot ?? document.body;
+    const hasMarkup = root.querySelector(".markup") !== null;
+    return { language: document.documentElement.lang, hasMarkup, html: root.innerHTML, hasAxe: "axe" in window };
+  });
+  assert.equal(language, LANGUAGE, page);
+  assert.ok(!hasMarkup, `${page} has the markup of a user`);
+  assert.ok(!html.includes(ISOLATED), `${page} shows the isolated domain`);
+  if (!hasAxe) await evaluate(axe.source);
+  const violations = await evaluate(async () => {
+    const results = await window.axe.run({ resultTypes: ["violations"], preload: false });
+    const serious = results.violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
+    return serious.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
+  });
+  for (const violation of violations) fail(`${page}: ${violation}`);
+}
+
+/** Both domains get people and a room that match the same searches. Returns the address of Ann Berg. */
+async function populate() {
+  await site.api("PUT", `users/${friend.bare}/profile`, { full_name: `Rita ${HOSTILE}`, nickname: `Rita ${HOSTILE}` });
+  await site.api("PUT", `domains/${ISOLATED}`, { isolated: true });
+  const ann = await site.addUser(1, "Ann Berg");
+  const anna = await site.addUser(2, `Anna ${HOSTILE}`);
+  const outsider = await site.addUser(3, `Ann ${ISOLATED}`, ISOLATED);
+  const addRoom = (room, title, ...users) => site.api("PUT", `rooms/${room}`, {
+    members: users.map((user) => ({ user, affiliation: "owner" })),
+    options: { name: title, description: title, public: true, members_only: false },
+  });
+  await addRoom(ROOM, `Lunch ${HOSTILE}`, ann, anna);
+  await addRoom(`lunch@conference.${ISOLATED}`, `Lunch ${ISOLATED}`, outsider);
+  await site.send(ann, ROOM, "The café in Köln opens at noon");
+  await site.send(anna, ROOM, "See you there!\nנתראה שם!");
+  return ann;
+}
+
+/** Returns the link. The newcomer never types the password after this form. */
 async function acceptInvitation() {
-  const printed = execFileSync(althing, ["invite", "--config", node.config, "--contact", friend.bare], { encoding: "utf8" });
-  await browser.driver.get(ORIGIN + new URL(printed.match(/https:\S+/)[0]).pathname);
-  await inspect("invitation");
+  const words = ["invite", "--config", node.config, "--contact", friend.bare];
+  const link = ORIGIN + new URL(execFileSync(althing, words, { encoding: "utf8" }).match(/https:\S+/)[0]).pathname;
+  await browser.driver.get(link);
+  await audit("invitation", ["wide", "phone"]);
+  await browser.type("#name", `Jörg ${HOSTILE}`);
   await browser.type("#username", name);
   await browser.type("#password", PASSWORD);
   await browser.type("#repeated", PASSWORD);
-  await browser.click("button", "Create account");
-  await browser.find("h1", "Your account is ready");
-  await browser.click("a", "Chat in your browser");
+  await browser.click("[name=remember]");
+  await browser.click("button", t("Create account"));
+  await browser.find("h1", t("Your account is ready"));
+  await inspect("ready", ["phone"]);
+  await browser.click("a", t("Chat in your browser"));
+  await browser.find(".account", `Jörg ${HOSTILE}`);
+  await watch();
+  await inspect("welcome", ["phone"]);
+  return link;
 }
 
 /** Returns the full JID of the page's session. */
-async function chat() {
-  await browser.type(".login [type=password]", PASSWORD);
-  await watch();
-  await inspect("login");
-  await browser.click("button", "Log in");
-  await browser.click(`.row[title="${friend.bare}"]`);
+async function talkToInviter() {
+  await browser.click("nav .row", `Rita ${HOSTILE}`);
   await browser.type("textarea", `Hello from ${name}`, Key.ENTER);
   const { from, body } = await friend.message();
   assert.equal(body, `Hello from ${name}`);
@@ -76,39 +132,98 @@ async function chat() {
   }
   await browser.find(".text.large", "👍🏽");
   await browser.click(".text strong", "Welcome");
-  await browser.click(".actions button", "React");
+  await browser.click(".actions button", t("React"));
   await browser.click("dialog button", "🎉");
   await browser.find(".reactions button", "🎉 1");
   await browser.type(".composer [type=file]", PICTURE);
   await seePicture(".picture img");
-  await inspect("chat");
+  await audit("chat", ["wide", "phone"]);
+  await browser.click("button", t("Back to chats"));
   return from;
+}
+
+async function findColleague(ann) {
+  await browser.click("button", t("New chat"));
+  await browser.type("dialog input:not([type=checkbox])", "ann");
+  await browser.find("dialog .row", `Anna ${HOSTILE}`);
+  await audit("people");
+  await browser.click("dialog .row", "Ann Berg");
+  await browser.type("textarea", "I am new in Köln", Key.ENTER);
+  await browser.until("Ann has the message", async () =>
+    JSON.stringify(await site.api("GET", `users/${ann}/conversations`)).includes("I am new in Köln"));
+  await browser.click("button", t("Back to chats"));
+}
+
+async function joinRoomAndMention(ann) {
+  await browser.click("button", t("New chat"));
+  await browser.find("dialog .row", `Lunch ${HOSTILE}`);
+  await audit("rooms");
+  await browser.click("dialog .row", "Lunch");
+  await browser.find(".author", "Ann Berg");
+  await browser.type("textarea", "@Ann");
+  await browser.find("[role=option]", `Anna ${HOSTILE}`);
+  await audit("mention");
+  await browser.click("[role=option]", "Ann Berg");
+  await browser.type("textarea", "may I join?", Key.ENTER);
+  await browser.find(".own .mention", "@Ann Berg");
+  await site.send(ann, ROOM, "Of course");
+  await browser.click("button", t("Back to chats"));
+  await browser.find("nav .preview", "Ann Berg");
+}
+
+/** One search covers the chats and the room, including the time before the newcomer joined. */
+async function search() {
+  await browser.type("nav [type=search]", "köln", Key.ENTER);
+  await browser.find(".hit", "I am new in Köln");
+  await browser.find(".hit", "The café in Köln");
+  await audit("search");
+  await browser.click(".hit", "The café in Köln");
+  await browser.find(".sought", "The café in Köln");
+  await browser.find(".messages li", "See you there!");
+  await inspect("result", ["phone"]);
+  await browser.click("button", t("Back to chats"));
 }
 
 /** The browser scales the picture down on a canvas. */
 async function changePicture() {
-  await browser.click("button", "Back to chats");
-  await browser.click("[title='Your profile']");
+  await browser.click(".account button.title");
   await browser.type("dialog [type=file]", PICTURE);
   await seePicture("dialog .avatar img");
-  await inspect("profile");
+  await inspect("profile", ["phone"]);
   const { height } = await (await browser.find("dialog")).getRect();
   assert.ok(height < 500, `the dialog is stretched to ${height} px`);
 }
 
-/** The login survives a reload, but the previous session must not look online. */
-async function reloadAndLogOut(session) {
-  await browser.driver.navigate().refresh();
+/** Both addresses that the newcomer knows lead to the chat. The previous session must not look online. */
+async function comeBack(session, invitation) {
+  // As after closing the tab.
+  await evaluate(() => sessionStorage.clear());
+  await browser.driver.get(ORIGIN);
   await friend.presence(session, "unavailable");
-  await browser.find(".row", "Picture");
+  await browser.find("nav .row", t("Picture"));
+  await browser.driver.get(invitation);
+  await inspect("used", ["phone"]);
+  await browser.click("a", t("Chat in your browser"));
+  await browser.find("nav .row", "Lunch");
   await watch();
-  await inspect("list");
+  await audit("list");
+}
+
+async function checkPolicy() {
   // Users' uploads have the page's origin.
   const url = `${ORIGIN}/upload/code.js`;
   await evaluate((src) => void document.head.append(Object.assign(document.createElement("script"), { src })), url);
   await browser.until("a script outside /chat/ is blocked", () => evaluate((src) => window.problems.includes(`blocked: ${src}`), url));
-  await browser.click("button", "Log out");
-  await browser.find("button", "Log in");
+}
+
+async function logOutAndIn() {
+  await browser.click("button", t("Log out"));
+  await browser.type(".login [type=password]", PASSWORD);
+  await browser.find(".login [autocomplete=username]", "", (input) => input.clear().then(() => true));
+  await watch();
+  await inspect("login", ["phone"]);
+  await browser.type(".login [autocomplete=username]", name, Key.ENTER);
+  await browser.find(".account", "Jörg");
 }
 
 async function administer() {
@@ -124,7 +239,7 @@ async function administer() {
   await browser.click("button.theme");
   await browser.until("the other theme", async () => (await background()) !== before);
   await browser.click("nav a", "Users");
-  await browser.find("td", `${name}@${DOMAIN}`);
+  await browser.find("td", NEWCOMER);
   await browser.type("[name=name]", "colleague");
   await browser.type("[name=password]", PASSWORD);
   await browser.click("button", "Create user");
@@ -138,12 +253,18 @@ async function administer() {
 }
 
 try {
-  await browser.start(name);
+  const ann = await populate();
+  await browser.start(name, LOCALE);
   await friend.arrive();
-  await acceptInvitation();
-  const session = await chat();
+  const invitation = await acceptInvitation();
+  const session = await talkToInviter();
+  await findColleague(ann);
+  await joinRoomAndMention(ann);
+  await search();
   await changePicture();
-  await reloadAndLogOut(session);
+  await comeBack(session, invitation);
+  await checkPolicy();
+  await logOutAndIn();
   await administer();
   await friend.leave();
 } catch (error) {

@@ -4,7 +4,7 @@ import { retry } from "../lib/util.js";
 import { hasTouchKeyboard } from "./composer.js";
 import { canModerate, chooseNotify, showDetails } from "./details.js";
 import { arrange, avatar, button, fill, h, hasAttention, icon, iconButton, update, useArrowKeys } from "./dom.js";
-import { t } from "./language.js";
+import { listOf, t } from "./language.js";
 import { renderMessage } from "./message.js";
 import { day, explain, faceOf } from "./text.js";
 
@@ -151,7 +151,7 @@ export class Thread {
     const presence = contact?.isPending ? t("request sent") : contact && presences[contact.presence];
     let subtitle = isGroup ? topic || t("Group")
       : [domain !== ownDomain && domain, presence].filter(Boolean).join(" · ");
-    const names = typing.join(", ");
+    const names = listOf(typing);
     if (names) subtitle = isGroup ? t("{names} typing…", { names, count: typing.length }) : t("typing…");
     update(this.#title, [title, subtitle, face, presence], () => [
       avatar(face, contact?.presence),

@@ -55,4 +55,5 @@ test("the package installs and has types, and its bundle is small and chats", as
   const element = await build({ root, logLevel: "warn", build: { rollupOptions: { input: join(root, "element.js") } } });
   assert.match(element.output[0].code, /customElements\.define/);
   assert.ok(element.output.some((file) => file.fileName.endsWith(".css")));
+  assert.ok(element.output.some((file) => /\bde-.*\.json$/.test(file.fileName)), "the catalogues are bundled");
 });

@@ -60,6 +60,7 @@ def export(count: int) -> Iterator[str]:
         yield "</user>"
     yield f"</host><room xmlns='urn:althing:export:0' jid='{ROOM}'>"
     yield form(f"{MUC}#roomconfig", {"muc#roomconfig_persistentroom": "1", "muc#roomconfig_enablearchiving": "1"})
+    yield f"<query xmlns='{MUC}#admin'><item jid='{owner.jid}' affiliation='owner'/></query>"
     yield from archive(f"type='groupchat' from='{ROOM}/contact'", count)
     yield "</room></server-data>"
 
@@ -159,7 +160,7 @@ def main() -> None:
             node.program = programs[name]
             stack.enter_context(node)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(subprocess.check_output, [node.command("import", file.name) for node in nodes.values()]))
+            list(pool.map(subprocess.check_call, [node.command("import", file.name) for node in nodes.values()]))
         report(nodes, options.seconds)
 
 

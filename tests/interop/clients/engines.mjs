@@ -117,7 +117,7 @@ async function acceptInvitation() {
   await browser.click("a", t("Chat in your browser"));
   await browser.find(".account", `Jörg ${HOSTILE}`);
   await watch();
-  await inspect("welcome", ["phone"]);
+  await audit("welcome");
   return link;
 }
 
@@ -206,7 +206,7 @@ async function comeBack(session, invitation) {
   await browser.click("a", t("Chat in your browser"));
   await browser.find("nav .row", "Lunch");
   await watch();
-  await audit("list");
+  await inspect("list", ["phone"]);
 }
 
 async function checkPolicy() {

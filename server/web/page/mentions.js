@@ -66,14 +66,15 @@ export function findMentioned(body, people) {
 }
 
 /**
- * The people who fit the mention at the end of `typed`, and the offset of its `@`. Any word of a name can match.
+ * The people who fit the mention at the end of `typed`, and the offset of its `@`. Whole words rank first.
  * @param {string} typed @param {Person[]} people
  */
 export function suggest(typed, people) {
   const query = UNFINISHED.exec(typed.slice(-MAX_NAME_LENGTH))?.[1];
   if (query === undefined) return { start: 0, matches: [] };
-  const matches = people.filter(({ name }) => hasWordStart(name, query)).slice(0, MAX_SUGGESTIONS);
-  return { start: typed.length - query.length - 1, matches };
+  const rank = (/** @type {Person} */ { name }) => (hasWordStart(`${name} `, `${query} `) ? 0 : 1);
+  const matches = people.filter(({ name }) => hasWordStart(name, query)).sort((a, b) => rank(a) - rank(b));
+  return { start: typed.length - query.length - 1, matches: matches.slice(0, MAX_SUGGESTIONS) };
 }
 
 export class Mentions {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NS, attr, child } from "../lib/xml.js";
-import { countUnread, findMentioned, loadUnread } from "../page/mentions.js";
+import { countUnread, findMentioned, loadUnread, suggest } from "../page/mentions.js";
 import { ANN, BEN, EVE, ROOMS, Server, TEAM, error, fieldsOf, numbers, parse, until } from "./server.js";
 
 const [USERS, GROUPS] = ["jabber:iq:search", "urn:xmpp:channel-search:0:search"];
@@ -115,6 +115,7 @@ test("after a reload, an open group names its last author and counts only unread
 
 test("a first name is a mention", () => {
   const people = ["Ann Berg", "Ann Bergmann", "Ben Ortiz"].map((name) => ({ id: name, name }));
+  assert.equal(suggest("@Ann", [{ name: "Anna" }, ...people]).matches[0].name, "Ann Berg");
   for (const [body, expected] of [
     ["@ben, hello", ["Ben Ortiz"]],
     ["@Ann Berg", ["Ann Berg"]],

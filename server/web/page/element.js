@@ -243,4 +243,6 @@ export class AlthingChat extends Base {
   }
 }
 
-if (!globalThis.customElements?.get("althing-chat")) globalThis.customElements?.define("althing-chat", AlthingChat);
+if (globalThis.customElements && !customElements.get("althing-chat")) {
+  customElements.define("althing-chat", AlthingChat);
+}

@@ -14,7 +14,7 @@ const MAX_ROWS = 50;
 /** @param {unknown} error */
 function explainSearch(error) {
   if (codeOf(error) === "resource-constraint") return t("Too many searches. Wait a minute, or enter the address.");
-  const isOff = ["service-unavailable", "forbidden"].includes(codeOf(error));
+  const isOff = ["service-unavailable", "forbidden", "bad-request"].includes(codeOf(error));
   return isOff ? t("User search is not available. Enter the exact user name or address.") : explain(error);
 }
 

@@ -3,7 +3,7 @@
 import { canModerate } from "./details.js";
 import { confirmAction, pickReaction, reportMessage, showPicture } from "./dialogs.js";
 import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
-import { locale, t } from "./language.js";
+import { listOf, locale, t } from "./language.js";
 import { playerType, renderPlayer } from "./player.js";
 import { parseStyling } from "./styling.js";
 import {
@@ -165,7 +165,7 @@ function actions(context, message) {
 function reactions(context, message) {
   const buttons = message.reactions.map(({ emoji, names, isOwn }) => {
     const click = () => toggleReaction(context, message, emoji);
-    const attributes = { type: "button", "aria-pressed": String(isOwn), title: names.join(", "), click };
+    const attributes = { type: "button", "aria-pressed": String(isOwn), title: listOf(names), click };
     return h("button", attributes, `${emoji} ${names.length}`);
   });
   return h("div", { class: "reactions" }, ...buttons);

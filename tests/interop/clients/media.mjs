@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "./person.mjs";
+import { until, within } from "./person.mjs";
 import { Team, act, button, confirm, input, inspect, message, open, say } from "./webchat.mjs";
 
 const LOCATION = "SECRET PLACE";
@@ -109,8 +109,11 @@ async function playbackSurvivesChanges() {
   await button(ben, "👍 1").waitFor();
   await playsBeyond("voice.m4a", Math.max(10, await voice.evaluate((it) => it.currentTime)));
   // An expired link of a bucket causes this event.
-  await voice.dispatchEvent("error");
-  await until("the reload", () => voice.evaluate((it) => it.played.length > 0 && it.played.start(0) >= 10));
+  const resumedAt = await within("the reload", voice.evaluate((it) => new Promise((resolve) => {
+    it.dispatchEvent(new Event("error"));
+    it.addEventListener("playing", () => resolve(it.currentTime));
+  })));
+  assert.ok(resumedAt >= 10, `resumed at ${resumedAt} s`);
   await inspect(ben, "players");
   const handle = await voice.elementHandle();
   await act(message(ann, "voice.m4a"), "Delete");

@@ -116,6 +116,7 @@ async function acceptInvitation() {
   await inspect("ready", ["phone"]);
   await browser.click("a", t("Chat in your browser"));
   await browser.find(".account", `Jörg ${HOSTILE}`);
+  await browser.find("nav .row", "Rita");
   await watch();
   await audit("welcome");
   return link;

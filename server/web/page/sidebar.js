@@ -131,7 +131,7 @@ export class Sidebar {
     let preview = t("No messages yet");
     if (typing.length > 0) preview = t("typing…");
     else if (last?.isOwn) preview = t("You: {text}", { text: summary(last) });
-    else if (last) preview = isGroup ? `${isolate(last.name)}: ${summary(last)}` : summary(last);
+    else if (last) preview = isGroup ? `${isolate(last.name)}: ${isolate(summary(last))}` : isolate(summary(last));
     const time = last && shortTime(last.time);
     update(row, [title, unread, preview, time, presence, face, notify], () => [
       avatar(face, presence),

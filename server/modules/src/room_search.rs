@@ -311,8 +311,7 @@ impl Search {
             (self.in_description, options.description.as_str()),
             (self.in_address, room.as_str()),
         ];
-        let searched: Vec<_> =
-            texts.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| fold(text)).collect();
+        let searched: Vec<_> = texts.iter().filter(|(is_on, _)| *is_on).map(|(_, text)| fold(text)).collect();
         let matches = self.terms.iter().all(|term| searched.iter().any(|text| text.contains(term)));
         matches.then_some(Found { room, occupants, options })
     }

@@ -23,7 +23,9 @@ use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_proto::{ns, vcard};
-use althing_storage::{GetAccountStatus, ListAccounts, LoadDocument, MAX_WORDS, SearchDirectory, Storage, StorageError, Word};
+use althing_storage::{
+    GetAccountStatus, ListAccounts, LoadDocument, MAX_WORDS, SearchDirectory, Storage, StorageError, Word,
+};
 
 use super::archive::search::fold;
 use super::roster::storage_failed;
@@ -108,7 +110,9 @@ impl Module for Search {
                 );
             }
         };
-if is_anonymous(&from.to_bare()) && wanted.conditions.iter().any(|it| it.field == ANY_NAME.number) { return Outcome::refuse(packet, StanzaCondition::Forbidden); }
+        if is_anonymous(&from.to_bare()) && wanted.conditions.iter().any(|it| it.field == ANY_NAME.number) {
+            return Outcome::refuse(packet, StanzaCondition::Forbidden);
+        }
         let settings = &view.node.config().search;
         let rate = Rate::per_hour(settings.per_hour, settings.burst);
         if !view.node.state::<Searches>().0.admit(from.to_bare(), rate) {
@@ -125,8 +129,10 @@ struct Searches(Limiter);
 /// §2.1: returns the search fields, as plain elements and as a form.
 fn fields() -> Element {
     let form = Form::ask("User search").instruct(INSTRUCTIONS).typed(ns::SEARCH);
-    let form =
-        FIELDS.iter().chain([&ANY_NAME]).fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
+    let form = FIELDS
+        .iter()
+        .chain([&ANY_NAME])
+        .fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
     // `user` is in the form only: the schema has no such element.
     let plain = FIELDS.iter().filter(|field| field.name != "user");
     Element::builder("query", ns::SEARCH)
@@ -220,9 +226,10 @@ fn comparable(text: &str) -> String {
 
 /// The words of a name, without case and accents.
 fn words_of(name: &str) -> Vec<String> {
-let folded = fold(name);
-let words = folded.split(|c: char| c.is_whitespace() || c.is_ascii_punctuation()).filter(|word| !word.is_empty());
-words.map(|word| truncate_to_bytes(word, MAX_TEXT).to_owned()).collect()
+    let folded = fold(name);
+    let words =
+        folded.split(|c: char| c.is_whitespace() || c.is_ascii_punctuation()).filter(|word| !word.is_empty());
+    words.map(|word| truncate_to_bytes(word, MAX_TEXT).to_owned()).collect()
 }
 
 /// The directory entry of a user: given and family name, nickname, mail address. The fields must not change, because
@@ -236,10 +243,10 @@ struct DirectoryEntry {
 }
 
 impl DirectoryEntry {
-fn name_words(&self, user: &BareJid) -> Vec<String> {
-let local = user.node().map_or("", |node| node.as_str());
-[self.first.as_str(), &self.last, &self.nick, local].into_iter().flat_map(words_of).collect()
-}
+    fn name_words(&self, user: &BareJid) -> Vec<String> {
+        let local = user.node().map_or("", |node| node.as_str());
+        [self.first.as_str(), &self.last, &self.nick, local].into_iter().flat_map(words_of).collect()
+    }
 
     fn field(&self, number: u8) -> &str {
         match number {
@@ -256,9 +263,11 @@ let local = user.node().map_or("", |node| node.as_str());
 /// vCard is private.
 pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
     let Some(mut names) = vcard::names(vcard) else { return (Vec::new(), Bytes::new()) };
-// Many clients set only the full name.
-let full = vcard.get_child("FN", ns::VCARD).map(Element::text).unwrap_or_default();
-if names.given.is_empty() && names.family.is_empty() && full.trim() != names.nick { full.trim().clone_into(&mut names.given); }
+    // Many clients set only the full name.
+    let full = vcard.get_child("FN", ns::VCARD).map(Element::text).unwrap_or_default();
+    if names.given.is_empty() && names.family.is_empty() && full.trim() != names.nick {
+        full.trim().clone_into(&mut names.given);
+    }
     let kept = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
     let shown = DirectoryEntry {
         first: kept(&names.given),
@@ -272,9 +281,9 @@ if names.given.is_empty() && names.family.is_empty() && full.trim() != names.nic
         number => Word { field: number, text: comparable(shown.field(number)) },
     });
     let mut seen = HashSet::new();
-let parts = shown.name_words(owner).into_iter().filter(|text| seen.insert(text.clone()));
-let texts = texts.chain(parts.map(|text| Word { field: ANY_NAME.number, text }));
-let words = texts.filter(|word| !word.text.is_empty()).take(MAX_WORDS).collect();
+    let parts = shown.name_words(owner).into_iter().filter(|text| seen.insert(text.clone()));
+    let texts = texts.chain(parts.map(|text| Word { field: ANY_NAME.number, text }));
+    let words = texts.filter(|word| !word.text.is_empty()).take(MAX_WORDS).collect();
     // Encoding cannot fail for this type.
     (words, wire::encode(&shown).unwrap_or_default().into())
 }
@@ -283,8 +292,8 @@ let words = texts.filter(|word| !word.text.is_empty()).take(MAX_WORDS).collect()
 fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeContext>) -> Outcome {
     let (storage, results, packet) = (node.storage.clone(), node.config().search.results, packet.clone());
     Outcome::background(async move {
-match find_users(&storage, &domain, &wanted.conditions, results).await {
-Ok(entries) => {
+        match find_users(&storage, &domain, &wanted.conditions, results).await {
+            Ok(entries) => {
                 let query = if wanted.form { table(&entries) } else { items(&entries) };
                 vec![Effect::Route(packet.stanza.result(Some(query)))]
             }
@@ -294,56 +303,79 @@ Ok(entries) => {
 }
 
 /// The users who may meet a condition, some of them repeatedly. Those without a directory entry come last.
-async fn candidates(storage: &Storage, domain: &str, condition: &Condition) -> Result<Vec<(BareJid, Option<DirectoryEntry>)>, StorageError> {
-let lookup = |field, text: &str, begins| SearchDirectory { domain: domain.to_owned(), word: Word { field, text: text.to_owned() }, begins, limit: CANDIDATES };
-let Condition { field, text, is_prefix } = condition;
-let (mut lookups, mut accounts) = (Vec::new(), Vec::new());
-if *field == ANY_NAME.number {
-let Some(longest) = words_of(text).into_iter().max_by_key(String::len) else { return Ok(Vec::new()) };
-lookups.push(lookup(*field, &longest, *is_prefix));
-// A vCard from an earlier release lacks these words. It is found by the start of a field, or among the first entries.
-lookups.extend((1..=4).map(|field| lookup(field, text.split(' ').next().unwrap_or(text), true)));
-lookups.push(lookup(1, "", true));
-if let Ok(user) = BareJid::new(&format!("{}@{domain}", local_part(text))) {
-accounts = storage.ask(ListAccounts::of(domain, Some(&user), ACCOUNTS_AT_ONCE)).await?.rows;
-accounts.insert(0, user);
-}
-} else {
-lookups.push(lookup(*field, text, *is_prefix));
-}
-let listed = storage.ask(lookups).await?.into_iter().flatten();
-let listed = listed.map(|(user, shown)| (user, wire::decode(&shown).ok()));
-Ok(listed.chain(accounts.into_iter().map(|user| (user, None))).collect())
+async fn candidates(
+    storage: &Storage,
+    domain: &str,
+    condition: &Condition,
+) -> Result<Vec<(BareJid, Option<DirectoryEntry>)>, StorageError> {
+    let lookup = |field, text: &str, begins| SearchDirectory {
+        domain: domain.to_owned(),
+        word: Word { field, text: text.to_owned() },
+        begins,
+        limit: CANDIDATES,
+    };
+    let Condition { field, text, is_prefix } = condition;
+    let (mut lookups, mut accounts) = (Vec::new(), Vec::new());
+    if *field == ANY_NAME.number {
+        let Some(longest) = words_of(text).into_iter().max_by_key(String::len) else { return Ok(Vec::new()) };
+        lookups.push(lookup(*field, &longest, *is_prefix));
+        // A vCard from an earlier release lacks these words. It is found by the start of a field, or among the first entries.
+        lookups.extend((1..=4).map(|field| lookup(field, text.split(' ').next().unwrap_or(text), true)));
+        lookups.push(lookup(1, "", true));
+        if let Ok(user) = BareJid::new(&format!("{}@{domain}", local_part(text))) {
+            accounts = storage.ask(ListAccounts::of(domain, Some(&user), ACCOUNTS_AT_ONCE)).await?.rows;
+            accounts.insert(0, user);
+        }
+    } else {
+        lookups.push(lookup(*field, text, *is_prefix));
+    }
+    let listed = storage.ask(lookups).await?.into_iter().flatten();
+    let listed = listed.map(|(user, shown)| (user, wire::decode(&shown).ok()));
+    Ok(listed.chain(accounts.into_iter().map(|user| (user, None))).collect())
 }
 
 /// Up to `limit` enabled, registered users who meet all conditions.
-async fn find_users(storage: &Storage, domain: &str, conditions: &[Condition], limit: usize) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
-let Some(first) = conditions.first() else { return Ok(Vec::new()) };
-let (mut seen, mut found, unnamed) = (HashSet::new(), Vec::new(), DirectoryEntry::default());
-let mut users = candidates(storage, domain, first).await?;
-users.retain(|(user, shown)| seen.insert(user.clone()) && !is_anonymous(user) && matches(user, shown.as_ref().unwrap_or(&unnamed), conditions));
-for users in users.chunks(ACCOUNTS_AT_ONCE) {
-let queries: Vec<_> = users.iter().map(|(user, _)| GetAccountStatus { user: user.clone() }).collect();
-let statuses = storage.ask(queries).await?;
-for ((user, shown), status) in users.iter().zip(statuses) {
-if found.len() == limit { return Ok(found); }
-// A vCard without a directory entry is private.
-let vcard = LoadDocument { user: user.clone(), document: ns::VCARD.to_owned() };
-if status.is_some_and(|status| status.disabled.is_none()) && (shown.is_some() || storage.ask(vcard).await?.is_none()) {
-found.push((user.clone(), shown.clone().unwrap_or_default()));
-}
-}
-}
-Ok(found)
+async fn find_users(
+    storage: &Storage,
+    domain: &str,
+    conditions: &[Condition],
+    limit: usize,
+) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
+    let Some(first) = conditions.first() else { return Ok(Vec::new()) };
+    let (mut seen, mut found, unnamed) = (HashSet::new(), Vec::new(), DirectoryEntry::default());
+    let mut users = candidates(storage, domain, first).await?;
+    users.retain(|(user, shown)| {
+        seen.insert(user.clone())
+            && !is_anonymous(user)
+            && matches(user, shown.as_ref().unwrap_or(&unnamed), conditions)
+    });
+    for users in users.chunks(ACCOUNTS_AT_ONCE) {
+        let queries: Vec<_> = users.iter().map(|(user, _)| GetAccountStatus { user: user.clone() }).collect();
+        let statuses = storage.ask(queries).await?;
+        for ((user, shown), status) in users.iter().zip(statuses) {
+            if found.len() == limit {
+                return Ok(found);
+            }
+            // A vCard without a directory entry is private.
+            let vcard = LoadDocument { user: user.clone(), document: ns::VCARD.to_owned() };
+            if status.is_some_and(|status| status.disabled.is_none())
+                && (shown.is_some() || storage.ask(vcard).await?.is_none())
+            {
+                found.push((user.clone(), shown.clone().unwrap_or_default()));
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn matches(user: &BareJid, shown: &DirectoryEntry, conditions: &[Condition]) -> bool {
     conditions.iter().all(|Condition { field, text, is_prefix }| {
-if *field == ANY_NAME.number {
-let words = shown.name_words(user);
-let is_found = |term: &String| words.iter().any(|word| word == term || *is_prefix && word.starts_with(term));
-return words_of(text).iter().all(is_found);
-}
+        if *field == ANY_NAME.number {
+            let words = shown.name_words(user);
+            let is_found =
+                |term: &String| words.iter().any(|word| word == term || *is_prefix && word.starts_with(term));
+            return words_of(text).iter().all(is_found);
+        }
         let has = match field {
             1 => user
                 .node()
@@ -412,7 +444,7 @@ mod tests {
         let (words, shown) = listing(&owner, &vcard);
         let texts: Vec<_> = words.iter().map(|word| (word.field, word.text.as_str())).collect();
         assert_eq!(texts[4..], ["ju", "li", "capulet", "julic", "juliet"].map(|text| (6, text)));
-assert_eq!(texts[..4], [(1, "juliet"), (4, "julic"), (3, "capulet"), (2, "ju li")]);
+        assert_eq!(texts[..4], [(1, "juliet"), (4, "julic"), (3, "capulet"), (2, "ju li")]);
         let shown: DirectoryEntry = wire::decode(&shown).unwrap();
         assert_eq!((&*shown.first, &*shown.email), ("Ju  Li", ""));
         let matching = |field, text, is_prefix| matches(&owner, &shown, &[condition(field, text, is_prefix)]);

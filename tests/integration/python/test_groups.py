@@ -339,3 +339,17 @@ def test_visibility_survives_imports_exports_and_backups(tmp_path):
         with Node(tmp_path / command, API) as new:
             new.run(command, tmp_path / source)
             assert contacts(new) == [f"ann@{DOMAIN}"]
+
+
+def test_guests_do_not_see_a_visible_group(tmp_path):
+    with Node(tmp_path, f'{API}\nauth.anonymous_hosts = ["{DOMAIN}"]') as node:
+        node.api = Api(node)
+        ann, guest = Member(node), Client(node).open().begin("ANONYMOUS", b"trace")
+        guest.success()
+        guest.open().bind()
+        guest.send("<presence/>")
+        set_visible(node, create_group(node, ann), True)
+        ann.client.send("<presence><show>away</show></presence>")
+        ann.roster()
+        assert len(guest.ask("get", f"<query xmlns='{ROSTER}'/>")[0]) == 0
+        assert not any(ann.jid in stanza.get("from", "") for stanza in guest.skipped)

@@ -60,7 +60,7 @@ def test_nothing_of_an_isolated_domain_is_found(node):
         user, room = f"nameless@{domain}", f"a@conference.{domain}"
         node.api.put(f"/v1/domains/{domain}", {"isolated": is_isolated})
         node.api.put(f"/v1/users/{user}", {})
-        node.api.put(f"/v1/rooms/{room}", {"name": SURNAME, "public": True})
+        node.api.put(f"/v1/rooms/{room}", {"options": {"name": SURNAME, "public": True}})
         found = find_users(node, "namel", domain) + find_rooms(node, "muller", domain)
         assert found == ([] if is_isolated else [user, room])
     assert find_users(node, "namel") + find_rooms(node, "muller") == []

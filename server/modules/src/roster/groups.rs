@@ -19,9 +19,9 @@ use althing_engine::session::member_lists::{MemberLists, OnlineAccounts};
 use althing_proto::jid::BareJid;
 use althing_storage::{
     ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, DeleteGroup, GetGroupMembers,
-    Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, ListGroups, MAX_CHANGED_MEMBERS,
-    MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, StorageError, SummarizeAccounts,
-    UpdateGroupRosters, IsGroupVisible, SetGroupVisible, current_cause, with_cause,
+    Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, IsGroupVisible, ListGroups,
+    MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList,
+    SetGroupVisible, StorageError, SummarizeAccounts, UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -232,38 +232,41 @@ pub async fn set_members(
 /// Whether non-members see the group.
 #[doc(hidden)]
 pub async fn is_visible(node: &NodeContext, group: &str) -> Result<bool, StorageError> {
-Ok(node.storage.engine.supports(ProtocolFeature::VisibleGroups) && node.storage.ask(IsGroupVisible { name: group.to_owned() }).await?)
+    Ok(node.storage.engine.supports(ProtocolFeature::VisibleGroups)
+        && node.storage.ask(IsGroupVisible { name: group.to_owned() }).await?)
 }
 
 /// Shows a group to non-members or hides it, and returns whether this is a change. Like [`change_member`], it outlasts its caller,
 /// and a repetition completes it.
 #[doc(hidden)]
 pub async fn set_visible(node: &Arc<NodeContext>, group: &str, is_visible: bool) -> Result<bool, GroupError> {
-let nonce = u64::from_be_bytes(node.random().ok_or(StorageError::Busy)?);
-let (node, name) = (Arc::clone(node), group.to_owned());
-let task = async move {
-let outcome = node.storage.run(SetGroupVisible { name: name.clone(), is_visible, nonce }).await?;
-match outcome {
-GroupMemberOutcome::NoGroup => return Err(GroupError::NoGroup(name)),
-GroupMemberOutcome::GroupFull => return Err(GroupError::Full(name)),
-_ => {}
-}
-// After the barrier, the route table has each session that may have loaded the old setting.
-let _ = node.routes.barrier().await;
-let members = read_members(&node, &name).await?.unwrap_or_default();
-let members = members.iter().map(|member| &member.user).collect();
-notify_domains(&node, &members).await;
-Ok(outcome == GroupMemberOutcome::Changed)
-};
-boxed::spawn(with_cause(current_cause(), task)).await.unwrap_or(Err(GroupError::Storage(StorageError::Closed)))
+    let nonce = u64::from_be_bytes(node.random().ok_or(StorageError::Busy)?);
+    let (node, name) = (Arc::clone(node), group.to_owned());
+    let task = async move {
+        let outcome = node.storage.run(SetGroupVisible { name: name.clone(), is_visible, nonce }).await?;
+        match outcome {
+            GroupMemberOutcome::NoGroup => return Err(GroupError::NoGroup(name)),
+            GroupMemberOutcome::GroupFull => return Err(GroupError::Full(name)),
+            _ => {}
+        }
+        // After the barrier, the route table has each session that may have loaded the old setting.
+        let _ = node.routes.barrier().await;
+        let members = read_members(&node, &name).await?.unwrap_or_default();
+        let members = members.iter().map(|member| &member.user).collect();
+        notify_domains(&node, &members).await;
+        Ok(outcome == GroupMemberOutcome::Changed)
+    };
+    boxed::spawn(with_cause(current_cause(), task))
+        .await
+        .unwrap_or(Err(GroupError::Storage(StorageError::Closed)))
 }
 
 /// Notifies all sessions in the domains of these members of a visible group.
 async fn notify_domains(node: &Arc<NodeContext>, members: &BTreeSet<&BareJid>) {
-let domains: BTreeSet<&str> = members.iter().map(|user| user.domain().as_str()).collect();
-let online = OnlineAccounts(Arc::clone(&node.routes)).list(&|domain| domains.contains(domain));
-let online: Vec<&BareJid> = online.iter().collect();
-notify_accounts(node, &online).await;
+    let domains: BTreeSet<&str> = members.iter().map(|user| user.domain().as_str()).collect();
+    let online = OnlineAccounts(Arc::clone(&node.routes)).list(&|domain| domains.contains(domain));
+    let online: Vec<&BareJid> = online.iter().collect();
+    notify_accounts(node, &online).await;
 }
 
 /// Removes all members, and then the group. A missing group is no error.
@@ -428,7 +431,9 @@ impl Update {
         let others: Vec<&BareJid> =
             connected.iter().copied().filter(|user| !changed.contains(user)).collect();
         notify_accounts(node, &others).await;
-if is_visible(node, &self.name).await? { notify_domains(node, &changed).await; }
+        if is_visible(node, &self.name).await? {
+            notify_domains(node, &changed).await;
+        }
 
         let mut joined = BTreeSet::new();
         for ((user, is_member), outcome) in changes.iter().zip(&self.outcomes) {

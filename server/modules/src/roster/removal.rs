@@ -50,7 +50,13 @@ async fn end_subscriptions(node: &Arc<NodeContext>, user: &BareJid) -> Result<()
         );
     }
     // Members of visible groups have no stored subscription to end.
-let mut items = if node.storage.engine.supports(ProtocolFeature::VisibleGroups) && let Some(own) = node.storage.ask(LoadOwnRoster { owner: user.clone() }).await? { own.items(&[]) } else { node.storage.ask(LoadRoster { owner: user.clone() }).await?.items };
+    let mut items = if node.storage.engine.supports(ProtocolFeature::VisibleGroups)
+        && let Some(own) = node.storage.ask(LoadOwnRoster { owner: user.clone() }).await?
+    {
+        own.items(&[])
+    } else {
+        node.storage.ask(LoadRoster { owner: user.clone() }).await?.items
+    };
     // Connected contacts come first, because the others have no client to notify.
     items.sort_by_cached_key(|item| !is_here(node, &item.jid));
     let told = items.iter().flat_map(|item| {

@@ -3,6 +3,7 @@
 pub mod attach;
 mod early_responses;
 mod established;
+mod keepalives;
 mod portions;
 mod silence;
 pub mod writer;

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use althing_base::metrics::AdmissionStage as Stage;
 use althing_base::rules::delivery_rules::StoragePolicy;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{Kind, Stanza};
 use althing_storage::StorageError;
 
 use super::messages::in_flight::StorePermit;
@@ -20,7 +21,7 @@ use super::messages::stored_messages::{self, PreparedMessage};
 use super::messages::turns::{Sender, Turn};
 use super::origin::Origin;
 use super::servers::sending;
-use super::{Next, bounce, new_accounts, rooms};
+use super::{Next, bounce, failover, new_accounts, rooms};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
@@ -90,11 +91,23 @@ pub(super) enum Delay {
     Retry(Next),
 }
 
+/// Whether a stanza has to wait for the end of a [`failover`]: it is a message that needs the store.
+pub(crate) fn is_held(node: &NodeContext, stanza: &Stanza) -> bool {
+    failover::is_active(node)
+        && matches!(stanza.kind(), Kind::Message(_))
+        && (stored_messages::is_stored(node, stanza)
+            || is_for_room(node, stanza)
+            || is_for_outbox(node, stanza))
+}
+
+fn is_for_outbox(node: &NodeContext, stanza: &Stanza) -> bool {
+    sending::is_outbound(node, stanza) && sending::is_durable(stanza)
+}
+
 /// Admits a stanza immediately if possible.
 pub(super) fn admit(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Result<Admitted, Delay> {
-    let is_for_outbox = || sending::is_outbound(node, &stanza) && sending::is_durable(&stanza);
     let policy = stored_messages::policy_if_stored(node, &stanza)
-        .or_else(|| is_for_outbox().then(StoragePolicy::default));
+        .or_else(|| is_for_outbox(node, &stanza).then(StoragePolicy::default));
     let stream = match origin {
         Origin::Client(session) => Some(Stream::Client(session.index())),
         Origin::Server(_) => Some(Stream::Server),
@@ -165,11 +178,20 @@ fn wait_behind_messages(node: &Arc<NodeContext>, stanza: &Stanza, origin: Origin
     let is_server = |to: &Jid| to.node().is_none() && node.serves(to.domain().as_str());
     let is_own = |to: &Jid| origin.session().is_some_and(|own| own.account().as_str() == to.as_str());
     let recipient = stanza.to().filter(|to| !is_server(to) && !is_own(to)).map(Jid::to_bare);
+    // A remote server's ping has already waited for its whole stream.
+    let is_keepalive = recipient.is_none() && failover::is_ping(stanza.element());
+    if is_keepalive && failover::is_active(node) {
+        return None;
+    }
     in_flight.contains(stanza.from(), recipient.as_ref()).then(|| {
         let (node, stanza) = (Arc::clone(node), stanza.clone());
         Next::Wait(Box::pin(async move {
             let stored = node.routing().in_flight.wait_until_clear(stanza.from(), recipient.as_ref());
-            timed(&node, Stage::Order, stored).await;
+            tokio::select! {
+                biased;
+                () = timed(&node, Stage::Order, stored) => {}
+                () = failover::begun(&node), if is_keepalive => {}
+            }
             vec![Effect::Route(stanza)]
         }))
     })
@@ -230,7 +252,12 @@ impl Queued {
             in_flight.wait_for_retries(from).await;
             return true;
         };
-        let has_record = ack_guard.wait_for_record().await;
+        let mut has_record = ack_guard.wait_for_record().await;
+        let deadline = Instant::now();
+        while !has_record && !failover::has_expired(&self.node, deadline) {
+            sleep(failover::CHECK_INTERVAL).await;
+            has_record = ack_guard.wait_for_record().await;
+        }
         in_flight.wait_until_clear(from, None).await;
         ack_guard.wait_for_earlier_stanzas().await;
         has_record

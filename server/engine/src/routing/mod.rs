@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `admission.rs`, `origin.rs` | what a stanza waits for before it is routed |
+//! | `failover.rs` | holds messages during a database failover |
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
@@ -18,12 +19,14 @@
 //!
 //! This file performs the effects that need no session.
 
-mod admission;
+pub(crate) mod admission;
 pub mod background;
 pub mod block_lists;
 pub mod bounce;
 pub mod components;
 pub mod deliver;
+#[doc(hidden)]
+pub mod failover;
 pub mod filters;
 pub(crate) mod isolation;
 pub mod messages;

@@ -18,7 +18,7 @@ const MIN_CLAIM_TIME: Duration = Duration::from_secs(10);
 /// immediately, and one read of the inbox covers a whole burst.
 const SHARE_DELAY: Duration = Duration::from_millis(500);
 
-/// Delay before the store is asked again whether the device can be woken.
+/// Delay before the store is asked again whether the device can be woken, and before a deferred expiry is retried.
 const WAKE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// How long a session that has moved here while disconnected tries to load its data.
@@ -87,6 +87,8 @@ pub(crate) enum Event {
     WakeChecked(Option<bool>),
     /// The [deadline](Lifecycle::deadline) may have passed.
     Timeout,
+    /// The session outlives [`Action::Expire`], because its client cannot log in during a database failover.
+    ExpiryDeferred,
     /// The session ends.
     Ended,
 }
@@ -320,7 +322,7 @@ impl Lifecycle {
                 Step::End => (Wait::Nothing, Some(Action::Expire)),
                 Step::Wait | Step::Wake => (Wait::WakeCheck(now), Some(Action::CheckWake)),
             },
-            (Event::WakeChecked(None), Wait::WakeCheck(_)) => {
+            (Event::WakeChecked(None), Wait::WakeCheck(_)) | (Event::ExpiryDeferred, Wait::Nothing) => {
                 (Wait::Step(now + WAKE_CHECK_RETRY_DELAY), None)
             }
             (Event::WakeChecked(Some(can_wake)), Wait::WakeCheck(at)) => {

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use tokio::io::ReadHalf;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use althing_base::runtime::connections::ByAddress;
@@ -23,7 +23,7 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
 use althing_engine::core::pipeline::Effects;
-use althing_engine::routing;
+use althing_engine::routing::{self, failover};
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::{Attachment, MIN_BYTES_PER_TIMEOUT, Outbox};
@@ -32,7 +32,7 @@ use althing_proto::stream::{Action, Input, StreamMachine};
 use super::early_responses::EarlyResponses;
 use super::portions::Portion;
 use super::silence::{Silence, ask};
-use super::{Connection, read, writer};
+use super::{Connection, keepalives, read, writer};
 use crate::login;
 use crate::socket::{Socket, linger};
 
@@ -183,7 +183,7 @@ impl Established {
         let is_urgent = search.as_ref().is_some_and(|search| search.responses.has_urgent_stanza());
         work.pacing = if is_urgent { Pacing::Urgent } else { Pacing::On };
         loop {
-            let (retry, mut held) = match self.advance_reading(work).await {
+            let (retry, mut held) = match self.advance_reading(work, later).await {
                 Progress::Done => return true,
                 Progress::Ended => return false,
                 Progress::Waiting(retry, held) => (retry, held),
@@ -209,7 +209,7 @@ impl Established {
                 self.outbox.hang_up();
             }
             if let Some(responses) = search.responses.take_work()
-                && matches!(self.advance_reading(responses).await, Progress::Ended)
+                && matches!(self.advance_reading(responses, later).await, Progress::Ended)
             {
                 return false;
             }
@@ -221,13 +221,59 @@ impl Established {
         }
     }
 
-    /// As [`advance_until_held`], and reads acknowledgements meanwhile.
-    async fn advance_reading(&mut self, work: Work) -> Progress {
+    /// Lets the session process the work, and awaits the futures that it returns, except for that of a held request. Reads
+    /// acknowledgements meanwhile.
+    async fn advance_reading(&mut self, mut work: Work, later: &mut VecDeque<Element>) -> Progress {
         let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
-        tokio::select! {
-            biased;
-            progress = advance_until_held(&node, &session, work) => progress,
-            never = self.read_acknowledgements() => match never {},
+        loop {
+            let (future, mut rest) = tokio::select! {
+                biased;
+                progress = advance_until_held(&node, &session, work) => match progress {
+                    Progress::Waiting(future, rest) if rest.pacing != Pacing::Held => (future, rest),
+                    progress => return progress,
+                },
+                never = self.read_acknowledgements() => match never {},
+            };
+            let waiting = rest.elements.iter_mut().chain(later.iter_mut());
+            keepalives::respond(&node, &session.jid, &self.outbox, waiting);
+            let effects = Box::pin(self.outlast_failover(future)).await;
+            let Some(rest) = continue_with(&node, &session, effects, rest).await else {
+                return Progress::Ended;
+            };
+            work = rest;
+        }
+    }
+
+    /// Keeps the client connected until the session's `future` is complete. If the client leaves, its stanzas are still processed.
+    async fn outlast_failover(&mut self, mut future: BoxFuture<'static, Effects>) -> Effects {
+        let (mut examined, mut is_connected) = (0, true);
+        loop {
+            let arrived = self.read_ahead.iter_mut().skip(examined).filter_map(|action| match action {
+                Action::Element(element) => Some(element),
+                _ => None,
+            });
+            keepalives::respond(&self.node, &self.session.jid, &self.outbox, arrived);
+            examined = self.read_ahead.len();
+            self.silence.note_activity();
+            let has_space = self.uncharged_bytes < MAX_READ_AHEAD_BYTES;
+            if !has_space {
+                self.waive_acknowledgements();
+            }
+            let may_read = has_space && is_connected && self.outbox.is_open() && !self.machine.is_ended();
+            tokio::select! {
+                biased;
+                effects = &mut future => return effects,
+                is_open = self.read_on(), if may_read => is_connected = is_open,
+                () = sleep(PAUSE_CHECK_INTERVAL), if !has_space => {}
+            }
+        }
+    }
+
+    /// Keeps writing although the client's acknowledgements are out of reach, behind more stanzas than are buffered.
+    fn waive_acknowledgements(&self) {
+        match self.outbox.stalled().now_or_never() {
+            Some(()) => self.outbox.force_window_open(),
+            None => self.outbox.restart_timeout(),
         }
     }
 
@@ -246,14 +292,10 @@ impl Established {
             }
             return Pacing::On;
         }
-        // The client's acknowledgements are out of reach, behind more stanzas than are buffered.
         self.silence.note_activity();
-        match self.outbox.stalled().now_or_never() {
-            Some(()) => self.outbox.force_window_open(),
-            None => self.outbox.restart_timeout(),
-        }
+        self.waive_acknowledgements();
         retry.await;
-        // So is its next BOSH request, without which it gets nothing. The requests have to proceed, and their responses are buffered.
+        // Its next BOSH request, without which it gets nothing, is out of reach too. So the requests proceed, and responses are buffered.
         if self.outbox.is_fetched() { Pacing::Off } else { Pacing::On }
     }
 
@@ -295,7 +337,7 @@ impl Established {
         // The acknowledgements are out of reach, behind more stanzas than are buffered.
         loop {
             self.outbox.stalled().await;
-            tokio::time::sleep(FORCED_WINDOW_DELAY).await;
+            sleep(FORCED_WINDOW_DELAY).await;
             self.outbox.force_window_open();
         }
     }
@@ -401,26 +443,48 @@ fn log_arrival(element: &Element, session: &SessionHandle) {
 }
 
 /// Lets the session process work without [pacing](Pacing). Returns `false` if the session has ended.
-pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, work: Work) -> bool {
-    matches!(advance_until_held(node, session, work).await, Progress::Done)
+pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> bool {
+    loop {
+        let (future, rest) = match advance_until_held(node, session, work).await {
+            Progress::Waiting(future, rest) => (future, rest),
+            progress => return matches!(progress, Progress::Done),
+        };
+        let Some(rest) = continue_with(node, session, future.await, rest).await else { return false };
+        work = rest;
+    }
 }
 
-/// Lets the session process the work, and awaits the futures that it returns, except for that of a held request.
+/// Lets the session process the work, and awaits the futures that it returns, except for a held request and during a failover.
 async fn advance_until_held(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> Progress {
     loop {
-        match session.advance(work).await {
-            Ok(Progress::Waiting(future, mut rest)) if rest.pacing != Pacing::Held => {
-                for effect in future.await.into_iter().rev() {
-                    rest.effects.push_front(effect);
-                }
-                if node.sessions.get(session.index).is_none() {
-                    // The mailbox of the session may be closed, and the effects would be lost with it.
-                    Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
-                    return Progress::Ended;
-                }
-                work = rest;
-            }
+        let (mut future, rest) = match session.advance(work).await {
+            Ok(Progress::Waiting(future, rest)) if rest.pacing != Pacing::Held => (future, rest),
             progress => return progress.unwrap_or(Progress::Ended),
-        }
+        };
+        let effects = tokio::select! {
+            biased;
+            effects = &mut future => effects,
+            () = failover::begun(node) => return Progress::Waiting(future, rest),
+        };
+        let Some(rest) = continue_with(node, session, effects, rest).await else { return Progress::Ended };
+        work = rest;
     }
+}
+
+/// Puts the effects of a future in front of the remaining work. Returns `None` if the session has ended.
+async fn continue_with(
+    node: &Arc<NodeContext>,
+    session: &SessionHandle,
+    effects: Effects,
+    mut rest: Work,
+) -> Option<Work> {
+    for effect in effects.into_iter().rev() {
+        rest.effects.push_front(effect);
+    }
+    if node.sessions.get(session.index).is_some() {
+        return Some(rest);
+    }
+    // The mailbox of the session may be closed, and the effects would be lost with it.
+    Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
+    None
 }

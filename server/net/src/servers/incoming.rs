@@ -27,7 +27,7 @@ use althing_engine::routing::servers::incoming::{IncomingPair, IncomingStreams, 
 use althing_engine::routing::servers::intake::Intake;
 use althing_engine::routing::servers::link::FailureKind;
 use althing_engine::routing::servers::{is_active, sending};
-use althing_engine::routing::spawn_effects;
+use althing_engine::routing::{failover, spawn_effects};
 use althing_proto::jid::DomainRef;
 use althing_proto::stanza::StanzaCondition;
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -77,10 +77,15 @@ pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr, lis
     }
     let Connection { node, intake, socket, registration, losses, .. } = connection;
     drop(socket);
+    // A peer that has given up waiting for acknowledgements resends the held stanzas, which would then arrive twice.
+    if failover::is_active(&node) && intake.received().begin().abandon_stream() {
+        return;
+    }
     // The stream stays in the list, so that the next one of the peer waits for these stanzas.
     let mut stopping = node.stopping.subscribe();
     tokio::select! {
-        _ = timeout(UNHANDLED_TIMEOUT, intake.received().all_handled()) => {}
+        () = intake.received().all_handled() => {}
+        () = failover::timed_out(&node, UNHANDLED_TIMEOUT) => {}
         _ = stopping.wait_for(|stopping| *stopping) => {}
         // In these two cases the stanzas are never handled.
         () = intake.received().abandoned() => {}

@@ -19,6 +19,7 @@
 //! | `transaction` | the round trips of a batch                                           |
 //! | `events`      | appends the events of a transaction to their queue                   |
 //! | `writer`      | the thread that writes, and connects again after a failure           |
+//! | `gate`        | holds messages during a failover                                     |
 //! | `writers`     | the row of each node: the result of an interrupted commit, and fences |
 //! | `reader`      | the threads that answer queries                                      |
 //! | `pool`        | the connections that these threads share                             |
@@ -37,6 +38,7 @@ mod connection;
 mod error;
 mod events;
 mod foreign;
+mod gate;
 mod inspect;
 mod layout;
 mod options;
@@ -61,6 +63,8 @@ mod writers;
 
 pub use error::DatabaseError;
 pub use foreign::{ForeignCursor, ForeignDatabase, ForeignError, ForeignRows};
+#[doc(hidden)]
+pub use gate::FailoverGate;
 pub use inspect::{HostReport, Report, inspect};
 pub use options::{CommitObserver, PostgresOptions};
 pub use schema::FORMAT;

@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use super::batch::Waiting;
 use super::connection::{Connection, Connector, on_own_thread, spawn};
 use super::error::{DatabaseError, Failure};
+use super::gate::FailoverGate;
 use super::options::PostgresOptions;
 use super::pool::{Loan, Pool};
 use super::position::PositionFile;
@@ -49,6 +50,7 @@ pub(super) struct Shared {
     /// The format to which the writer has to raise the tables before it writes.
     pub(super) needed_format: AtomicU32,
     pub(super) status: watch::Sender<Status>,
+    gate: FailoverGate,
     counters: Mutex<Counters>,
 }
 
@@ -89,6 +91,14 @@ impl Shared {
             (status.is_connected, status.problem, status.host) = (true, None, host.to_owned());
             status.query_problem = None;
         });
+        self.gate.record_recovery(Instant::now());
+    }
+
+    /// Whether a change has waited for too long. During a failover, a message keeps its place in the queue, so the writer also
+    /// learns the result of its interrupted commit.
+    pub(super) fn has_expired(&self, change: &Waiting, now: Instant) -> bool {
+        let is_suspended = |overdue| is_in_order(&change.command) && self.gate.is_suspending(overdue);
+        now.checked_duration_since(change.deadline).is_some_and(|overdue| !is_suspended(overdue))
     }
 
     /// Takes a connection for queries, and notes in the status whether there is one.
@@ -121,6 +131,7 @@ impl Shared {
         if matches!(error, Unclaimed | Foreign { .. } | TakingOver | Format { .. } | Replaced) {
             *self.writing.lock() = None;
         }
+        self.gate.record_failure(&error, Instant::now());
         // The caller of `attach` reports it if it lasts: a new node may be just ahead of the one that claims the database.
         let is_early = error.is_of_owner() && self.status.borrow().host.is_empty();
         if !is_early && self.problem().as_ref() != Some(&error) {
@@ -165,6 +176,7 @@ impl Postgres {
             backup: Arc::default(),
             needed_format: AtomicU32::new(LADDER.first().postgres),
             status: watch::Sender::new(Status::default()),
+            gate: FailoverGate::default(),
             counters: Mutex::default(),
             options,
         });
@@ -241,6 +253,13 @@ impl Postgres {
         self.shared.status.subscribe()
     }
 
+    /// The gate at which messages wait during a failover.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gate(&self) -> &FailoverGate {
+        &self.shared.gate
+    }
+
     /// The totals so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
@@ -307,7 +326,7 @@ impl Postgres {
             return Err(StorageError::DatabaseFull);
         }
         self.raise_format(LADDER.at(command.required_version()));
-        // A message that is refused overtakes nothing, but its sender sees an error. So it waits for a whole failover.
+        // A message that is refused overtakes nothing, but its sender sees an error. So it waits longer.
         let deadline =
             Instant::now() + self.shared.options.patience * if is_in_order(&command) { 3 } else { 1 };
         let incarnation = Incarnation(self.incarnation.load(Ordering::SeqCst));

@@ -141,7 +141,8 @@ impl<'a> Writer<'a> {
         let now = Instant::now();
         if self.connection.is_none() || now >= self.next_check {
             self.next_check = now + CHECK_INTERVAL;
-            self.refuse_if(|change| change.deadline <= now, &self.shared.unavailable());
+            let shared = self.shared;
+            self.refuse_if(|change| shared.has_expired(change, now), &shared.unavailable());
             match self.check(now) {
                 Err(failure) if !failure.is_contention() => self.detach(failure.error),
                 _ => {}

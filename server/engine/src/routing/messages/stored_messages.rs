@@ -51,7 +51,7 @@ use crate::routing::origin::Origin;
 use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
-use crate::routing::{bounce, drive};
+use crate::routing::{bounce, drive, failover};
 use crate::session::handle::EndReason;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
@@ -165,13 +165,20 @@ pub fn random_id(node: &NodeContext) -> Option<StanzaId> {
     })
 }
 
-/// The id of a message from another server that has an origin-id (XEP-0359). It depends only on the content, so the message is
-/// stored once if that server sends it again. `xml` is the message as a standalone document.
+/// The id of a message that has an origin-id (XEP-0359). It depends only on sender and content, so the message is stored once if
+/// a client or a remote server resends it on a new stream. `xml` is the message as a standalone document.
 fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
-    if !node.is_remote(message.from()?) || !message.element().has_child("origin-id", ns::STANZA_ID) {
+    let from = message.from().filter(|_| message.element().has_child("origin-id", ns::STANZA_ID))?;
+    let first = if node.is_remote(from) {
+        as_first_sent(message)
+    } else if is_ours(node, from) && message.to().is_none_or(|to| is_ours(node, to)) {
+        // The new session can have another resource.
+        Some(as_first_sent(message).as_ref().unwrap_or(message).with_from(from.to_bare()))
+    } else {
+        // A message to a remote server stays in its sender's archive if it bounces, so the user's retry would never be sent.
         return None;
-    }
-    let first = as_first_sent(message).map(|first| first.to_standalone());
+    };
+    let first = first.map(|first| first.to_standalone());
     Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
 }
 
@@ -227,9 +234,8 @@ impl PreparedMessage {
         // If the store has a record of the sender's stream, the id is derived from it. A stanza that is sent again is then stored
         // once.
         let known = ack_guard.zip(node.stream_secret.get());
-        let id = known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml));
-        let id = id
-            .or_else(|| repeatable_id(node, stanza, &xml))
+        let id = repeatable_id(node, stanza, &xml)
+            .or_else(|| known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml)))
             .or_else(|| random_id(node))
             .unwrap_or_else(derived);
         PreparedMessage {
@@ -437,7 +443,7 @@ impl PreparedMessage {
                 Err(error) => error,
             };
             // A burst has one timeout, and not one for each part that fits into the window.
-            let is_late = since.elapsed() >= STORE_RETRY_TIMEOUT
+            let is_late = failover::has_expired(node, since + STORE_RETRY_TIMEOUT)
                 || !may_be_stored
                     && matches!(error, StorageError::Unavailable { .. })
                     && guard.is_behind_given_up(since);

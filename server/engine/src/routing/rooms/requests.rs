@@ -33,6 +33,7 @@ use althing_storage::{SendKey, current_cause};
 use super::{failed_answer, host_of, record_lead};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
+use crate::routing::failover;
 use crate::routing::servers::refusals;
 use crate::session::state::SessionState;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
@@ -156,6 +157,12 @@ impl Request {
     #[must_use]
     pub fn cause(&self) -> Option<&str> {
         if let Request::Caused(cause, _) = self { Some(cause) } else { None }
+    }
+
+    /// Whether this is a message, or a presence such as the join that later messages depend on. These outlast a failover.
+    fn is_chat(&self) -> bool {
+        let Request::Stanza { stanza, .. } = self else { return false };
+        stanza.stanza().is_some_and(|stanza| !matches!(stanza.kind(), Kind::Iq(_)))
     }
 
     /// Whether this is a stanza of a user of another server.
@@ -432,7 +439,11 @@ async fn send_batch(node: &Arc<NodeContext>, room: &BareJid, queued: &[Queued]) 
         if (!node.lease.holds() && !node.lease.serving().await) || node.lease.losses() != last.losses {
             return Err(Failure::LeaseLost);
         }
-        if last.since.elapsed() > REQUEST_TIMEOUT {
+        let may_wait = || {
+            queued.iter().any(|it| it.request.is_chat())
+                && !failover::has_expired(node, last.since + REQUEST_TIMEOUT)
+        };
+        if last.since.elapsed() > REQUEST_TIMEOUT && !may_wait() {
             let text = "the room is not responding: try again later";
             return Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)));
         }

@@ -32,7 +32,7 @@ use crate::core::screening::Screening;
 use crate::routing::components::privileges::{self, RepeatedCopies};
 use crate::routing::filters::{self, Entrance};
 use crate::routing::router::{Origin, ServerOrigin};
-use crate::routing::{MAX_CHAIN, Next, from_peer, perform};
+use crate::routing::{MAX_CHAIN, Next, admission, failover, from_peer, perform};
 use crate::session::stream::acknowledgements::{AckGuard, ReceivedStanzas};
 
 /// With this many bytes of stanzas in its lanes, a stream is not read.
@@ -78,6 +78,8 @@ struct Routing {
     is_prepared: bool,
     /// The verdict of the operator's filters, until it is performed.
     screening: Screening,
+    /// Whether the filters have yet to see the stanza, because it arrived during a failover.
+    is_held: bool,
     effects: VecDeque<Effect>,
     performed: usize,
 }
@@ -133,8 +135,10 @@ impl Intake {
         };
         let lane = lane_of(node, &stanza);
         let (ack_guard, since) = (shared.received.begin(), Instant::now());
+        let is_held = admission::is_held(node, &stanza);
         let mut routing = Routing {
-            screening: filters::screen(node, &stanza, Entrance::Peer),
+            screening: if is_held { Screening::PASS } else { filters::screen(node, &stanza, Entrance::Peer) },
+            is_held,
             stanza,
             ack_guard,
             since,
@@ -221,7 +225,24 @@ impl Shared {
         None
     }
 
+    /// Waits for the end of a failover. An abandoned stream frees its stanzas immediately.
+    fn hold(&self) -> BoxFuture<'static, Effects> {
+        let (ended, received) = (failover::ended(&self.node), Arc::clone(&self.received));
+        Box::pin(async move {
+            tokio::select! {
+                effects = ended => effects,
+                () = received.abandoned() => Effects::new(),
+            }
+        })
+    }
+
     fn start(&self, routing: &mut Routing) -> Next {
+        if admission::is_held(&self.node, &routing.stanza) {
+            return Next::Wait(self.hold());
+        }
+        if routing.is_held {
+            routing.screening = filters::screen(&self.node, &routing.stanza, Entrance::Peer);
+        }
         routing.is_started = true;
         let stanza = routing.stanza.clone();
         let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
@@ -231,8 +252,11 @@ impl Shared {
         if is_request && stanza.to().is_some_and(is_for_domain) && received.handled().next() != number {
             // Peers without XEP-0198 take the answer to a ping as the confirmation of all earlier stanzas.
             let (received, node) = (Arc::clone(received), Arc::clone(&self.node));
+            // A component would reconnect without a response.
+            let is_keepalive = self.stranger_filter.is_none() && failover::is_ping(stanza.element());
             return Next::Wait(Box::pin(async move {
                 tokio::select! {
+                    () = failover::begun(&node), if is_keepalive => {}
                     () = received.handled_before(number) => {}
                     () = node.lease.lost() => {}
                 }

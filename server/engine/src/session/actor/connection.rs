@@ -17,6 +17,7 @@ use althing_storage::InboxQuota;
 
 use super::client::add_delivery_time;
 use super::{Session, respond};
+use crate::routing::failover;
 use crate::routing::messages::{stored_messages, waiting_messages};
 use crate::session::credit::Credit;
 use crate::session::handle::{Attach, ClientConnection, EndReason, Prepare, Reply};
@@ -104,6 +105,12 @@ impl Session {
                 })
             }
             Action::Wake => drop(actix_rt::spawn(sleepers::wake(node, jid))),
+            Action::Expire
+                if self.lifecycle.phase() == Phase::Detached
+                    && !failover::has_expired(&node, Instant::now()) =>
+            {
+                self.transition(Event::ExpiryDeferred);
+            }
             Action::Expire => {
                 debug!(%jid, "session was not resumed in time");
                 if let Some(own) = node.sessions.get(self.state.index()) {

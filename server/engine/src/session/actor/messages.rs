@@ -24,6 +24,7 @@ use crate::core::effect::Effect;
 use crate::core::message_entry::{self, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
+use crate::routing::failover;
 use crate::routing::messages::{inbox, notifications, stored_messages};
 use crate::session::delivery::{
     Action, DELAY_AFTER, Delivery, IncomingStanza, Queued, Read, ReadResult, Response, Surroundings,
@@ -197,11 +198,11 @@ impl Session {
         if self.check_over() {
             return self.leave_message(entry);
         }
-        // A message that another server repeats keeps its first number, and an earlier session may have received it. So a message
-        // from there whose number has passed is sent only if it is still pending. The mailbox waits for the store, to keep the order.
-        let from = entry.message.as_ref().and_then(Stanza::from);
-        let may_repeat = entry.is_pending && from.is_some_and(|from| self.node.is_remote(from));
-        let passed = entry.number.filter(|number| may_repeat && Some(*number) <= self.delivery.position());
+        // A resent message keeps its first number, and an earlier session may have received it. So if its number has passed, it is
+        // sent only if it is still pending. The mailbox waits for the store, to keep the order.
+        let passed = entry
+            .number
+            .filter(|number| Some(*number) <= self.delivery.position() && self.may_be_resent(&entry));
         let Some(number) = passed else { return self.enqueue_message(entry) };
         let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
         let read = async move { storage.ask(ReadNumbers { user, first: number, last: number }).await };
@@ -213,6 +214,15 @@ impl Session {
                 session.enqueue_message(entry);
             }
         });
+    }
+
+    /// Whether only the store can tell if a late notification is for a duplicate.
+    fn may_be_resent(&self, entry: &Entry) -> bool {
+        let Some(message) = entry.message.as_ref().filter(|_| entry.is_pending) else { return false };
+        message.from().is_some_and(|from| self.node.is_remote(from))
+            || message.element().has_child("origin-id", ns::STANZA_ID)
+                && entry.is_recipient(self.state.index())
+                && !self.delivery.recent().contains(entry.id)
     }
 
     /// Passes on a notification that has arrived after the end.
@@ -303,11 +313,8 @@ impl Session {
 
     /// Processes an element of the client. The response to a ping may have to wait for the backlog.
     pub(super) fn on_element(&mut self, element: Element, screening: Screening) -> Effects {
-        let (account, domain) = (self.state.account().as_str(), self.state.jid().domain().as_str());
-        let is_held = self.delivery.is_catching_up()
-            && element.attr("type") == Some("get")
-            && element.has_child("ping", ns::PING)
-            && element.attr("to").is_none_or(|to| to == domain || to == account);
+        let is_held =
+            self.delivery.is_catching_up() && failover::is_server_ping(&element, self.state.account());
         let effects = self.on_client(element, screening);
         if !is_held {
             return effects;

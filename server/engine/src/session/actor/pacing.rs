@@ -7,6 +7,7 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
+use minidom::Element;
 use tokio::time::{Instant, timeout};
 
 use althing_proto::jid::Jid;
@@ -15,6 +16,7 @@ use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition,
 use super::Session;
 use crate::core::pipeline::Effects;
 use crate::routing::rooms::failed_answer;
+use crate::routing::{admission, failover};
 use crate::session::bursts;
 use crate::session::credit::RequestKind;
 use crate::session::handle::{Pacing, Progress, Work};
@@ -54,6 +56,13 @@ impl Session {
         }
         let changed = timeout(RETRY_INTERVAL, self.outbox.watch()).map(|_| Effects::new());
         Progress::Waiting(changed.boxed(), Work { pacing: Pacing::Held, ..work })
+    }
+
+    /// Whether the client's `next` element has to wait for the end of a database failover.
+    pub(super) fn is_held_for_failover(&self, next: &Element) -> bool {
+        failover::is_active(&self.node)
+            && Stanza::received(next.clone(), self.state.jid())
+                .is_ok_and(|stanza| admission::is_held(&self.node, &stanza))
     }
 
     fn room_key(&self, occupant: &Jid) -> u64 {

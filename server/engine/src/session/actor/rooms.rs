@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use althing_base::metrics::Delivery;
@@ -22,6 +22,7 @@ use althing_storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 use super::Session;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
+use crate::routing::failover;
 use crate::routing::rooms::{MAX_PAUSE, delay_for, is_from_occupant, is_room, requests};
 use crate::session::delivery::{IncomingStanza, Surroundings};
 
@@ -232,7 +233,8 @@ async fn read_missed(node: Arc<NodeContext>, room: BareJid, position: u64) -> Op
         }
     };
     tokio::select! {
-        missed = timeout(CATCH_UP_TIMEOUT, attempts) => missed.ok().flatten(),
+        missed = attempts => missed,
+        () = failover::timed_out(&node, CATCH_UP_TIMEOUT) => None,
         () = node.lease.lost() => None,
     }
 }

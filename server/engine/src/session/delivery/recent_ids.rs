@@ -57,7 +57,7 @@ impl RecentIds {
         true
     }
 
-    pub(super) fn contains(&self, id: StanzaId) -> bool {
+    pub(crate) fn contains(&self, id: StanzaId) -> bool {
         self.known.contains(&id)
     }
 

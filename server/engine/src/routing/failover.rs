@@ -1,0 +1,79 @@
+//! Holds messages during a database failover (promise 25).
+//!
+//! A new message waits in its stream, ahead of the filters and modules, which may need the store too. So it keeps its order, is not
+//! acknowledged, and counts against its stream's buffer. A message that is past the gate stays in the queue of the store or of its
+//! room, with its deadline suspended.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use minidom::Element;
+use tokio::time::{Instant, sleep};
+
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_storage::postgres::FailoverGate;
+
+use crate::core::context::NodeContext;
+use crate::core::pipeline::Effects;
+
+/// How often a suspended deadline is checked.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+fn gate(node: &NodeContext) -> Option<&FailoverGate> {
+    node.storage.engine.postgres().map(|database| database.gate())
+}
+
+/// Whether messages are being held.
+#[must_use]
+pub fn is_active(node: &NodeContext) -> bool {
+    gate(node).is_some_and(FailoverGate::is_closed)
+}
+
+/// Waits until messages are being held.
+pub async fn begun(node: &NodeContext) {
+    match gate(node) {
+        Some(gate) => gate.wait_until(true).await,
+        None => pending().await,
+    }
+}
+
+/// Waits until messages are no longer held.
+pub(crate) fn ended(node: &Arc<NodeContext>) -> BoxFuture<'static, Effects> {
+    let node = Arc::clone(node);
+    Box::pin(async move {
+        if let Some(gate) = gate(&node) {
+            gate.wait_until(false).await;
+        }
+        Effects::new()
+    })
+}
+
+/// Whether a deadline has passed, and no failover is suspending it.
+pub(crate) fn has_expired(node: &NodeContext, deadline: Instant) -> bool {
+    let overdue = Instant::now().checked_duration_since(deadline);
+    overdue.is_some_and(|overdue| !gate(node).is_some_and(|gate| gate.is_suspending(overdue)))
+}
+
+/// Waits for this time, and then for as long as a failover suspends the deadline.
+pub async fn timed_out(node: &NodeContext, limit: Duration) {
+    let deadline = Instant::now() + limit;
+    sleep(limit).await;
+    while !has_expired(node, deadline) {
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Whether the element is a ping request (XEP-0199).
+pub(crate) fn is_ping(element: &Element) -> bool {
+    element.name() == "iq" && element.attr("type") == Some("get") && element.has_child("ping", ns::PING)
+}
+
+/// Whether a client of `account` is checking its connection with this element (XEP-0199 §4.2).
+#[must_use]
+pub fn is_server_ping(element: &Element, account: &BareJid) -> bool {
+    is_ping(element)
+        && element.attr("to").is_none_or(|to| to == account.domain().as_str() || to == account.as_str())
+}

@@ -1,0 +1,195 @@
+"""Messages wait for a database that is unavailable (promise 25)."""
+
+import collections
+import contextlib
+import json
+import pathlib
+import time
+
+import pytest
+
+from harness.client import Client, session
+from harness.endpoint import DOMAIN, Account
+from harness.node import SECRET, Cluster, Node, free_address
+from harness.postgres import Postgres, is_installed
+from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, resume
+
+pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
+ROOM, BOT, FAR = f"team@conference.{DOMAIN}", f"bot@gateway.{DOMAIN}", "far.test"
+ASK = f"<r xmlns='{SM}'/>"
+
+
+@pytest.fixture(scope="module")
+def database():
+    with Postgres(free_address(), "fsync = off") as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def node(database, tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("outage"), store(database, "single")) as started:
+        yield started
+
+
+def store(database, name):
+    database.sql(f"CREATE DATABASE {name}")
+    return f'storage = {{ backend = "postgres", url = "{database.url(name)}" }}\n'
+
+
+class Party:
+    """A client or component that acknowledges stanzas, collects bodies by sender, and tolerates no error."""
+
+    def __init__(self, client, jid=None):
+        self.client, self.jid = client, jid or client.jid
+        self.bodies, self.handled = collections.defaultdict(list), 0
+
+    @classmethod
+    def log_in(cls, node, account="user", managed=True):
+        return cls(session(node, node.add_user(account), bind2(ENABLE * managed), then=("<presence/>",)))
+
+    @classmethod
+    def attach(cls, node):
+        return cls(Client(node, "component", BOT.partition("@")[2]).handshake(SECRET), BOT)
+
+    def read_until(self, is_last):
+        while True:
+            element = self.client.receive()
+            assert "error" not in (name(element), element.get("type")), [name(it) for it in element.iter()]
+            self.handled += name(element) in ("message", "presence", "iq")
+            if name(element) == "r":
+                self.client.send(f"<a xmlns='{SM}' h='{self.handled}'/>")
+            if body := element.findtext("{*}body"):
+                self.bodies[element.get("from")].append(body)
+            if is_last(element):
+                return element
+
+    def ask(self, kind="get", payload=PING, to=None):
+        self.client.send(iq(kind, payload, to or (DOMAIN if self.jid == BOT else None)))
+        self.read_until(lambda element: element.get("id") == "request")
+
+    def join(self, nick):
+        self.client.send(f"<presence to='{ROOM}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        self.read_until(lambda element: "subject" in names(element))
+
+    def create_room(self, nick):
+        self.join(nick)
+        form = "<x xmlns='jabber:x:data' type='submit'/>"
+        self.ask("set", f"<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>", ROOM)
+
+    def write(self, to, text):
+        kind = "groupchat" if to == ROOM else "chat"
+        self.client.send(f"<message from='{self.jid}' to='{to}' type='{kind}'><body>{text}</body></message>")
+
+    def expect(self, sender, texts):
+        if texts[-1] not in self.bodies[sender]:
+            self.read_until(lambda _: texts[-1] in self.bodies[sender])
+        assert self.bodies[sender] == texts, sender
+
+
+def test_held_messages_keep_their_order_and_their_sender_stays_connected(database, node):
+    ann, ben, bot = Party.log_in(node), Party.log_in(node), Party.attach(node)
+    leaver = Party.log_in(node, managed=False)
+    ann.create_room("ann")
+    ben.join("ben")
+    before = 3
+    database.stop("immediate")
+    texts = ["one", "two", "three"]
+    for text in texts:
+        for sender, to in [(ann, ben.jid), (ann, ROOM), (bot, ben.jid), (leaver, ben.jid)]:
+            sender.write(to, text)
+            sender.ask()
+    leaver.client.drop()
+    ann.client.send(ASK)
+    assert int(ann.read_until(lambda element: name(element) == "a").get("h")) <= before
+    assert node.get("/livez") and node.get("/startupz")
+    database.start()
+    for sender in (ann.jid, f"{ROOM}/ann", BOT, leaver.jid):
+        ben.expect(sender, texts)
+    ann.read_until(lambda element: element.get("h") == str(before + 4 * len(texts)))
+
+
+def test_a_resend_on_a_new_stream_is_stored_and_delivered_once(node):
+    ann, ben = node.add_user(), node.add_user()
+    origin = "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>"
+    delay = "<delay xmlns='urn:xmpp:delay' stamp='2020-01-01T00:00:00Z'/>"
+    for more, news in [("", ["first", "second"]), (delay, ["third"])]:
+        recipient = session(node, ben, bind2(), then=("<presence/>",))
+        recipient.sync()
+        session(node, ann, bind2(ENABLE)).send(chat(ben.jid, "first", origin + more), chat(ben.jid, news[-1], origin))
+        assert [recipient.body() for _ in news] == news
+        recipient.ask("set", "<query xmlns='urn:xmpp:mam:2'/>")
+        recipient.close()
+    assert sum(name(element) == "message" for element in recipient.skipped) == 3
+
+
+def resident_mib(node):
+    status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
+    return int(status.partition("VmRSS:")[2].split()[0]) / 1024
+
+
+@pytest.mark.slow
+def test_all_conversations_outlast_150_seconds_beside_a_flood(database, tmp_path):
+    federation = f"""[federation]
+        enabled = true
+        listen = ["{{address}}:5269"]
+        listen_tls = []
+        ca = "{tmp_path / "partners.pem"}"
+        """
+    cluster = Cluster(tmp_path, store(database, "clustered") + "limits.resume_s = 30\n" + federation)
+    (first, second, third), far = cluster.nodes, Node(tmp_path / FAR, federation, FAR)
+    far.settings["components"]["external"] = []
+    hosts = [f"{DOMAIN}={third.address}:5269", f"{FAR}={far.address}:5269"]
+    for node in (*cluster.nodes, far):
+        node.configure(f"federation.hosts = {json.dumps(hosts)}")
+    (tmp_path / "partners.pem").write_text("".join(node.ca.path.read_text() for node in (*cluster.nodes, far)))
+    with cluster, far:
+        ann, ben, cat = Party.log_in(first), Party.log_in(second), Party.log_in(third, managed=False)
+        bot, fay = Party.attach(second), Party.log_in(far, Account(f"fay@{FAR}", "a password"))
+        ann.create_room("ann")
+        ben.join("ben")
+        fay.join("fay")
+        flooder, sleeper = session(first, first.add_user(), bind2(ENABLE)), first.add_user()
+        phone = session(first, sleeper, bind2(ENABLE))
+        local = [(ann, ben), (ann, fay), (ann, bot), (bot, ann), (cat, ben)]
+        texts = []
+
+        def converse(seconds, is_remote_writing=True):
+            end = time.monotonic() + seconds
+            while time.monotonic() < end:
+                texts.append(str(len(texts)))
+                ben.write(ROOM, texts[-1])
+                for sender, recipient in local:
+                    sender.write(recipient.jid, texts[-1])
+                if is_remote_writing:
+                    fay.write(ann.jid, texts[-1])
+                    fay.write(ROOM, texts[-1])
+                for party in (ann, ben, cat, bot, fay):
+                    party.ask()
+                assert all(node.get("/livez") for node in cluster.nodes)
+                time.sleep(2)
+
+        # Commits now succeed without a response, so their outcome is unknown.
+        database.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'; SELECT pg_reload_conf()")
+        phone.drop()
+        # The remote server's resend of an interrupted commit could only be recognized by an origin-id.
+        converse(20, is_remote_writing=False)
+        skipped = len(texts)
+        database.stop("immediate")
+        before, flooder.timeout_s = resident_mib(first), 3
+        with contextlib.closing(flooder.socket):
+            with pytest.raises(TimeoutError):
+                for _ in range(2_000):
+                    flooder.chat(flooder.jid.partition("/")[0], *["x" * 1_000] * 100)
+            converse(130)
+            assert resident_mib(first) < before + 30
+        database.write("postgresql.auto.conf", "")
+        database.start()
+        converse(6)
+        stream = phone.sasl_result.find(".//{*}enabled").get("id")
+        assert "resumed" in names(session(first, sleeper, resume(stream)).sasl_result)
+        for sender, recipient in local:
+            recipient.expect(sender.jid, texts)
+        ann.expect(fay.jid, texts[skipped:])
+        for occupant in (ann, ben, fay):
+            occupant.expect(f"{ROOM}/ben", texts)
+            occupant.expect(f"{ROOM}/fay", texts[skipped:])

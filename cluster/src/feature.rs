@@ -184,6 +184,8 @@ features! {
     LargeMessages since 8,
     /// Sessions report whether their devices have received their alerts, and push registrations record their time.
     PushPolicy since 8,
+    /// Large rooms have an index of their members with a push registration.
+    PushIndex since 8,
     /// Accounts are bound to people, and devices get tokens without a password of the server.
     SignOn since 8,
     /// Shared groups can be visible to non-members.

@@ -27,6 +27,9 @@ bench-postgres: bench-binary $(VENV)/.installed ## compare the CPU time of a sto
 bench-conversations: bench-binary $(VENV)/.installed ## time the first page of 50 and of 5,000 conversations
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/conversations.py
 
+bench-rooms: bench-binary $(VENV)/.installed ## time a message in rooms of 10 and of 100,000 members (MEMBERS=N)
+	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/large_room.py $(MEMBERS)
+
 bench-search: bench-binary $(VENV)/.installed ## measure a search in 200,000 messages, and chat beside ten searchers; BASELINE, MESSAGES, SECONDS
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/search.py \
 		$(call option,baseline,BASELINE) $(call option,messages,MESSAGES) $(call option,seconds,SECONDS) $(OPTIONS)

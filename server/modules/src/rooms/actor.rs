@@ -68,6 +68,9 @@ const COMPONENT_COOLDOWN: Duration = Duration::from_secs(60);
 const ACTIVITY_PAUSE: Duration = Duration::from_millis(250);
 /// That pause is at least this long for each notified member, which limits the rate of a large room's notifications.
 const ACTIVITY_PAUSE_PER_MEMBER: Duration = Duration::from_millis(1);
+/// A walk through the route table costs about as much as this many lookups, plus some for each session.
+const TABLE_WALK_LOOKUPS: usize = 1_000;
+const LOOKUPS_PER_SESSION: usize = 4;
 
 /// A batch of requests, and how far it is handled.
 pub(super) struct Envelope {
@@ -181,6 +184,7 @@ impl Actor<'_> {
         let interval = UPKEEP_INTERVAL.min(Duration::from_secs(self.node.config().rooms.remote_ping_s));
         let mut next_upkeep = Instant::now() + interval;
         let mut next_report = Instant::now();
+        let mut is_index_requested = false;
         loop {
             // The next host may not start the room until its next request.
             if let Err(moved) = self.check_host().await {
@@ -213,6 +217,10 @@ impl Actor<'_> {
             }
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
+            if !is_index_requested && followers::needs_index(self.node, room) {
+                is_index_requested = true;
+                followers::ensure_index(self.node, self.jid);
+            }
             if room.has_activity() && (is_upkeep || Instant::now() >= next_report) {
                 next_report = Instant::now() + self.report_activity(room);
             }
@@ -239,9 +247,18 @@ impl Actor<'_> {
         }
     }
 
+    /// All accounts with a session, if listing them is cheaper than this many lookups in the route table.
+    fn online_accounts(&self, lookups: usize) -> Option<Vec<BareJid>> {
+        let cost = TABLE_WALK_LOOKUPS + LOOKUPS_PER_SESSION * self.node.routes.sessions();
+        let table = (cost < lookups).then(|| self.node.routes.table())?;
+        Some(table.accounts().filter_map(|routes| Some(routes.first()?.0.to_bare())).collect())
+    }
+
     /// Notifies the members who have an available session outside the room. Returns the pause before the next report.
     fn report_activity(&self, room: &mut Room) -> Duration {
-        let report = room.take_activity(|room, user| {
+        let affiliations = room.affiliation_count();
+        let online = || self.online_accounts(affiliations);
+        let report = room.take_activity(online, |room, user| {
             let mut is_outside = false;
             self.node.routes.visit_account(user, &mut |jid, route| {
                 is_outside |= route.priority >= Some(0) && room.session_of(jid).is_none();
@@ -282,7 +299,7 @@ impl Actor<'_> {
         }
         self.outboxes.take_over(&mut room).await?;
         if room.notifies_followers() {
-            followers::take_over(self.node, self.jid);
+            followers::take_over(self.node, self.jid, followers::needs_index(self.node, &room));
         }
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher, false);
@@ -584,7 +601,7 @@ impl Actor<'_> {
             publisher.announce_again(node, &publication);
         }
         publisher.publish(node, publication);
-        followers::notify(node, self.jid, texts);
+        followers::notify(node, self.jid, texts, followers::needs_index(node, room));
         self.route(copies(&foreign).into_iter().chain(routed)).await;
         if foreign.iter().any(|delivery| delivery.is_oversized) {
             // Otherwise the rows of the next step could overtake these stanzas.

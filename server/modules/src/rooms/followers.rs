@@ -3,29 +3,31 @@
 //! A task beside the room works in rounds. Each covers all texts since the previous one, so a busy room causes no more work than
 //! the store can do. A round stores in each account with an absent device that an alert is owed. A second task does the same a few
 //! seconds later for the connected devices that have not acknowledged the texts, and then stores in the room how far it has come. The
-//! next node of the room continues there.
+//! next node of the room continues there. A large room visits only the followers with a device, once a third task has indexed them.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use althing_base::metrics::Pushed;
 use althing_base::rules::own_xml;
 use althing_cluster::boxed;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ArchiveQuery, GetUnnotified, ListRoomFollowers, PushServiceId, RecordRoomNotified, RoomFollower,
-    StorageError,
+    ArchiveQuery, BuildPushIndex, GetUnnotified, ListRoomFollowers, PushServiceId, ReadPushIndex,
+    RecordRoomNotified, RoomFollower, StorageError,
 };
 
 use super::mentions::{Addressed, are_accepted};
+use super::room::Room;
 use super::stored;
 use crate::push::batches::Batches;
 use crate::push::confirmation::{self, Awaited, Awaiting, Checked};
@@ -53,6 +55,7 @@ struct Round {
     through: Option<u64>,
     /// Whether the store may have texts that an earlier run of the room has left.
     is_taken_over: bool,
+    needs_index: bool,
 }
 
 /// The work that remains of some rounds.
@@ -74,6 +77,9 @@ struct Devices {
 pub(super) struct Rounds {
     next: Batches<Round>,
     checks: Batches<Check>,
+    indexing: Batches<()>,
+    /// After an upgrade, all large rooms build their indexes. One step at a time leaves the store free for messages.
+    index_step: Mutex<()>,
     permits: Semaphore,
 }
 
@@ -82,6 +88,8 @@ impl Default for Rounds {
         Rounds {
             next: Batches::default(),
             checks: Batches::default(),
+            indexing: Batches::default(),
+            index_step: Mutex::new(()),
             permits: Semaphore::new(CONCURRENT_PER_NODE),
         }
     }
@@ -92,9 +100,10 @@ fn keep_latest(texts: &mut Vec<Text>) {
 }
 
 /// Notifies the followers of committed texts, in the background.
-pub(super) fn notify(node: &Arc<NodeContext>, room: &BareJid, texts: Vec<Text>) {
+pub(super) fn notify(node: &Arc<NodeContext>, room: &BareJid, texts: Vec<Text>, needs_index: bool) {
     if !texts.is_empty() {
         schedule(node, room, |round| {
+            round.needs_index = needs_index;
             round.through = texts.iter().filter_map(|text| text.number).max().max(round.through);
             round.texts.extend(texts);
             keep_latest(&mut round.texts);
@@ -103,8 +112,35 @@ pub(super) fn notify(node: &Arc<NodeContext>, room: &BareJid, texts: Vec<Text>) 
 }
 
 /// Continues where the previous node of the room has stopped, in the background.
-pub(super) fn take_over(node: &Arc<NodeContext>, room: &BareJid) {
-    schedule(node, room, |round| round.is_taken_over = true);
+pub(super) fn take_over(node: &Arc<NodeContext>, room: &BareJid, needs_index: bool) {
+    schedule(node, room, |round| (round.is_taken_over, round.needs_index) = (true, needs_index));
+}
+
+/// Whether the room should have a push index. It would save no request for a single page of followers.
+pub(super) fn needs_index(node: &NodeContext, room: &Room) -> bool {
+    room.notifies_followers()
+        && room.affiliation_count() > PAGE_FOLLOWERS
+        && node.storage.engine.supports(ProtocolFeature::PushIndex)
+}
+
+/// Completes the room's push index, in the background.
+pub(super) fn ensure_index(node: &Arc<NodeContext>, room: &BareJid) {
+    if node.state::<Rounds>().indexing.add(room, |()| {}) {
+        let room = room.clone();
+        boxed::spawn(node.restarting("room_push", move |node| run_indexing(node, room.clone())));
+    }
+}
+
+async fn run_indexing(node: Arc<NodeContext>, room: BareJid) {
+    let rounds = node.state::<Rounds>();
+    while rounds.indexing.take(&room).is_some() {
+        let _turn = rounds.index_step.lock().await;
+        match node.storage.run(BuildPushIndex { room: room.clone() }).await {
+            Ok(true) => {}
+            Ok(false) => _ = rounds.indexing.add(&room, |()| {}),
+            Err(error) => debug!(jid = %room, %error, "cannot build a push index: the next round retries"),
+        }
+    }
 }
 
 fn schedule(node: &Arc<NodeContext>, room: &BareJid, add: impl FnOnce(&mut Round)) {
@@ -195,7 +231,7 @@ async fn retry<T, F: Future<Output = Result<T, StorageError>>>(
 
 /// Stores the alerts of absent devices as owed, and sends them.
 async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<Check, StorageError> {
-    let Round { mut texts, mut through, is_taken_over } = round;
+    let Round { mut texts, mut through, is_taken_over, needs_index } = round;
     if is_taken_over
         && let Some(numbers) =
             retry(node, room, || node.storage.ask(GetUnnotified { room: room.clone() })).await?
@@ -208,7 +244,17 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<C
     let (mut after, mut has_more, mut devices) = (None, !texts.is_empty(), Devices::default());
     while has_more {
         let question = ListRoomFollowers { room: room.clone(), after };
-        let page = retry(node, room, || node.storage.ask(question.clone())).await?;
+        let mut indexed = None;
+        if needs_index {
+            indexed = retry(node, room, || node.storage.ask(ReadPushIndex(question.clone()))).await?;
+            if indexed.is_none() {
+                ensure_index(node, room);
+            }
+        }
+        let page = match indexed {
+            Some(page) => page,
+            None => retry(node, room, || node.storage.ask(question.clone())).await?,
+        };
         (after, has_more) = (page.rows.last().map(|follower| follower.user.clone()), page.more);
         let mut followers = page.rows;
         followers.retain(|follower| texts.iter().any(|text| text.author != follower.user));

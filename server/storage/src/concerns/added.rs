@@ -125,6 +125,7 @@ added! {
         1121 ReleaseAccount since SignOn;
         1122 ImportBindings since SignOn;
         1160 SetGroupVisible since VisibleGroups;
+        1240 BuildPushIndex since PushIndex;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -136,6 +137,7 @@ added! {
         1120 GetBindings since SignOn;
         1121 ListBoundAccounts since SignOn;
         1160 IsGroupVisible since VisibleGroups;
+        1240 ReadPushIndex since PushIndex;
         65000 GetSample since LargeMessages, if test;
     }
 }

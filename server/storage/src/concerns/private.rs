@@ -3,6 +3,8 @@
 //! The store does not limit the number of rows. A module that writes rows on behalf of clients has to do so, with
 //! [`PutPrivateWithQuota`] or before it writes.
 
+use super::push::PUSH_REGISTRATIONS;
+use super::rooms::update_push_indexes;
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
@@ -87,6 +89,9 @@ impl Apply for PutPrivate {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         rows.need_account(&self.user)?;
         rows.put_bytes(row_key(&self.user, &self.namespace, &self.key), self.value);
+        if self.namespace == PUSH_REGISTRATIONS {
+            update_push_indexes(rows, &self.user)?;
+        }
         Ok(())
     }
 }
@@ -135,7 +140,11 @@ impl Apply for DeletePrivate {
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        Ok(rows.take(row_key(&self.user, &self.namespace, &self.key))?)
+        let existed = rows.take(row_key(&self.user, &self.namespace, &self.key))?;
+        if self.namespace == PUSH_REGISTRATIONS {
+            update_push_indexes(rows, &self.user)?;
+        }
+        Ok(existed)
     }
 }
 

@@ -8,6 +8,7 @@ mod archive;
 mod directory;
 mod followers;
 mod lifecycle;
+mod push_index;
 mod sending;
 
 use std::ops::Bound::{Excluded, Included};
@@ -30,6 +31,8 @@ pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
 pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
+pub(crate) use push_index::update_push_indexes;
+pub use push_index::{BuildPushIndex, ReadPushIndex};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
@@ -81,6 +84,8 @@ pub(crate) const ROWS: &[Keyspace] = &[
     OVERFLOWS,
     FOLLOWERS,
     UNLISTED,
+    push_index::INDEX,
+    push_index::LINKS,
 ];
 
 /// Maximum number of rooms in a page.
@@ -279,6 +284,7 @@ impl RoomChange {
                 if value.is_none() {
                     super::imports::end_imported_room(rows, room)?;
                     rows.take(FOLLOWERS.of(room))?;
+                    rows.take(push_index::INDEX.of(room))?;
                 }
                 (SETTINGS.of(room), value)
             }
@@ -290,7 +296,7 @@ impl RoomChange {
                     true => rows.put(membership, room)?,
                     false => {
                         rows.remove(membership);
-                        rows.take(pair_key(&FOLLOWERS, room, &user))?;
+                        push_index::remove_member(rows, room, &user)?;
                         rows.take(unlisted_key(room, &user))?;
                         rows.take(read_position_key(&user, room))?;
                     }
@@ -306,9 +312,9 @@ impl RoomChange {
                 return Ok(());
             }
             RoomChange::Follower(user, Some(nick)) => {
-                return Ok(rows.put(pair_key(&FOLLOWERS, room, &user), &RoomFollower { user, nick })?);
+                return Ok(push_index::put_follower(rows, room, &RoomFollower { user, nick })?);
             }
-            RoomChange::Follower(user, None) => (pair_key(&FOLLOWERS, room, &user), None),
+            RoomChange::Follower(user, None) => return Ok(push_index::remove_follower(rows, room, &user)?),
             RoomChange::Unlisted(user, true) => return Ok(rows.put(unlisted_key(room, &user), &user)?),
             RoomChange::Unlisted(user, false) => (unlisted_key(room, &user), None),
             RoomChange::Unnotified(number) => return Ok(followers::add_unnotified(rows, room, number)?),
@@ -337,7 +343,7 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
         && let Some(head) = rows.read::<RoomHead>(&HEADS.of(&room))?
     {
         rows.remove(pair_key(&AFFILIATIONS, &room, user));
-        rows.take(pair_key(&FOLLOWERS, &room, user))?;
+        push_index::remove_member(rows, &room, user)?;
         rows.take(unlisted_key(&room, user))?;
         // The next commit of the room's node fails, so it reads the rows again.
         rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;

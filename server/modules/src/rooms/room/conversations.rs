@@ -86,8 +86,13 @@ impl Room {
         self.activity.is_for_all || !self.activity.users.is_empty()
     }
 
-    /// Takes the activity, for those members who list the room and pass `is_wanted`.
-    pub(crate) fn take_activity(&mut self, is_wanted: impl Fn(&Room, &BareJid) -> bool) -> Report {
+    /// Takes the activity, for those members who list the room and pass `is_wanted`. If `candidates` returns a list, it is
+    /// searched instead of all members.
+    pub(crate) fn take_activity(
+        &mut self,
+        candidates: impl FnOnce() -> Option<Vec<BareJid>>,
+        is_wanted: impl Fn(&Room, &BareJid) -> bool,
+    ) -> Report {
         let Activity { last, is_for_all, users } = std::mem::take(&mut self.activity);
         let room = &*self;
         let is_readable = room.is_archived() && room.settings.is_readable_by_members();
@@ -98,7 +103,10 @@ impl Room {
         };
         let members = match is_for_all {
             _ if !is_readable => Vec::new(),
-            true => room.members.keys().filter(is_recipient).cloned().collect(),
+            true => match candidates() {
+                Some(users) => users.iter().filter(is_recipient).cloned().collect(),
+                None => room.members.keys().filter(is_recipient).cloned().collect(),
+            },
             false => users.iter().filter(is_recipient).cloned().collect(),
         };
         Report { last, members }

@@ -501,6 +501,11 @@ impl Room {
             .map(|member| &member.user)
     }
 
+    /// The number of affiliations, including bans.
+    pub(crate) fn affiliation_count(&self) -> usize {
+        self.members.len()
+    }
+
     /// Whether a user has an affiliation or a ban of its own.
     pub(crate) fn has_affiliation(&self, user: &BareJid) -> bool {
         self.members.contains_key(user)

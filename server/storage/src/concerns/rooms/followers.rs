@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{FOLLOWERS, pair_key};
 use crate::concern::prelude::*;
+use crate::keyspace::Keyspace;
 
 /// Maximum number of followers in a page.
 const MAX_PAGE_FOLLOWERS: usize = 250;
@@ -76,12 +77,19 @@ impl Lookup for ListRoomFollowers {
     type Answer = Page<RoomFollower>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let prefix = FOLLOWERS.of(&self.room);
-        let after = match &self.after {
-            Some(user) => pair_key(&FOLLOWERS, &self.room, user),
-            // The row with the prefix as its key is no follower.
-            None => [prefix.as_slice(), &[0]].concat(),
-        };
+        self.read_from(&FOLLOWERS, rows)
+    }
+}
+
+/// The key after which a page of followers begins.
+pub(super) fn key_after(kind: &Keyspace, room: &BareJid, last: Option<&BareJid>) -> Vec<u8> {
+    // The row with the prefix as its key is no follower.
+    last.map_or_else(|| [kind.of(room).as_slice(), &[0]].concat(), |user| pair_key(kind, room, user))
+}
+
+impl ListRoomFollowers {
+    pub(super) fn read_from(&self, kind: &Keyspace, rows: &Rows) -> Result<Page<RoomFollower>, Fault> {
+        let (prefix, after) = (kind.of(&self.room), key_after(kind, &self.room, self.after.as_ref()));
         Page::read(u64::MAX, MAX_PAGE_FOLLOWERS, |limit| {
             rows.scan(&prefix, Some(&after), limit, |key, value| decode(&key, &value))
         })

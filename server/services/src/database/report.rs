@@ -145,8 +145,17 @@ impl Server {
             warnings,
             is_pooled: report.is_pooled,
             available_connections: report.available_connections,
-            trial: report.trial.map(|trial| trial.map_err(Failure::from)),
+            trial: report.trial.map(|trial| trial.map_err(trial_failure)),
         }
+    }
+}
+
+/// A trial already has a connection, so the only setting that it can refuse is a distributed table.
+fn trial_failure(error: DatabaseError) -> Failure {
+    const CURE: &str = "Stop the nodes, and run SELECT undistribute_table('NAME') for each table.";
+    match error {
+        DatabaseError::Settings(text) => Failure { step: Step::Database, text, cure: Some(CURE.to_owned()) },
+        other => other.into(),
     }
 }
 

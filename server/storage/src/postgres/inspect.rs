@@ -29,6 +29,10 @@ const TRY_TABLES: &str = "SELECT 1 FROM althing_meta WHERE false FOR SHARE; SELE
      DELETE FROM althing_cold WHERE k = '\\xff'::bytea || int4send(pg_backend_pid())";
 const TRY_CREATE: &str = "CREATE TABLE althing_trial (k bytea PRIMARY KEY); DROP TABLE althing_trial";
 
+const HAS_CITUS: &str = "SELECT to_regclass('pg_dist_partition') IS NOT NULL";
+const DISTRIBUTED: &str = "SELECT string_agg(relname::text, ', ' ORDER BY relname) FROM pg_dist_partition \
+     JOIN pg_class ON pg_class.oid = logicalrelid WHERE relname ~ '^althing_' AND pg_table_is_visible(pg_class.oid)";
+
 /// The result for one host.
 #[derive(Debug, Clone)]
 pub struct HostReport {
@@ -117,11 +121,24 @@ fn report(connection: &Connection, hosts: usize) -> Result<Report, Failure> {
     Ok(report)
 }
 
+/// Citus has no snapshot across shards, so a node that holds a slot's lock can read half of an earlier commit.
+fn refuse_distributed(connection: &Connection) -> Result<(), Failure> {
+    if optional(connection.value::<bool>(HAS_CITUS))? == Some(true)
+        && let Some(tables) = connection.value::<Option<String>>(DISTRIBUTED)?
+    {
+        let why =
+            format!("Citus distributes {tables}, so nodes can read partial commits and reorder messages");
+        return Err(DatabaseError::Settings(why).into());
+    }
+    Ok(())
+}
+
 fn try_commit(
     connection: &Connection,
     statements: &'static str,
     waits_for_standby: bool,
 ) -> Result<(), Failure> {
+    refuse_distributed(connection)?;
     // A commit that waits for a standby keeps its connection, so no further one is added.
     check_standby(connection)?;
     connection.query(Call::new(BEGIN))?;

@@ -73,6 +73,7 @@ impl TaskGroup {
         self.restarting("health", althing_admin::health::run);
         self.restarting("disk_space", ticks::watch_free_space);
         self.restarting("file_systems", althing_services::file_systems::run);
+        self.with_domains("forecast", althing_services::forecast::run);
         self.with_domains("retention", |node| retention::run(Arc::clone(&node), move || node.expiry_time()));
         self.with_domains("future_times", althing_services::clock::repair::run);
         self.restarting("last_backup", backup::last::follow);

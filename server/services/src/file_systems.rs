@@ -30,18 +30,22 @@ pub async fn run(node: Arc<NodeContext>) {
     Job::new(NAME, CHECK_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }
 
+/// Whether uploads are on another file system than the data directory. Blocks.
+pub(crate) fn has_upload_disk(config: &Config) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    config.upload.enabled
+        && config.upload.bucket_url.is_none()
+        && device(&config.upload_directory()) != device(&config.node.data_dir)
+}
+
 /// Blocks. A directory that does not exist is skipped: a node may need neither of them.
 fn inspect(config: &Config, compaction_bytes: u64) -> Vec<Condition> {
     let (name, data) = (&config.node.name, config.node.data_dir.as_path());
-    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    let uploads = config.upload_directory();
-    let has_upload_disk =
-        config.upload.enabled && config.upload.bucket_url.is_none() && device(&uploads) != device(data);
     let mut found = Vec::new();
     let mut add = |subject: &str, summary: String, fix: &str| {
         found.push(Condition::new(Topic::Disk, Severity::Warning, summary, fix).on(name).about(subject));
     };
-    let upload_disk = if has_upload_disk { statvfs(&uploads).ok() } else { None };
+    let upload_disk = if has_upload_disk(config) { statvfs(config.upload_directory()).ok() } else { None };
     if let Some(stat) = &upload_disk {
         // Uploads stop before they cross their limit, so the warning must come earlier.
         let reserve = config.storage.reserve_bytes();

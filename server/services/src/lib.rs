@@ -13,6 +13,8 @@ pub mod domains;
 pub mod erasure;
 pub mod events;
 pub mod file_systems;
+#[doc(hidden)]
+pub mod forecast;
 pub mod health;
 pub mod history;
 pub mod identity;

@@ -29,6 +29,7 @@
 //! | `undo`        | the old values of the rows that change during a backup               |
 //! | `take_over`   | gives the database to another cluster                                |
 //! | `status`      | the state of the connection, durability and counters                 |
+//! | `table_sizes` | the size of each table or partition                                  |
 //! | `inspect`     | the facts for `althing check`                                        |
 //! | `foreign`     | reads the database of another server, for `althing import`           |
 
@@ -52,6 +53,7 @@ mod schema;
 mod split;
 mod status;
 mod store;
+mod table_sizes;
 mod tables;
 mod take_over;
 mod tls;
@@ -71,4 +73,6 @@ pub use schema::FORMAT;
 pub use status::{Counters, Durability, Status};
 pub(crate) use store::InCluster;
 pub use store::Postgres;
+#[doc(hidden)]
+pub use table_sizes::{MAX_TABLE_BYTES, table_sizes};
 pub use writers::Identity;

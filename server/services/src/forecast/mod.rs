@@ -1,0 +1,152 @@
+//! Warns weeks before a disk or a PostgreSQL table fills up. Each node keeps its own history, outside the store.
+
+mod trend;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+use althing_base::config::{Backend, Config};
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_storage::postgres::{MAX_TABLE_BYTES, table_sizes};
+
+use self::trend::{Forecast, Trend};
+use crate::conditions::{self, Condition, Severity, Topic};
+use crate::{file_systems, state_file};
+
+const NAME: &str = "forecast";
+/// The [`Trends`], in the data directory.
+const FILE: &str = "growth.json";
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The interval until the database has reported its size.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+
+/// The histories, by [`Space::subject`].
+type Trends = BTreeMap<String, Trend>;
+
+/// A disk or table that can fill up.
+struct Space {
+    subject: String,
+    /// `None` if all nodes share it.
+    node: Option<String>,
+    title: String,
+    fix: &'static str,
+    used_bytes: u64,
+    /// The usage at which new data is rejected.
+    capacity_bytes: u64,
+}
+
+impl Space {
+    fn condition(self, forecast: Forecast) -> Condition {
+        let when = match forecast.days_left {
+            ..2 => "within two days".to_owned(),
+            days => format!("in about {days} days"),
+        };
+        let (title, mib) = (self.title, forecast.bytes_per_day.div_ceil(1 << 20));
+        let summary = format!("{title} will be full {when}: usage is growing by {mib} MiB a day.");
+        let condition = Condition::new(Topic::Disk, Severity::Warning, summary, self.fix).about(self.subject);
+        Condition { node: self.node, ..condition }
+    }
+}
+
+/// Keeps the conditions up to date. Never returns.
+pub async fn run(node: Arc<NodeContext>) {
+    if node.config().storage.backend == Backend::Memory {
+        return std::future::pending().await;
+    }
+    let file = node.config().node.data_dir.join(FILE);
+    let mut trends: Trends = state_file::load(&file).await.unwrap_or_else(|error| {
+        info!(path = %file.display(), %error, "the disk usage history cannot be read, and starts empty");
+        Trends::new()
+    });
+    let round = async || update(&node, &mut trends, &file).await;
+    Job::new(NAME, INTERVAL, Scope::EveryNode).run(&node, round).await;
+}
+
+async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow::Result<Next> {
+    let (config, compaction_bytes) = (Arc::clone(&node.config()), node.storage.engine.compaction_bytes());
+    let (mut spaces, mut next) = (Vec::new(), Next::Interval);
+    match node.storage.engine.postgres().map(|database| database.status()) {
+        // An outage has its own condition, and must not resolve these.
+        Some(status) if !status.is_connected => return Ok(Next::After(RETRY_DELAY)),
+        Some(status) if status.bytes == 0 => next = Next::After(RETRY_DELAY),
+        Some(status) => spaces = measure_database(&config, status.bytes).await?,
+        None => {}
+    }
+    spaces.extend(spawn_blocking(move || measure_disks(&config, compaction_bytes)).await?);
+
+    let (day, before, mut found) = (node.now().as_millis() / DAY_MS, trends.clone(), Vec::new());
+    for space in spaces {
+        let trend = trends.entry(space.subject.clone()).or_default();
+        if let Some(forecast) = trend.update(day, space.used_bytes, space.capacity_bytes) {
+            found.push(space.condition(forecast));
+        }
+    }
+    trends.retain(|_, trend| !trend.is_stale(day));
+    conditions::set_part(node, Topic::Disk, NAME, found);
+    // A full or failing disk has its own condition.
+    if *trends != before
+        && let Err(error) = state_file::save(file, &*trends).await
+    {
+        info!(path = %file.display(), %error, "the disk usage history cannot be saved");
+    }
+    Ok(next)
+}
+
+/// Blocks. A directory that does not exist is skipped.
+fn measure_disks(config: &Config, compaction_bytes: u64) -> Vec<Space> {
+    let measure = |disk: &str, path: &Path, reserve: u64, fix: &'static str| {
+        let (stat, name) = (rustix::fs::statvfs(path).ok()?, &config.node.name);
+        let total = stat.f_blocks.saturating_mul(stat.f_frsize);
+        Some(Space {
+            subject: format!("{disk}_growth"),
+            node: Some(name.clone()),
+            title: format!("The {disk} disk of {name}"),
+            fix,
+            used_bytes: total.saturating_sub(stat.f_bavail.saturating_mul(stat.f_frsize)),
+            capacity_bytes: total.saturating_sub(reserve).saturating_sub(compaction_bytes),
+        })
+    };
+    let reserve = config.storage.reserve_bytes();
+    let fix = "Enlarge the disk, or lower archive.retention_days or upload.expiry_days.";
+    let mut spaces = Vec::from_iter(measure("data", &config.node.data_dir, reserve, fix));
+    if file_systems::has_upload_disk(config) {
+        let fix = "Enlarge the disk, or lower upload.expiry_days.";
+        spaces.extend(measure("upload", &config.upload_directory(), reserve.saturating_mul(2), fix));
+    }
+    spaces
+}
+
+async fn measure_database(config: &Config, bytes: u64) -> anyhow::Result<Vec<Space>> {
+    let mut spaces = vec![Space {
+        subject: "database_growth".to_owned(),
+        node: None,
+        title: "The database's disk".to_owned(),
+        fix: "Enlarge the disk and raise health.database_gib, or lower archive.retention_days.",
+        used_bytes: bytes,
+        capacity_bytes: match config.extensions().health.database_gib {
+            0 => u64::MAX,
+            gib => gib.saturating_mul(1 << 30),
+        },
+    }];
+    // A smaller database is months from the limit, and is spared the additional connection.
+    if let Some(options) = config.storage.postgres().filter(|_| bytes > MAX_TABLE_BYTES / 4) {
+        for (table, used_bytes) in table_sizes(&options).await? {
+            spaces.push(Space {
+                subject: format!("{table}_growth"),
+                node: None,
+                title: format!("The table {table}, which PostgreSQL limits to 32 TiB,"),
+                fix: "Lower archive.retention_days, or partition the table: see docs/operators/postgresql.md.",
+                used_bytes,
+                capacity_bytes: MAX_TABLE_BYTES,
+            });
+        }
+    }
+    Ok(spaces)
+}

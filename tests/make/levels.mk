@@ -27,7 +27,7 @@ SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a
 	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages
 
 # The targets of `make test-all`. After a colon is what the target needs from the machine; see tests/make/require.
-ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-groups:postgresql \
+ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-partitions:postgresql test-groups:postgresql \
 	test-cluster test-federation test-health test-backup:postgresql,micromamba test-clocks:postgresql,libfaketime test-stalls \
 	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof \
 	test-session-model test-simulation-seeds test-simulation test-simulation-proof test-fuzz \
@@ -98,6 +98,12 @@ test-postgres: $(SERVER) $(VENV)/.installed ## run the wire scripts, the tests o
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
 		python='$(PYTEST) -q -n 3 $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='ALTHING_NEMESIS_SCENE=fixed $(call nemesis,$(SEED),60)'
+
+test-partitions: $(SERVER) $(VENV)/.installed ## run the conformance, backup and full-disk tests on a partitioned PostgreSQL table
+	@ALTHING_TEST_STORE=postgres ALTHING_TEST_PARTITIONS=1 tests/steps \
+		store='$(CARGO) test --workspace --test postgres' \
+		python='$(PYTEST) -q -rs -n 3 tests/integration/python/test_postgres.py tests/integration/python/test_backups.py' \
+		full-disk='$(PYTEST) -q -rs tests/faults/health -k a_full_database'
 
 test-life-cycle: $(SERVER) $(VENV)/.installed ## check all rows of the tables in docs/operators/access.md on three nodes; STORE=postgres
 	ALTHING_TEST_STORE=$(STORE) ALTHING_TEST_LIFE_CYCLE=all $(PYTEST) -q tests/integration/python/test_life_cycle.py

@@ -209,6 +209,7 @@ def test_a_full_database_stays_listed_on_an_idle_server(tmp_path, pager, databas
     with small_disk(database.directory / "disk") as disk:
         shutil.chown(disk, database.directory.stat().st_uid)
         database.sql(f"CREATE TABLESPACE small LOCATION '{disk}'; ALTER DATABASE chat SET default_tablespace = small")
+        database.sql(postgres.layout(), "chat")
         with Node(tmp_path, settings(pager) + store(database)) as node:
             admin, user = available(node, *node.add_user(ADMIN)), available(node, *node.add_user())
             leave_free(disk, 0)

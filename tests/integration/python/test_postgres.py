@@ -20,7 +20,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import Cluster, Node, free_address
 from harness.pep import BUNDLE, PUBSUB, add_contacts, log_in_with_pep
-from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
+from harness.postgres import PORT, SUPERUSER, Postgres, is_installed, layout
 from harness.round_trips import CountingProxy
 from harness.slix import SlixClient
 from harness.sources import available, begin_plain
@@ -61,6 +61,8 @@ class Server(Postgres):
         """Creates a database and returns its name."""
         name = f"chat{next(self._numbers)}"
         self.sql(f"CREATE DATABASE {name} {options}")
+        if "OWNER chat" in options and (statements := layout()):
+            self.sql(f"SET ROLE chat; {statements}", name)
         return name
 
     def chat_url(self, name):

@@ -21,6 +21,11 @@ def is_installed() -> bool:
     return subprocess.run([LAUNCHER, "programs"], capture_output=True).returncode == 0
 
 
+def layout() -> str:
+    """The statements for a new database: none, or the manual's partitions with ALTHING_TEST_PARTITIONS=1."""
+    return subprocess.check_output([LAUNCHER, "layout"], text=True)
+
+
 def both_stores() -> list[object]:
     """The parameters of a fixture that runs on both stores."""
     missing = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
@@ -94,4 +99,5 @@ def store_config(kind: str = STORE) -> Iterator[str]:
         return
     with Postgres(free_address(), "fsync = off") as database:
         database.sql("CREATE DATABASE chat")
+        database.sql(layout(), "chat")
         yield f'storage = {{ backend = "postgres", url = "{database.url("chat")}" }}\n'

@@ -187,6 +187,7 @@ fn start_server(settings: &[&str]) -> Result<Server> {
     let server = Server::start_on(address, settings);
     server.sql("postgres", &format!("CREATE ROLE {NAME} LOGIN"));
     server.sql("postgres", &format!("CREATE DATABASE {NAME} OWNER {NAME}"));
+    server.sql(NAME, &format!("SET ROLE {NAME}; {}", server::layout()));
     Ok(server)
 }
 

@@ -49,6 +49,7 @@ impl Database {
         let (client, connection) = tokio_postgres::connect(&server.url("postgres"), NoTls).await.unwrap();
         tokio::spawn(connection);
         client.batch_execute(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}")).await.unwrap();
+        client.batch_execute(&server::layout()).await.unwrap();
         Some(Database { port: server.port(), schema, client })
     }
 

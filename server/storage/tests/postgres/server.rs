@@ -19,6 +19,12 @@ pub fn programs() -> Result<PathBuf, String> {
     output(launcher().arg("programs"), "").map(PathBuf::from)
 }
 
+/// The statements for a new database: none, or the manual's partitions with `ALTHING_TEST_PARTITIONS=1`.
+#[must_use]
+pub fn layout() -> String {
+    output(launcher().arg("layout"), "").unwrap()
+}
+
 /// A server. Its superuser is `althing`, without a password. It ends with this value.
 #[derive(Debug)]
 pub struct Server {

@@ -10,6 +10,8 @@ use super::status::{Durability, check_standby, read_durability};
 
 const MAX_CONNECTIONS: &str = "SELECT current_setting('max_connections')::bigint";
 const CAN_CREATE: &str = "SELECT COALESCE(has_schema_privilege(current_schema(), 'CREATE'), false)";
+const IS_SYNCHRONOUS: &str = "SELECT current_setting('synchronous_standby_names') <> '' \
+     AND current_setting('synchronous_commit') NOT IN ('off', 'local')";
 
 /// What other programs leave of the limits of the server, the user and the database. A superuser has only the first.
 const CONNECTIONS: &str = "WITH others AS (SELECT usename, datname FROM pg_stat_activity WHERE datname IS NOT NULL \
@@ -114,7 +116,7 @@ fn report(connection: &Connection, hosts: usize) -> Result<Report, Failure> {
         None => report.can_create_tables.then_some(TRY_CREATE),
     };
     if let Some(statements) = statements.filter(|_| report.is_writable) {
-        let waits_for_standby = report.durability.as_ref().is_some_and(Durability::survives_failover);
+        let waits_for_standby = optional(connection.value::<bool>(IS_SYNCHRONOUS))?.unwrap_or(false);
         report.trial =
             Some(try_commit(connection, statements, waits_for_standby).map_err(|failure| failure.error));
     }

@@ -3,8 +3,15 @@
 use super::connection::{BEGIN, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure, optional};
 
+/// Default application names of WAL archivers. They confirm commits like a standby, but cannot be promoted.
+const ARCHIVERS: [&str; 2] = ["pg_receivewal", "barman_receive_wal"];
+
+/// The last column lists archivers under any name: they never replay. Only members of `pg_monitor` can see that.
 const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), \
-                          current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication)";
+                          current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication), \
+                          ARRAY(SELECT application_name FROM pg_stat_replication \
+                          WHERE flush_lsn IS NOT NULL AND replay_lsn IS NULL)";
+
 const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_relation_size('althing_cold')";
 
 /// Whether a commit of a node has waited for a standby for two seconds. It goes on waiting after its connection has ended.
@@ -49,7 +56,7 @@ pub struct Durability {
     pub fsync: bool,
     /// The value of `synchronous_commit`.
     pub synchronous_commit: String,
-    /// Whether `synchronous_standby_names` is set.
+    /// Whether `synchronous_standby_names` is set, and WAL archivers alone cannot satisfy it.
     pub has_synchronous_standby: bool,
     /// Number of standbys that are connected.
     pub standbys: u32,
@@ -82,7 +89,8 @@ impl Durability {
             ),
             (
                 can_fail_over && !self.survives_failover(),
-                "a failover loses the last acknowledged changes: set synchronous_standby_names, and synchronous_commit = on",
+                "a failover can lose the last acknowledged changes: set synchronous_commit = on, and list only standbys in \
+                 synchronous_standby_names (* also matches WAL archivers)",
             ),
         ];
         warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
@@ -121,10 +129,27 @@ pub(super) fn read_durability(connection: &Connection, hosts: usize) -> Result<O
     Ok(Some(Durability {
         fsync: row.try_get::<_, &str>(0)? == "on",
         synchronous_commit: row.try_get(1)?,
-        has_synchronous_standby: !row.try_get::<_, &str>(2)?.trim().is_empty(),
+        has_synchronous_standby: requires_standby(row.try_get(2)?, &row.try_get::<_, Vec<&str>>(4)?),
         standbys: u32::try_from(row.try_get::<_, i64>(3)?).unwrap_or(u32::MAX),
         hosts,
     }))
+}
+
+/// Whether this value of `synchronous_standby_names` makes each commit wait for a server that can be promoted.
+/// PostgreSQL has validated it as `[FIRST | ANY] count (name, ...)` or `name, ...`, and ignores the case of names.
+fn requires_standby(setting: &str, archivers: &[&str]) -> bool {
+    let (method, list) = setting.split_once('(').unwrap_or(("", setting));
+    let required: usize = method.split_whitespace().find_map(|word| word.parse().ok()).unwrap_or(1);
+    let mut named_archivers = 0;
+    for name in list.split(',') {
+        let name = name.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ')'));
+        if matches!(name, "" | "*") {
+            return false;
+        }
+        let is_named = |known: &[&str]| known.iter().any(|archiver| archiver.eq_ignore_ascii_case(name));
+        named_archivers += usize::from(is_named(&ARCHIVERS) || is_named(archivers));
+    }
+    named_archivers < required
 }
 
 /// Fails with [`DatabaseError::NoStandby`] if commits of nodes are stuck.
@@ -148,4 +173,23 @@ pub(super) fn is_disk_full(connection: &Connection) -> Result<bool, Failure> {
 /// Asks the server for the size of the rows.
 pub(super) fn read_size(connection: &Connection) -> Result<u64, Failure> {
     Ok(optional(connection.value::<Option<i64>>(SIZE))?.flatten().map_or(0, i64::unsigned_abs))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::requires_standby;
+
+    #[test]
+    fn only_named_standbys_make_a_failover_safe() {
+        for safe in
+            ["db2", "db2, db3", r#"ANY 1 ("db-2","db-3")"#, "first 2(db2, pg_receivewal)", "2 (db2, vault)"]
+        {
+            assert!(requires_standby(safe, &["vault"]), "{safe}");
+        }
+        for risky in
+            ["", " ", "*", "ANY 1 (*)", r#"2 (db2, "*" ) "#, "db2, PG_RECEIVEWAL", "ANY 1 (db2, vault)"]
+        {
+            assert!(!requires_standby(risky, &["vault"]), "{risky}");
+        }
+    }
 }

@@ -21,6 +21,11 @@ test-clocks: $(SERVER) $(VENV)/.installed ## test wrong system clocks on both st
 	@tests/make/require libfaketime
 	$(PYTEST) -q -n 3 --dist load tests/faults/clocks
 
+test-patroni: $(SERVER) $(VENV)/.installed target/patroni/.installed ## test chats during failovers of the manual's Patroni recipe (needs etcd or micromamba; ten minutes)
+	export PATH="$(CURDIR)/target/patroni/bin:$(CURDIR)/target/etcd/bin:$$PATH"; \
+	command -v etcd >/dev/null || micromamba create -q -y -p $(CURDIR)/target/etcd -c conda-forge etcd=3.4 && \
+	$(PYTEST) -q -rfEP tests/faults/patroni
+
 # A debug build is too slow to fill the store.
 test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing

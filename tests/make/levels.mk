@@ -29,7 +29,7 @@ SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a
 # The targets of `make test-all`. After a colon is what the target needs from the machine; see tests/make/require.
 ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-partitions:postgresql test-groups:postgresql \
 	test-cluster test-federation test-health test-backup:postgresql,micromamba test-clocks:postgresql,libfaketime test-stalls \
-	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof \
+	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof test-patroni:postgresql,namespaces,micromamba \
 	test-session-model test-simulation-seeds test-simulation test-simulation-proof test-fuzz \
 	test-clients:apt test-comparison:apt,namespaces test-web:npm test-web-library:apt test-desktop:apt,namespaces \
 	test-api:apt,namespaces test-acme:pebble test-check:apt,namespaces test-calls:apt,namespaces \

@@ -48,6 +48,7 @@ lint-scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy an
 	$(MYPY) --disallow-untyped-defs tests/interop/proxies
 	$(MYPY) --disallow-untyped-defs tests/interop/calls/network.py
 	$(MYPY) --disallow-untyped-defs tests/interop/clients/test_sso.py
+	$(MYPY) --disallow-untyped-defs tests/faults/patroni
 	$(MYPY) tests/deploy/package
 	MYPYPATH=tests/integration/python $(MYPY) tests/interop/moving
 	$(MYPY) tests/benches

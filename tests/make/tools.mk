@@ -35,6 +35,11 @@ $(VENV)/.ops: tests/deploy/ops/requirements.txt tests/deploy/ops/tools $(VENV)/.
 	PYTHON=$(VENV)/bin/python tests/deploy/ops/tools
 	@touch $@
 
+target/patroni/.installed: tests/faults/patroni/requirements.txt
+	$(PYTHON) -m venv target/patroni
+	target/patroni/bin/python -m pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
+
 server/web/node_modules/.package-lock.json: server/web/package-lock.json
 	cd server/web && npm ci --silent --ignore-scripts
 

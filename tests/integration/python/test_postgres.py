@@ -321,6 +321,12 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
         assert "synchronous_standby_names" in until_condition(node, "database", "warning")["fix"]
         report = run(node, "check", "database")
         assert "standby     ok" in report and "warning  durability" in report
+        try:
+            postgres.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'; SELECT pg_reload_conf()")
+            until(lambda: postgres.sql("SELECT sync_state FROM pg_stat_replication") == "quorum")
+            assert "warning  durability" in run(node, "check", "database"), "* also matches WAL archivers"
+        finally:
+            postgres.sql("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
         receiver = node.add_user("receiver")
         position = postgres.sql("SELECT pg_current_wal_lsn()")
         until(lambda: standby.sql(f"SELECT pg_last_wal_replay_lsn() >= '{position}'") == "t")

@@ -12,7 +12,9 @@ const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('sync
                           ARRAY(SELECT application_name FROM pg_stat_replication \
                           WHERE flush_lsn IS NOT NULL AND replay_lsn IS NULL)";
 
-const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_relation_size('althing_cold')";
+/// A partitioned table has no size of its own, and a plain one has no partition tree.
+const SIZE: &str = "SELECT sum(pg_total_relation_size(relid))::bigint FROM (SELECT relid FROM pg_partition_tree('althing_cold') \
+                    UNION VALUES ('althing_cold'::regclass), ('althing_hot'::regclass)) AS tables";
 
 /// Whether a commit of a node has waited for a standby for two seconds. It goes on waiting after its connection has ended.
 const AWAITS_STANDBY: &str = "SELECT EXISTS (SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
@@ -20,7 +22,8 @@ const AWAITS_STANDBY: &str = "SELECT EXISTS (SELECT 1 FROM pg_stat_activity WHER
                               AND query_start < now() - interval '2 seconds')";
 
 /// Fills several pages, with rows that are too short to be compressed. Random keys keep nodes from waiting for each other.
-const INSERT_FILLER: &str = "INSERT INTO althing_cold (k, v) SELECT decode(md5(random()::text), 'hex'), \
+/// The prefix selects the partitions with message bodies.
+const INSERT_FILLER: &str = "INSERT INTO althing_cold (k, v) SELECT 'c'::bytea || decode(md5(random()::text), 'hex'), \
                              decode(repeat('00', 1024), 'hex') FROM generate_series(1, 64)";
 
 /// The state of the database, as this node sees it. It is updated each second.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::connection::{BEGIN_SNAPSHOT, COMMIT, Call, Connection};
+use super::connection::{COMMIT, Connection};
 use super::error::Failure;
 use super::remote::{MAX_FETCHED_BYTES, Remote};
 use super::store::Shared;
@@ -87,7 +87,8 @@ fn is_shallow(query: &Query) -> bool {
         | Query::LoadPrivacy(_)
         | Query::LoadRoster(_)
         | Query::Login(_)
-        | Query::ReadItems(_) => true,
+        | Query::ReadItems(_)
+        | Query::ReadRoomRows(_) => true,
         _ => false,
     }
 }
@@ -179,9 +180,7 @@ impl<'a> Reader<'a> {
                 remote.reset((width == 1).then(|| Arc::clone(connection)));
                 width = 1;
             } else {
-                let mut begin = Vec::new();
                 if !is_open {
-                    begin.extend([Call::new(BEGIN_SNAPSHOT), writing.find_batch()]);
                     wanted.add(std::mem::take(&mut earlier));
                     remote.reset(None);
                 }
@@ -191,14 +190,10 @@ impl<'a> Reader<'a> {
                     counters.query_round_trips += 1;
                     counters.misses += u64::from(trips > 0);
                 });
-                // Behind a pooler, only a transaction has the planner settings.
-                let fetched = match commits && wanted.scans.is_empty() && !connection.is_pooled() {
-                    true => tables::fetch_keys(connection, writing, &wanted)?,
-                    false => tables::fetch_and_end(connection, begin, &wanted, commits)?,
+                let fetched = match is_open {
+                    true => tables::fetch(connection, Vec::new(), &wanted)?,
+                    false => tables::fetch_snapshot(connection, writing, &wanted, commits)?,
                 };
-                if !is_open {
-                    Writing::check(fetched.answers.last())?;
-                }
                 if commits {
                     earlier.clone_from(&wanted);
                 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio_postgres::Row;
 
-use super::connection::{COMMIT, Call, Connection};
+use super::connection::{BEGIN_SNAPSHOT, COMMIT, Call, Connection};
 use super::error::Failure;
 use super::layout::{KeyRange, MAX_INDEXED_BYTES, Table, indexed, is_long, successor};
 use super::writers::{Writing, signed};
@@ -15,17 +15,34 @@ use super::writers::{Writing, signed};
 macro_rules! get {
     () => {
         "SELECT COALESCE(long_key, k), \
-         CASE WHEN sum(octet_length(v)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(v) < $3::bigint THEN v END \
+         CASE WHEN sum(octet_length(v)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(v) < $3::bigint THEN v END, 0::bigint \
          FROM (SELECT k, long_key, v FROM althing_hot WHERE k = ANY($1) \
          UNION ALL SELECT k, long_key, v FROM althing_cold WHERE k = ANY($2)) AS found"
     };
 }
 
-const GET: &str = get!();
+/// Adds the rows of the [merged](Scan::is_merged) scans. The third column has the number of the scan, from 1.
+macro_rules! and_scans {
+    () => {
+        " UNION ALL SELECT COALESCE(long_key, k), v, number \
+         FROM unnest($4::bytea[], $5::bytea[], $6::bigint[]) WITH ORDINALITY AS scans (low, high, most, number), \
+         LATERAL (SELECT k, long_key, v FROM althing_hot WHERE k >= low AND k < high ORDER BY k LIMIT most) AS page"
+    };
+}
 
 /// Adds a row without a key if the server has this node's commits, like [`Writing::find_batch`].
-const GET_AND_FIND_BATCH: &str =
-    concat!(get!(), " UNION ALL SELECT NULL, NULL FROM althing_writers WHERE node = $4 AND batch >= $5");
+macro_rules! and_batch {
+    ($condition:literal) => {
+        concat!(" UNION ALL SELECT NULL, NULL, NULL FROM althing_writers WHERE ", $condition)
+    };
+}
+
+/// Without and with scans: the server spends time on each part of a statement, even on one that reads nothing.
+const GET: [&str; 2] = [get!(), concat!(get!(), and_scans!())];
+const GET_AND_FIND_BATCH: [&str; 2] = [
+    concat!(get!(), and_batch!("node = $4 AND batch >= $5")),
+    concat!(get!(), and_scans!(), and_batch!("node = $7 AND batch >= $8")),
+];
 
 /// The bytes of values that one round trip fetches by key, apart from the last value.
 const MAX_VALUE_BYTES: i64 = 8 << 20;
@@ -94,6 +111,12 @@ pub(super) struct Scan {
 }
 
 impl Scan {
+    /// Whether the statement that reads keys also runs this scan. Most scans are of this kind; each other one is a statement.
+    fn is_merged(&self) -> bool {
+        let has_short_bounds = !is_long(&self.range.start) && !is_long(&self.range.end);
+        !self.is_backwards && has_short_bounds && matches!(self.range.tables(), [Table::Hot])
+    }
+
     fn call(&self, statements: [&'static str; 2]) -> Call<'_> {
         let KeyRange { start, end } = self.range.indexed();
         let call = Call::new(statements[usize::from(self.is_backwards)]).with(start).with(end);
@@ -167,78 +190,98 @@ pub(super) struct Fetched {
     pub(super) pages: Vec<Page>,
 }
 
-impl Fetched {
-    fn of_keys(answers: Vec<Vec<Row>>, found: &[Row]) -> Result<Self, Failure> {
-        let (mut rows, mut postponed) = (Vec::new(), Vec::new());
-        for row in found {
-            let key = Bytes::copy_from_slice(row.try_get(0)?);
-            match row.try_get::<_, Option<&[u8]>>(1)? {
-                Some(value) => rows.push((key, Bytes::copy_from_slice(value))),
-                None => postponed.push(key),
-            }
-        }
-        Ok(Fetched { answers, rows, postponed, pages: Vec::new() })
-    }
-}
-
 /// Sends `calls` and then reads what is wanted, in one round trip. Pages that end among long keys need another.
 pub(super) fn fetch<'a>(
     connection: &Connection,
     calls: Vec<Call<'a>>,
     wanted: &'a Wanted,
 ) -> Result<Fetched, Failure> {
-    fetch_and_end(connection, calls, wanted, false)
+    fetch_and_end(connection, calls, wanted, None, false)
 }
 
-/// As [`fetch`]. With `commits`, the same round trip ends the transaction, and a page that would need another is left out.
-pub(super) fn fetch_and_end<'a>(
+/// Reads what is wanted from a new snapshot, which must have the commits of this node. With `ends`, the same round trip ends the
+/// snapshot, and a page that would need another is left out.
+pub(super) fn fetch_snapshot(
+    connection: &Connection,
+    writing: Writing,
+    wanted: &Wanted,
+    ends: bool,
+) -> Result<Fetched, Failure> {
+    // A single statement sees one snapshot anyway. But behind a pooler, only a transaction has the planner settings.
+    let needs_transaction = !ends || connection.is_pooled() || !wanted.scans.iter().all(Scan::is_merged);
+    let begin = Vec::from_iter(needs_transaction.then(|| Call::new(BEGIN_SNAPSHOT)));
+    fetch_and_end(connection, begin, wanted, Some(writing), ends)
+}
+
+/// With `ends`, `calls` are empty or begin the transaction.
+fn fetch_and_end<'a>(
     connection: &Connection,
     mut calls: Vec<Call<'a>>,
     wanted: &'a Wanted,
-    commits: bool,
+    writing: Option<Writing>,
+    ends: bool,
 ) -> Result<Fetched, Failure> {
     let before = calls.len();
-    if !wanted.keys.is_empty() {
-        calls.push(get_call(GET, wanted));
-    }
-    for scan in &wanted.scans {
+    let (merged, separate): (Vec<&Scan>, Vec<&Scan>) = wanted.scans.iter().partition(|scan| scan.is_merged());
+    let has_get = !wanted.keys.is_empty() || !merged.is_empty() || writing.is_some();
+    calls.extend(has_get.then(|| get_call(wanted, &merged, writing)));
+    for &scan in &separate {
         calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
     }
-    calls.extend(commits.then(|| Call::new(COMMIT)));
+    calls.extend((ends && before > 0).then(|| Call::new(COMMIT)));
     let mut answers = connection.round_trip(&calls)?;
     let mut reads = answers.split_off(before).into_iter();
-    let by_key = if wanted.keys.is_empty() { Vec::new() } else { reads.next().unwrap_or_default() };
-    let mut fetched = Fetched::of_keys(answers, &by_key)?;
-    for scan in &wanted.scans {
+    let mut fetched = Fetched { answers, rows: Vec::new(), postponed: Vec::new(), pages: Vec::new() };
+    let mut scanned: BTreeMap<i64, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+    let mut batch = Vec::new();
+    for row in reads.by_ref().take(usize::from(has_get)).flatten() {
+        let Some(number) = row.try_get::<_, Option<i64>>(2)? else {
+            batch.push(row);
+            continue;
+        };
+        let key = Bytes::copy_from_slice(row.try_get(0)?);
+        match row.try_get::<_, Option<&[u8]>>(1)?.map(Bytes::copy_from_slice) {
+            None => fetched.postponed.push(key),
+            Some(value) if number == 0 => fetched.rows.push((key, value)),
+            Some(value) => scanned.entry(number).or_default().push((key, value)),
+        }
+    }
+    if writing.is_some() {
+        Writing::check(Some(&batch))?;
+    }
+    for (number, scan) in (1_i64..).zip(merged.into_iter().chain(separate)) {
         let tables = scan.range.tables();
-        let found =
-            reads.by_ref().take(tables.len()).map(|rows| decode(&rows)).collect::<Result<Vec<_>, _>>()?;
-        if !commits || found.iter().all(|rows| scan.long_end(rows).is_none()) {
+        let found = if scan.is_merged() {
+            let mut rows = scanned.remove(&number).unwrap_or_default();
+            // A union need not keep the order of its parts.
+            rows.sort_by(|one, other| indexed(&one.0).cmp(&indexed(&other.0)));
+            vec![rows]
+        } else {
+            reads.by_ref().take(tables.len()).map(|rows| decode(&rows)).collect::<Result<Vec<_>, _>>()?
+        };
+        if !ends || found.iter().all(|rows| scan.long_end(rows).is_none()) {
             fetched.pages.push(read_page(connection, scan, tables, found)?);
         }
     }
     Ok(fetched)
 }
 
-/// Reads the wanted keys without a transaction: a single statement sees one snapshot anyway. The last of the
-/// [answers](Fetched::answers) is for [`Writing::check`].
-pub(super) fn fetch_keys(
-    connection: &Connection,
-    writing: Writing,
-    wanted: &Wanted,
-) -> Result<Fetched, Failure> {
-    let call =
-        get_call(GET_AND_FIND_BATCH, wanted).with(signed(writing.identity.node.get())).with(writing.batch);
-    let has_no_key = |row: &Row| matches!(row.try_get::<_, Option<&[u8]>>(0), Ok(None));
-    let (batch, by_key): (Vec<Row>, Vec<Row>) = connection.query(call)?.into_iter().partition(has_no_key);
-    Fetched::of_keys(vec![batch], &by_key)
-}
-
-fn get_call<'a>(sql: &'static str, wanted: &'a Wanted) -> Call<'a> {
+fn get_call<'a>(wanted: &'a Wanted, scans: &[&'a Scan], writing: Option<Writing>) -> Call<'a> {
     let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
         wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
     };
-    Call::new(sql).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES)
+    let forms = if writing.is_some() { GET_AND_FIND_BATCH } else { GET };
+    let sql = forms[usize::from(!scans.is_empty())];
+    let mut call = Call::new(sql).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES);
+    if !scans.is_empty() {
+        let (starts, ends): (Vec<&'a [u8]>, Vec<&'a [u8]>) =
+            scans.iter().map(|&scan| (&scan.range.start[..], &scan.range.end[..])).unzip();
+        call = call.with(starts).with(ends).with(Vec::from_iter(scans.iter().map(|scan| scan.limit as i64)));
+    }
+    match writing {
+        Some(writing) => call.with(signed(writing.identity.node.get())).with(writing.batch),
+        None => call,
+    }
 }
 
 /// Reads one page.

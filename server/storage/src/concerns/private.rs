@@ -3,8 +3,7 @@
 //! The store does not limit the number of rows. A module that writes rows on behalf of clients has to do so, with
 //! [`PutPrivateWithQuota`] or before it writes.
 
-use super::push::PUSH_REGISTRATIONS;
-use super::rooms::update_push_indexes;
+use super::rooms::push_index::update_push_indexes;
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
@@ -12,6 +11,9 @@ use crate::keyspace::{Holds, Keyspace};
 /// `p` user length(namespace, u16) namespace key: the value as given.
 const PRIVATE: Keyspace = Keyspace::of_users(b'p', Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[PRIVATE];
+
+/// The namespace of the private rows that are push registrations.
+pub const PUSH_REGISTRATIONS: &str = "urn:xmpp:push:0";
 
 /// Maximum size of a value, in bytes. With larger values a single client could fill the disk.
 pub const MAX_VALUE_BYTES: usize = 64 * 1024;
@@ -88,10 +90,10 @@ impl Apply for PutPrivate {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         rows.need_account(&self.user)?;
-        rows.put_bytes(row_key(&self.user, &self.namespace, &self.key), self.value);
         if self.namespace == PUSH_REGISTRATIONS {
-            update_push_indexes(rows, &self.user)?;
+            update_push_indexes(rows, &self.user, true)?;
         }
+        rows.put_bytes(row_key(&self.user, &self.namespace, &self.key), self.value);
         Ok(())
     }
 }
@@ -142,7 +144,7 @@ impl Apply for DeletePrivate {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let existed = rows.take(row_key(&self.user, &self.namespace, &self.key))?;
         if self.namespace == PUSH_REGISTRATIONS {
-            update_push_indexes(rows, &self.user)?;
+            update_push_indexes(rows, &self.user, false)?;
         }
         Ok(existed)
     }

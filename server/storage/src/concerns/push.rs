@@ -18,7 +18,7 @@ use std::ops::Bound::Excluded;
 use althing_cluster::wire;
 
 use super::messages::{MAX_PAGE, MessageName};
-use super::private::namespace_key;
+use super::private::{PUSH_REGISTRATIONS, namespace_key};
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace};
@@ -34,9 +34,6 @@ pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5', Holds::CheckedAcce
 /// `Z` user: the [`PushMark`], in the earlier layout.
 const MARKS: Keyspace = Keyspace::of_users(b'Z', Holds::CheckedAccess);
 pub(crate) const ROWS: &[Keyspace] = &[LEDGERS, MARKS, buckets::BUCKETED_MARKS];
-
-/// The namespace of the private rows that are registrations.
-pub const PUSH_REGISTRATIONS: &str = "urn:xmpp:push:0";
 
 /// Identifies a registration within its account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]

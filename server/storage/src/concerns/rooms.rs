@@ -7,8 +7,9 @@
 mod archive;
 mod directory;
 mod followers;
+mod keys;
 mod lifecycle;
-mod push_index;
+pub(super) mod push_index;
 mod sending;
 
 use std::ops::Bound::{Excluded, Included};
@@ -23,22 +24,20 @@ use super::messages::read_position_key;
 use super::sends::SendRecord;
 use crate::concern::Tree;
 use crate::concern::prelude::*;
-use crate::keyspace::{Holds, Keyspace, left_out, push_user};
+use crate::keyspace::{Holds, Keyspace, left_out};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub(crate) use archive::{number_in as room_message_number, room_text_of};
 pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
+use keys::{FOLLOWERS, SETTINGS, pair_key};
 pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
-pub(crate) use push_index::update_push_indexes;
 pub use push_index::{BuildPushIndex, ReadPushIndex};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
 const HEADS: Keyspace = Keyspace::of_addresses(b'H', Holds::Data);
-/// `G` room: the settings.
-const SETTINGS: Keyspace = Keyspace::of_addresses(b'G', Holds::Data);
 /// `W` room: the vCard.
 const VCARDS: Keyspace = Keyspace::of_addresses(b'W', Holds::Data);
 /// `A` room user: an affiliation.
@@ -63,8 +62,6 @@ pub(super) const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8', Holds::Data
 const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9', Holds::Data);
 /// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.
 const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6', Holds::Data).restored(left_out).with_sessions();
-/// `0` room user: a [`RoomFollower`]. `0` room alone: the numbers of the messages that the followers are still to be notified of.
-const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0', Holds::Data);
 /// 0xa1 room user: a member who does not have the room among their conversations.
 const UNLISTED: Keyspace = Keyspace::of_addresses(0xa1, Holds::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
@@ -94,12 +91,6 @@ const MAX_PAGE_ROOMS: usize = 250;
 const MAX_PAGE_BYTES: usize = 512 << 10;
 /// Public rooms are counted only up to this number.
 const MAX_COUNTED_ROOMS: usize = 10_000;
-
-fn pair_key(kind: &Keyspace, first: &BareJid, second: &BareJid) -> Vec<u8> {
-    let mut key = kind.of(first);
-    push_user(&mut key, second);
-    key
-}
 
 fn numbered_key(kind: &Keyspace, room: &BareJid, number: u64) -> Vec<u8> {
     [kind.of(room).as_slice(), &number.to_be_bytes()].concat()

@@ -9,7 +9,7 @@ use super::{LedgerRow, PUSH_REGISTRATIONS, PushLedger, PushServiceId, SettlePush
 use crate::concern::prelude::*;
 use crate::concerns::accounts::DISABLED;
 use crate::concerns::private::namespace_key;
-use crate::concerns::rooms::update_push_indexes;
+use crate::concerns::rooms::push_index::update_push_indexes;
 use crate::{DeletePrivate, GetApiKey, LifeCycle, ListPrivate, Storage};
 
 /// The credentials of the session that made a registration. Revoking either ends the registration.
@@ -138,9 +138,9 @@ pub(crate) fn revoke_registrations(
         if selection.contains(id, &row) {
             removed.push(id);
             rows.remove(key);
+            update_push_indexes(rows, user, false)?;
         }
     }
-    update_push_indexes(rows, user)?;
     let Some(mut row) = LedgerRow::read(rows, user)? else { return Ok(()) };
     row.ledger.services.retain(|record| !removed.contains(&record.service));
     row.write(rows, user)

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{FOLLOWERS, pair_key};
+use super::keys::{FOLLOWERS, pair_key};
 use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 

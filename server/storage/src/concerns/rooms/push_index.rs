@@ -6,15 +6,14 @@
 use std::ops::Bound::Excluded;
 
 use super::followers::{ListRoomFollowers, RoomFollower, key_after};
-use super::{FOLLOWERS, SETTINGS, pair_key};
+use super::keys::{FOLLOWERS, SETTINGS, pair_key};
 use crate::concern::prelude::*;
-use crate::concerns::private::namespace_key;
-use crate::concerns::push::PUSH_REGISTRATIONS;
+use crate::concerns::private::{PUSH_REGISTRATIONS, namespace_key};
 use crate::keyspace::{Holds, Keyspace};
 
 /// 0xa4 room user: a copy of the [`RoomFollower`]. 0xa4 room alone: the [`Progress`].
 pub(super) const INDEX: Keyspace = Keyspace::of_addresses(0xa4, Holds::Data);
-/// 0xa5 user room: a [`Link`]. It ends with the membership.
+/// 0xa5 user room: a link to a room whose index depends on the registrations of the user. It ends with the membership.
 pub(super) const LINKS: Keyspace = Keyspace::of_users_with_more(0xa5, Holds::Data);
 
 /// A registration updates at most this many rooms. Any additional room lists the user even without a registration.
@@ -29,14 +28,6 @@ enum Progress {
     Complete,
 }
 
-/// A room whose index depends on the registrations of a user.
-#[derive(Serialize, Deserialize)]
-struct Link {
-    room: BareJid,
-    /// The state in the index. With it, a user's second device locks no room.
-    has_device: bool,
-}
-
 fn has_device(rows: &Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
     Ok(!rows.keys(&namespace_key(user, PUSH_REGISTRATIONS), 1)?.is_empty())
 }
@@ -47,7 +38,7 @@ fn add(rows: &mut Tx<'_, '_>, room: &BareJid, follower: &RoomFollower) -> Result
     let link = pair_key(&LINKS, user, room);
     let is_linked = links.len() < MAX_LINKS || links.contains(&link);
     if is_linked {
-        rows.put(link, &Link { room: room.clone(), has_device })?;
+        rows.put(link, room)?;
     }
     if has_device || !is_linked {
         rows.put(pair_key(&INDEX, room, user), follower)?;
@@ -56,19 +47,15 @@ fn add(rows: &mut Tx<'_, '_>, room: &BareJid, follower: &RoomFollower) -> Result
 }
 
 /// Adds a follower, or changes its nickname.
-pub(super) fn put_follower(
-    rows: &mut Tx<'_, '_>,
-    room: &BareJid,
-    follower: &RoomFollower,
-) -> Result<(), Fault> {
-    let (key, copy) = (pair_key(&FOLLOWERS, room, &follower.user), pair_key(&INDEX, room, &follower.user));
+pub(super) fn put_follower(rows: &mut Tx<'_, '_>, room: &BareJid, row: &RoomFollower) -> Result<(), Fault> {
+    let (key, copy) = (pair_key(&FOLLOWERS, room, &row.user), pair_key(&INDEX, room, &row.user));
     let (is_new, has_index) = (rows.get(&key)?.is_none(), rows.get(&INDEX.of(room))?.is_some());
     if rows.get(&copy)?.is_some() {
-        rows.put(copy, follower)?;
+        rows.put(copy, row)?;
     } else if is_new && has_index {
-        add(rows, room, follower)?;
+        add(rows, room, row)?;
     }
-    rows.put(key, follower)
+    rows.put(key, row)
 }
 
 /// Removes a follower. Its link stays, so that leaving a room does not lock the account.
@@ -83,21 +70,15 @@ pub(super) fn remove_member(rows: &mut Tx<'_, '_>, room: &BareJid, user: &BareJi
     remove_follower(rows, room, user)
 }
 
-/// Must be called after a push registration of `user` was added or removed.
-pub(crate) fn update_push_indexes(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<(), Fault> {
-    let has_device = has_device(rows, user)?;
-    for (key, value) in rows.rows(&LINKS.of(user))? {
-        let link: Link = decode(&key, &value)?;
-        if link.has_device == has_device {
-            continue;
+/// Must be called before a push registration is added, and after one is removed. Only a user's first and last one lock any room.
+pub(crate) fn update_push_indexes(rows: &mut Tx<'_, '_>, user: &BareJid, adds: bool) -> Result<(), Fault> {
+    let links = if has_device(rows, user)? { Vec::new() } else { rows.rows(&LINKS.of(user))? };
+    for (key, value) in links {
+        let room: BareJid = decode(&key, &value)?;
+        match rows.get(&pair_key(&FOLLOWERS, &room, user))? {
+            Some(follower) if adds => rows.put_bytes(pair_key(&INDEX, &room, user), follower),
+            _ => rows.remove(pair_key(&INDEX, &room, user)),
         }
-        let copy = pair_key(&INDEX, &link.room, user);
-        if !has_device {
-            rows.remove(copy);
-        } else if let Some(follower) = rows.get(&pair_key(&FOLLOWERS, &link.room, user))? {
-            rows.put_bytes(copy, follower);
-        }
-        rows.put(key, &Link { has_device, ..link })?;
     }
     Ok(())
 }

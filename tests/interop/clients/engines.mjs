@@ -164,7 +164,7 @@ async function joinRoomAndMention(ann) {
   await browser.type("textarea", "@Ann");
   await browser.find("[role=option]", `Anna ${HOSTILE}`);
   await audit("mention");
-  await browser.click("[role=option]", "Ann Berg");
+  await browser.click("[role=option][aria-selected=true]", "Ann Berg");
   await browser.type("textarea", "may I join?", Key.ENTER);
   await browser.find(".own .mention", "@Ann Berg");
   await site.send(ann, ROOM, "Of course");

@@ -186,6 +186,8 @@ features! {
     PushPolicy since 8,
     /// Large rooms have an index of their members with a push registration.
     PushIndex since 8,
+    /// One node lists the work of a job, and hands the other nodes their shares.
+    HandedShares since 8,
     /// Accounts are bound to people, and devices get tokens without a password of the server.
     SignOn since 8,
     /// Shared groups can be visible to non-members.

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use althing_proto::jid::FullJid;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::table::task_table;
@@ -28,6 +30,24 @@ task_table! {
         /// The claims and the steps, in JSON.
         report: String,
     } -> bool, since SignOn, InOrder;
+
+    /// Wakes the devices of ended sessions.
+    220 WakeDevices {
+        /// The addresses of the sessions.
+        sessions: Vec<FullJid>,
+    } -> (), since HandedShares, Aside;
+
+    /// Deletes expired messages for a limited time. The reply has the encoded numbers of deleted messages.
+    221 ExpireMessages {
+        /// The encoded accounts, limits and pace.
+        share: Bytes,
+    } -> Bytes, since HandedShares, Aside;
+
+    /// Starts the senders of stored outboxes.
+    222 ResumeOutboxes {
+        /// The encoded outboxes.
+        share: Bytes,
+    } -> (), since HandedShares, Aside;
 
     /// For tests. The reply is the length of the text.
     65000 MeasureText {

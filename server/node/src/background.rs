@@ -20,6 +20,13 @@ use crate::ticks;
 
 type Node = Arc<NodeContext>;
 
+/// Waits until the node has its data, knows which domains are its own, and has checked its clock.
+pub(crate) async fn until_ready(node: &NodeContext) {
+    backup::awaited::serving(node).await;
+    domains::known(node).await;
+    althing_services::clock::checked(node).await;
+}
+
 /// Supervised tasks that are stopped together. They are boxed, so that the supervisor is compiled only once.
 pub(crate) struct TaskGroup {
     node: Node,
@@ -57,12 +64,10 @@ impl TaskGroup {
         self.running.push(actix_rt::spawn(self.node.restarting(name, start)));
     }
 
-    /// The same for a task that must wait until the node has its data, knows which domains are its own, and has checked its clock.
+    /// The same for a task that must wait for [`until_ready`].
     fn with_domains<F: Future<Output = ()> + 'static>(&mut self, name: &'static str, start: fn(Node) -> F) {
         self.restarting(name, move |node| async move {
-            backup::awaited::serving(&node).await;
-            domains::known(&node).await;
-            althing_services::clock::checked(&node).await;
+            until_ready(&node).await;
             start(node).await;
         });
     }

@@ -45,7 +45,7 @@ use althing_engine::session::handle::{EndReason, Refused, SessionHandle};
 use althing_engine::session::reception;
 use althing_engine::session::transfer::handoff;
 use althing_engine::session::transfer::resume::hand_over;
-use althing_engine::session::{ending, node_loss, overview};
+use althing_engine::session::{ending, node_loss, overview, sleepers};
 use althing_modules::{figures_of_node, proxy65, rooms, upload};
 use althing_net::bosh::dispatch;
 use althing_net::connection::attach;
@@ -55,6 +55,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_services::backup::making::CurrentBackup;
+use althing_services::retention;
 
 /// How long a task waits if this node is suspended. This is longer than the time from T1 to T2, so by then the node has its lease
 /// again or has lost it. Presence is not sent again: it must either reach the sessions or find them ended. Together with
@@ -68,6 +69,9 @@ const ROUTE_TABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the answer to `ReplaceSession` waits until the stanzas of the replaced session are delivered or stored. This is
 /// shorter than the timeout of the node that waits for the answer (`server/engine/src/session/bind.rs`).
 const FLUSH_SENDER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a share of a job waits for a node that is starting.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a session may take to process earlier events before it is described.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -545,6 +549,22 @@ impl NodeExecutor {
 /// Executes a task of `cluster/src/task/added.rs`.
 async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<AddedReply>, TaskRefusal> {
     Ok(Begun::Done(match task {
+        AddedTask::WakeDevices(task) => {
+            check_started(node).await?;
+            sleepers::wake_devices(node, task).await.map_err(failed)?;
+            AddedReply::WakeDevices(())
+        }
+        AddedTask::ExpireMessages(task) => {
+            let share: retention::ExpiryShare = wire::decode(&task.share).map_err(failed)?;
+            let swept = Box::pin(retention::expire_share(node, &share)).await.map_err(failed)?;
+            AddedReply::ExpireMessages(wire::encode(&swept).map_err(failed)?.into())
+        }
+        AddedTask::ResumeOutboxes(task) => {
+            check_started(node).await?;
+            let share: senders::OutboxShare = wire::decode(&task.share).map_err(failed)?;
+            senders::resume_outboxes(node, &share);
+            AddedReply::ResumeOutboxes(())
+        }
         AddedTask::ReportTrialLogin(task) => {
             AddedReply::ReportTrialLogin(check_sign_on::receive_result(node, &task))
         }
@@ -554,10 +574,22 @@ async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<Add
     }))
 }
 
+/// A share of a job has the same preconditions as the job.
+async fn check_started(node: &NodeContext) -> Result<(), TaskRefusal> {
+    timeout(STARTUP_TIMEOUT, crate::background::until_ready(node)).await.map_err(failed)
+}
+
+fn failed(error: impl std::fmt::Display) -> TaskRefusal {
+    TaskRefusal::Failed(format!("{error:#}"))
+}
+
 /// As [`bind_of`]; `BindIndex(0)` for a task that refers to no session.
 fn bind_of_added(task: &AddedTask) -> BindIndex {
     match task {
-        AddedTask::ReportTrialLogin(_) => BindIndex(0),
+        AddedTask::ReportTrialLogin(_)
+        | AddedTask::WakeDevices(_)
+        | AddedTask::ExpireMessages(_)
+        | AddedTask::ResumeOutboxes(_) => BindIndex(0),
         AddedTask::CheckReception(task) => task.sessions.iter().copied().max().unwrap_or(BindIndex(0)),
     }
 }

@@ -24,6 +24,7 @@ pub(super) async fn tick(health: Arc<Health>, context: Arc<NodeContext>) {
     loop {
         interval.tick().await;
         health.tick();
+        context.metrics.count_scanned_rows(althing_storage::take_scanned_rows());
         context.metrics.storage_queue(context.storage.engine.queued());
         // These files are in the memory of the kernel, so reading them does not block.
         let limit = memory_limit::read(Path::new("/")).unwrap_or(0);

@@ -1,5 +1,5 @@
 //! Deletes expired messages, invitations and records of sends, and the rest of partly deleted accounts. In a cluster, each node
-//! expires the messages of its share of the accounts, and the first node that is up does the rest.
+//! expires the messages of its share of the accounts, which one node lists for all. The first node that is up does the rest.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
 //! expired messages. It spreads the deletions over most of its interval. After a membership change, an account may be swept twice,
@@ -8,12 +8,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use althing_base::metrics::Dropped;
 use althing_cluster::feature::Feature;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::task::added::ExpireMessages;
+use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_engine::core::shares::{Listing, hand_out};
 use althing_engine::routing::rooms::host_of;
 use althing_modules::invitations;
 use althing_proto::jid::BareJid;
@@ -37,6 +43,8 @@ const PACED_PART: f64 = 0.75;
 const PAGE_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one query checks.
 const ACCOUNTS_PER_PAGE: u32 = 200;
+/// A node interrupts its share after this time, so that it replies before the task times out.
+const MAX_SHARE_TIME: Duration = Duration::from_secs(20);
 /// How long a request to send a message can be repeated.
 const SEND_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// Number of records of sends that one change deletes. In PostgreSQL, each takes two locks.
@@ -101,6 +109,9 @@ async fn round_if_due(
     if !is_sweeper(node) {
         return Ok(Next::NotReady);
     }
+    if listing(node).is_none() {
+        return Ok(Next::Interval);
+    }
     let (began, accounts) = (Instant::now(), last.as_ref().map_or(0, |last| last.accounts));
     let mut per_account = CATCH_UP_PER_ACCOUNT;
     if let Some(last) = last.as_ref().filter(|last| last.rules == rules_of_domains(node, last.time)) {
@@ -121,7 +132,7 @@ async fn round_if_due(
     Ok(Next::After(MIN_ROUND_INTERVAL.saturating_sub(began.elapsed())))
 }
 
-/// Runs one round of message expiry for this node's share. `accounts` carries the number of accounts from one round to the next.
+/// Runs one round of message expiry for the shares that this node lists. `accounts` carries the number of accounts to the next round.
 ///
 /// # Errors
 /// The error of the store.
@@ -153,13 +164,18 @@ fn is_sweeper(node: &NodeContext) -> bool {
     scope.includes(node)
 }
 
+fn listing(node: &NodeContext) -> Option<Listing> {
+    let listing = if has_shares(node) { Listing::of(node) } else { Some(Listing::Own) };
+    listing.filter(|_| is_sweeper(node))
+}
+
 /// The number of nodes that expire messages.
 fn sweepers(node: &NodeContext) -> u32 {
     if has_shares(node) { node.nodes_up().len() as u32 } else { 1 }
 }
 
-/// The accounts of the next page that this node has to sweep, and the size of that page.
-async fn find_due(
+/// The accounts of the next page that may have expired messages, and the size of that page.
+async fn list_page(
     node: &NodeContext,
     domain: String,
     after: Option<BareJid>,
@@ -172,12 +188,64 @@ async fn find_due(
     let page =
         node.storage.ask(ListMailboxes { domain, after, limit: ACCOUNTS_PER_PAGE * sweepers(node) }).await?;
     let (next, listed) = (page.rows.last().filter(|_| page.more).cloned(), page.rows.len() as u32);
-    let mut users = page.rows;
-    users.retain(|user| host_of(node, user) == node.node_id);
-    if !users.is_empty() {
+    Ok((Due { users: page.rows, next }, listed))
+}
+
+/// One node's accounts of a page. Nodes of different releases exchange it: fields never change.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct ExpiryShare {
+    users: Vec<BareJid>,
+    rules: SweepRules,
+    /// The time over which the deletions are spread.
+    period: Duration,
+    /// The time until the round is late.
+    time_left: Duration,
+}
+
+/// Executes [`ExpireMessages`].
+#[doc(hidden)]
+pub async fn expire_share(node: &NodeContext, share: &ExpiryShare) -> Result<Swept, StorageError> {
+    let (began, rules, mut users) = (Instant::now(), share.rules, share.users.clone());
+    if has_shares(node) {
         users = node.storage.ask(FindDueAmong { users, rules }).await?;
     }
-    Ok((Due { users, next }, listed))
+    let pace = SweepPace {
+        period: share.period,
+        deadline: began.checked_add(share.time_left),
+        // On PostgreSQL, each node has its own writer.
+        sweepers: if node.storage.engine.postgres().is_some() { 1 } else { sweepers(node) },
+    };
+    let mut all = Swept::default();
+    let count = |step: Swept| {
+        all = Swept { inbox: all.inbox + step.inbox, archive: all.archive + step.archive, more: step.more };
+        (0..step.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
+        is_sweeper(node) && began.elapsed() < MAX_SHARE_TIME
+    };
+    node.storage.sweep_paced(users, rules, pace, count).await?;
+    Ok(all)
+}
+
+/// Lets `host` expire the messages of its share, or else does it here.
+async fn expire_on(node: &NodeContext, host: NodeId, mut share: ExpiryShare) -> Result<Round, StorageError> {
+    let mut all = Round { is_complete: share.users.is_empty(), ..Round::default() };
+    while !all.is_complete && is_sweeper(node) {
+        let began = Instant::now();
+        let swept = if let Ok(encoded) = wire::encode(&share)
+            && let Some(reply) = hand_out(node, host, ExpireMessages { share: encoded.into() }).await
+            && let Ok(swept) = wire::decode::<Swept>(&reply)
+        {
+            swept
+        } else {
+            expire_share(node, &share).await?
+        };
+        all.inbox += u64::from(swept.inbox);
+        all.archive += u64::from(swept.archive);
+        all.is_complete = !swept.more;
+        share.period = share.period.saturating_sub(began.elapsed());
+        share.time_left = share.time_left.saturating_sub(began.elapsed());
+    }
+    Ok(all)
 }
 
 /// Deletes the records of sends that can no longer be repeated.
@@ -208,28 +276,26 @@ async fn round(
     for domain in domains {
         let mut after = None;
         loop {
+            let Some(listing) = listing(node) else { return Ok(all) };
             // A slow round gives way to one that applies new limits to all accounts.
-            if !is_sweeper(node)
-                || (per_account == INTERVAL_PER_ACCOUNT && rules_of_domains(node, now) != initial_rules)
-            {
+            if per_account == INTERVAL_PER_ACCOUNT && rules_of_domains(node, now) != initial_rules {
                 return Ok(all);
             }
             let rules = node.config().sweep_rules(&domain, now);
-            let (due, listed) = find_due(node, domain.clone(), after, rules).await?;
+            let (due, listed) = list_page(node, domain.clone(), after, rules).await?;
             all.accounts += listed;
-            let pace = SweepPace {
-                period: schedule(all.accounts, expected, per_account).saturating_sub(began.elapsed()),
-                deadline: Some(deadline),
-                // On PostgreSQL, each node has its own writer.
-                sweepers: if node.storage.engine.postgres().is_some() { 1 } else { sweepers(node) },
-            };
-            let count = |swept: Swept| {
-                all.inbox += u64::from(swept.inbox);
-                all.archive += u64::from(swept.archive);
-                (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
-                is_sweeper(node)
-            };
-            node.storage.sweep_paced(due.users, rules, pace, count).await?;
+            let period = schedule(all.accounts, expected, per_account).saturating_sub(began.elapsed());
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let is_shared = has_shares(node);
+            let host = |user: &BareJid| if is_shared { host_of(node, user) } else { node.node_id };
+            let shares = listing.divide(node, due.users, host).into_iter();
+            let sweeps = shares
+                .map(|(host, users)| expire_on(node, host, ExpiryShare { users, rules, period, time_left }));
+            for swept in join_all(sweeps).await {
+                let swept = swept?;
+                all.inbox += swept.inbox;
+                all.archive += swept.archive;
+            }
             after = due.next;
             if after.is_none() {
                 break;

@@ -63,6 +63,8 @@ pub use althing_x509::signature_checks;
 pub use backend::StorageBackend;
 pub use concern::Page;
 pub use concerns::*;
+#[doc(hidden)]
+pub use embedded::tree::take_scanned_rows;
 pub use embedded::{EmbeddedOptions, StorageEngine};
 pub use engine::Engine;
 pub use error::StorageError;

@@ -43,6 +43,19 @@ fn samples() -> Vec<(&'static str, AnyTask, &'static str, AddedReply)> {
             "00c901",
             AddedReply::ReportTrialLogin(true),
         ),
+        (
+            "00dc01056a40642f72",
+            WakeDevices { sessions: vec![FullJid::new("j@d/r").unwrap()] }.into(),
+            "00dc",
+            AddedReply::WakeDevices(()),
+        ),
+        (
+            "00dd0161",
+            ExpireMessages { share: "a".into() }.into(),
+            "00dd0162",
+            AddedReply::ExpireMessages("b".into()),
+        ),
+        ("00de0161", ResumeOutboxes { share: "a".into() }.into(), "00de", AddedReply::ResumeOutboxes(())),
         ("fde8026162", measure("ab").into(), "fde802", AddedReply::MeasureText(2)),
     ]
 }

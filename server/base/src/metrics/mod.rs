@@ -141,6 +141,7 @@ metrics! {
         component_stanzas: CounterMatrix<Direction, Name> = "althing_component_stanzas_total",
         component_inbox_full: IntCounter = "althing_component_inbox_full_total",
         modules: Modules,
+        storage_scanned: IntCounter = "althing_storage_scanned_rows_total",
         storage_queue: IntGauge = "althing_storage_queue_commands",
         storage_size: IntGauge = "althing_storage_size_bytes",
         storage_free: IntGauge = "althing_storage_free_bytes",

@@ -5,6 +5,12 @@ use althing_storage::{Meter, Work};
 use super::{NodeMetrics, StoreOp};
 
 impl NodeMetrics {
+    /// Counts rows that range scans have read.
+    #[doc(hidden)]
+    pub fn count_scanned_rows(&self, rows: u64) {
+        self.storage_scanned.inc_by(rows);
+    }
+
     /// Sets the number of writes that wait for the store.
     pub fn storage_queue(&self, commands: usize) {
         self.storage_queue.set(i64::try_from(commands).unwrap_or(i64::MAX));

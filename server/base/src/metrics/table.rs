@@ -485,6 +485,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Memory of the machine, or the limit of the container or systemd unit if that is lower; read every 5 s. 0 if it is not known.",
     ),
+    counter(
+        "althing_storage_scanned_rows_total",
+        &[],
+        "Rows read by range scans of this node's embedded store; updated every 5 s.",
+    ),
     gauge("althing_storage_queue_commands", &[], "Writes queued for the store; sampled every 5 s."),
     gauge("althing_storage_size_bytes", &[], "Size of the store on the disk; measured every 5 s."),
     gauge("althing_storage_free_bytes", &[], "Free space on the disk of the store; measured every second."),

@@ -34,7 +34,7 @@ pub enum Scope {
     /// The live node with the lowest ID. It also runs a round when it takes over, and after the loss of any node.
     OneNode,
     /// Every node with a lease, for the accounts, rooms or outboxes that `host_of` assigns to it. It also runs a round whenever the
-    /// shares may have changed.
+    /// shares may have changed. `shares.rs` lets one node list the rows for all.
     Share,
 }
 

@@ -19,4 +19,6 @@ pub mod pipeline;
 pub mod priority;
 pub mod rights;
 pub mod screening;
+#[doc(hidden)]
+pub mod shares;
 pub mod statistics;

@@ -1,18 +1,20 @@
 //! The sessions of a node that have no connection: the memory that they may hold, and the notifications that wake their devices.
 
-use std::collections::{BinaryHeap, HashSet};
+use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-use althing_cluster::routes::BindIndex;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::task::added::WakeDevices;
 use althing_proto::jid::FullJid;
 use althing_storage::{StorageError, StreamRecord};
 
@@ -22,6 +24,7 @@ use super::state::sleep::Schedule;
 use super::stream::records;
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
+use crate::core::shares;
 
 /// A node wakes one device in this time. Each then needs a TLS handshake and a login.
 const WAKE_INTERVAL: Duration = Duration::from_millis(5);
@@ -93,7 +96,8 @@ impl Sleepers {
 /// # Errors
 /// The error of the store.
 pub async fn can_wake(node: &Arc<NodeContext>, jid: &FullJid) -> Result<bool, StorageError> {
-    for answer in node.modules.modules().filter_map(|module| module.can_wake(node, jid)) {
+    let answers: Vec<_> = node.modules.modules().filter_map(|module| module.can_wake(node, jid)).collect();
+    for answer in answers {
         if answer.await? {
             return Ok(true);
         }
@@ -154,26 +158,35 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
 }
 
 /// Wakes the devices whose session has ended without them, for example in a crash, and deletes old records of streams. The first
-/// node that is up does this: at once, after each loss of a node, and at intervals. Never returns.
+/// node that is up lists them: at once, after each loss of a node, and at intervals. Never returns.
 pub async fn wake_ended(node: Arc<NodeContext>) {
-    let (job, mut woken) = (Job::new("ended_sessions", SWEEP_INTERVAL, Scope::OneNode), HashSet::new());
+    let (job, mut woken) = (Job::new("ended_sessions", SWEEP_INTERVAL, Scope::OneNode), HashMap::new());
     job.run(&node, async || sweep(&node, &mut woken).await).await;
 }
 
-async fn sweep(node: &Arc<NodeContext>, woken: &mut HashSet<[u8; 32]>) -> anyhow::Result<Next> {
+/// For the hash of each stream, the node that has woken its device, and that node's state at the time.
+type Woken = HashMap<[u8; 32], (NodeId, Option<NodeState>)>;
+
+async fn sweep(node: &Arc<NodeContext>, woken: &mut Woken) -> anyhow::Result<Next> {
     let mut losses = None;
     while losses.replace(node.routes.losses()) != losses {
         sleep(SWEEP_DELAY).await;
     }
+    // A lost node may not have sent the notifications that it had queued.
+    woken.retain(|_, (host, state)| node.routes.node_state(*host) == *state);
     // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
-    let mut found = HashSet::new();
-    let earlier: &HashSet<[u8; 32]> = woken;
-    let wake_page = async |page: Vec<StreamRecord>| -> Result<(), StorageError> {
-        let mut results = stream::iter(page)
-            .map(|record| wake_once(node, record, earlier))
-            .buffer_unordered(CONCURRENT_WAKEUPS);
-        while let Some(hash) = results.next().await {
-            found.extend(hash?);
+    let mut found = Woken::new();
+    let earlier: &Woken = woken;
+    let wake_page = async |mut page: Vec<StreamRecord>| -> Result<(), StorageError> {
+        page.retain(|it| Schedule::is_record_of_sleeper(&node.config(), it.seconds));
+        page.retain(|record| node.routes.locate(&record.key.jid).is_none());
+        found.extend(page.iter().filter_map(|record| earlier.get_key_value(&record.key.hash)));
+        page.retain(|record| !earlier.contains_key(&record.key.hash));
+        // Any node can wake any device, and equal shares finish together.
+        let hosts = shares::available_nodes(node);
+        let parts = page.chunks(page.len().div_ceil(hosts.len()).max(1));
+        for result in join_all(parts.zip(hosts).map(|(part, host)| hand_out(node, host, part))).await {
+            found.extend(result?);
         }
         Ok(())
     };
@@ -185,18 +198,25 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut HashSet<[u8; 32]>) -> anyhow
     Ok(swept.map(|()| Next::Interval)?)
 }
 
-/// Wakes the device of an ended stream, unless it is among the `woken`. Returns the stream's hash if its device is still absent.
-async fn wake_once(
-    node: &Arc<NodeContext>,
-    record: StreamRecord,
-    woken: &HashSet<[u8; 32]>,
-) -> Result<Option<[u8; 32]>, StorageError> {
-    let (jid, hash) = (&record.key.jid, record.key.hash);
-    if !Schedule::is_record_of_sleeper(&node.config(), record.seconds) || node.routes.locate(jid).is_some() {
-        return Ok(None);
+/// Lets the node `to` wake the devices of these streams, or else does it here.
+async fn hand_out(node: &Arc<NodeContext>, to: NodeId, part: &[StreamRecord]) -> Result<Woken, StorageError> {
+    let task = WakeDevices { sessions: part.iter().map(|record| record.key.jid.clone()).collect() };
+    let mut waker = (to, node.routes.node_state(to));
+    if shares::hand_out(node, to, task.clone()).await.is_none() {
+        waker = (node.node_id, node.routes.node_state(node.node_id));
+        wake_devices(node, task).await?;
     }
-    if !woken.contains(&hash) && can_wake(node, jid).await? {
-        wake(Arc::clone(node), jid.clone()).await;
-    }
-    Ok(Some(hash))
+    Ok(part.iter().map(|record| (record.key.hash, waker)).collect())
+}
+
+/// Executes [`WakeDevices`].
+#[doc(hidden)]
+pub fn wake_devices(node: &Arc<NodeContext>, task: WakeDevices) -> BoxFuture<'_, Result<(), StorageError>> {
+    let wake_absent = move |jid: FullJid| async move {
+        if node.routes.locate(&jid).is_none() && can_wake(node, &jid).await? {
+            wake(Arc::clone(node), jid).await;
+        }
+        Ok::<(), StorageError>(())
+    };
+    Box::pin(stream::iter(task.sessions).map(Ok).try_for_each_concurrent(CONCURRENT_WAKEUPS, wake_absent))
 }

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_engine::core::shares::Listing;
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::listeners::RoomListeners;
 use althing_engine::routing::rooms::requests::{Batch, Refusals};
@@ -82,12 +83,13 @@ fn find_or_start(node: &Arc<NodeContext>, batch: &Batch) -> Option<mpsc::Sender<
 
 /// Takes over rooms whenever a node comes or goes, and lets rooms delete their old messages. Never returns.
 pub async fn supervise(node: Arc<NodeContext>) {
-    Job::new("rooms", SCAN_INTERVAL, Scope::Share).run(&node, async || refresh_own_rooms(&node).await).await;
+    Job::new("rooms", SCAN_INTERVAL, Scope::Share).run(&node, async || refresh_rooms(&node).await).await;
 }
 
-/// Refreshes the rooms of this node that have occupants or expired messages.
-async fn refresh_own_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
+/// Refreshes the rooms that have occupants or expired messages. The request starts each room on its own node.
+async fn refresh_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     node.state::<RoomListeners>().remove_ended(node);
+    let Some(listing) = Listing::of(node) else { return Ok(Next::Interval) };
     let has_work = |room: &BareJid, head: &RoomHead| {
         let expiry = node.config().sweep_rules(room.domain().as_str(), node.expiry_time()).archive_before;
         head.is_active || head.oldest_message.is_some_and(|at| Some(at.after(EXPIRY_SLACK)) < expiry)
@@ -96,11 +98,9 @@ async fn refresh_own_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     loop {
         let page = node.storage.ask(ListRooms { after }).await?;
         after = page.rows.last().map(|(room, _)| room.clone());
-        let due = page
-            .rows
-            .into_iter()
-            .filter(|(room, head)| has_work(room, head) && host_of(node, room) == node.node_id);
-        refresh(node, &due.map(|(room, _)| room).collect::<Vec<_>>()).await;
+        let due = page.rows.into_iter().filter(|(room, head)| has_work(room, head)).map(|(room, _)| room);
+        let shares = listing.divide(node, due.collect::<Vec<_>>(), |room| host_of(node, room));
+        join_all(shares.values().map(|rooms| refresh(node, rooms))).await;
         if !page.more {
             return Ok(Next::Interval);
         }

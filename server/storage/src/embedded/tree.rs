@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use althing_cluster::{durable, wire};
 use bytes::Bytes;
@@ -327,8 +328,8 @@ impl Iterator for Rows<'_> {
                 bounds.0 = Bound::Excluded(row.0.clone());
                 Some(Ok(row))
             }
-            Rows::Sled(rows, tree) => rows.next().map(|found| row(tree, found)),
-            Rows::Fjall(rows) => rows.next(),
+            Rows::Sled(rows, tree) => count_scanned(rows.next()).map(|found| row(tree, found)),
+            Rows::Fjall(rows) => count_scanned(rows.next()),
             Rows::Remote(rows) => rows.step(false),
             Rows::None => None,
         }
@@ -343,12 +344,25 @@ impl DoubleEndedIterator for Rows<'_> {
                 bounds.1 = Bound::Excluded(row.0.clone());
                 Some(Ok(row))
             }
-            Rows::Sled(rows, tree) => rows.next_back().map(|found| row(tree, found)),
-            Rows::Fjall(rows) => rows.next_back(),
+            Rows::Sled(rows, tree) => count_scanned(rows.next_back()).map(|found| row(tree, found)),
+            Rows::Fjall(rows) => count_scanned(rows.next_back()),
             Rows::Remote(rows) => rows.step(true),
             Rows::None => None,
         }
     }
+}
+
+static SCANNED_ROWS: AtomicU64 = AtomicU64::new(0);
+
+fn count_scanned<T>(row: Option<T>) -> Option<T> {
+    SCANNED_ROWS.fetch_add(u64::from(row.is_some()), Ordering::Relaxed);
+    row
+}
+
+/// The number of rows that this process has read in range scans of an embedded database since the last call.
+#[doc(hidden)]
+pub fn take_scanned_rows() -> u64 {
+    SCANNED_ROWS.swap(0, Ordering::Relaxed)
 }
 
 fn row(tree: &sled::Tree, row: sled::Result<(sled::IVec, sled::IVec)>) -> Result<Row, Fault> {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -17,6 +18,7 @@ use althing_base::runtime::wait;
 use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::supervisor::catch_panic;
+use althing_cluster::task::added::ResumeOutboxes;
 use althing_cluster::task::{SendToServer, TaskReply};
 use althing_cluster::wire;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
@@ -30,6 +32,8 @@ use super::threads::{self, Threads};
 use super::{Pair, failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
+pub use crate::core::shares::available_nodes as hosts;
+use crate::core::shares::{self, Listing};
 use crate::routing::components::balance::{mix, stable_hash};
 
 /// Maximum number of batches that wait for one sender. Each node has one at a time.
@@ -44,6 +48,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while federation is off.
 const DISABLED_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of outboxes in one task.
+const OUTBOXES_PER_TASK: usize = 500;
 /// How long a stopping node waits until the senders have its stanzas, and then until its own senders have ended.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
@@ -190,16 +196,6 @@ impl Senders {
     }
 }
 
-/// The nodes that run senders: those that are up and are not being drained.
-#[must_use]
-pub fn hosts(node: &NodeContext) -> Vec<NodeId> {
-    let (mut hosts, stopping) = (node.nodes_up(), node.routes.stopping_nodes());
-    if !hosts.iter().all(|host| stopping.contains(host)) {
-        hosts.retain(|host| !stopping.contains(host));
-    }
-    hosts
-}
-
 /// The node that sends for `pair`, by rendezvous hashing: when a node comes or goes, only the pairs move that it gets or had.
 #[must_use]
 pub fn host_of(node: &NodeContext, pair: &Pair) -> NodeId {
@@ -308,23 +304,57 @@ async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
         return Ok(Next::NotReady);
     }
     node.state::<Senders>().wake_all();
-    let limits = sending::outbox_limits(node);
-    let (mut rows, mut fullest) = (0, 0.0_f64);
-    for head in list_outboxes(node).await?.iter().filter(|head| host_of(node, &head.pair) == node.node_id) {
-        rows += i64::from(head.usage.rows);
-        fullest = fullest
-            .max(f64::from(head.usage.rows) / f64::from(limits.rows))
-            .max(head.usage.bytes as f64 / limits.bytes as f64);
-        let mut running = node.state::<Senders>().running.lock();
+    let Some(listing) = Listing::of(node) else { return Ok(Next::Interval) };
+    let divided = listing.divide(node, list_outboxes(node).await?, |head| host_of(node, &head.pair));
+    try_join_all(divided.into_iter().map(|(host, heads)| hand_out(node, host, heads))).await?;
+    Ok(Next::Interval)
+}
+
+/// Some outboxes of a node, and the totals of all of them. Nodes of different releases exchange it: fields never change.
+#[derive(Default, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct OutboxShare {
+    heads: Vec<OutboxHead>,
+    rows: i64,
+    fullest: f64,
+}
+
+/// An empty share is sent too, because it resets the metrics. If `host` fails, the next sweep tries again.
+async fn hand_out(node: &Arc<NodeContext>, host: NodeId, mut heads: Vec<OutboxHead>) -> anyhow::Result<()> {
+    let (limits, mut share) = (sending::outbox_limits(node), OutboxShare::default());
+    for OutboxHead { usage, .. } in &heads {
+        let by_rows = f64::from(usage.rows) / f64::from(limits.rows);
+        share.fullest = share.fullest.max(by_rows).max(usage.bytes as f64 / limits.bytes as f64);
+        share.rows += i64::from(usage.rows);
+    }
+    loop {
+        share.heads = heads.split_off(heads.len().saturating_sub(OUTBOXES_PER_TASK));
+        if host == node.node_id {
+            resume_outboxes(node, &share);
+        } else {
+            shares::hand_out(node, host, ResumeOutboxes { share: wire::encode(&share)?.into() }).await;
+        }
+        if heads.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// Executes [`ResumeOutboxes`].
+#[doc(hidden)]
+pub fn resume_outboxes(node: &Arc<NodeContext>, share: &OutboxShare) {
+    let senders = node.state::<Senders>();
+    let is_own = |pair: &Pair| !senders.is_stopping() && host_of(node, pair) == node.node_id;
+    for head in share.heads.iter().filter(|head| is_own(&head.pair)) {
+        let mut running = senders.running.lock();
         start(node, &mut running, &head.pair);
         if let Some(sender) = running.get(&head.pair) {
             *sender.handle.found.lock() = head.last;
             sender.handle.wake.notify_one();
         }
     }
-    node.metrics.servers.outbox_rows.set(rows);
-    node.metrics.servers.outbox_usage.set(fullest);
-    Ok(Next::Interval)
+    node.metrics.servers.outbox_rows.set(share.rows);
+    node.metrics.servers.outbox_usage.set(share.fullest);
 }
 
 /// Sends what can still be sent, closes the streams in order, and releases the outboxes, so that the next senders repeat nothing.

@@ -11,7 +11,7 @@ use super::support::cluster;
 const ACCOUNTS: usize = 90;
 
 #[actix_rt::test]
-async fn each_node_expires_its_share_of_the_accounts() {
+async fn one_node_lists_the_accounts_for_all() {
     let (_log, nodes) = cluster(3).await;
     let first = &nodes[0].context;
     for number in 0..ACCOUNTS {
@@ -29,13 +29,8 @@ async fn each_node_expires_its_share_of_the_accounts() {
     }
     let now = Timestamp::from_millis(1 << 40);
     let rules = first.config().sweep_rules("localhost", now);
-    let mut left = ACCOUNTS;
-    for node in &nodes {
-        delete_messages(&node.context, now, &mut 0).await.unwrap();
-        let query = FindDue { domain: "localhost".to_owned(), after: None, rules, look: 1_000 };
-        let share = left - first.storage.ask(query).await.unwrap().users.len();
-        assert!((ACCOUNTS / 6..=ACCOUNTS / 2).contains(&share), "{share}");
-        left -= share;
-    }
-    assert_eq!(left, 0);
+    let lister = nodes.iter().min_by_key(|node| node.context.node_id).unwrap();
+    delete_messages(&lister.context, now, &mut 0).await.unwrap();
+    let query = FindDue { domain: "localhost".to_owned(), after: None, rules, look: 1_000 };
+    assert!(first.storage.ask(query).await.unwrap().users.is_empty());
 }

@@ -9,6 +9,9 @@ dist: ## build a tarball with a static program in target/dist; BINARY=FILE as ab
 image: ## build the container image althing:dev
 	deploy/image/build
 
+pgo: $(VENV)/.installed ## train and build the profile-guided binary of a release in target/pgo (root, hours); LINKING='dynamic static'
+	deploy/pgo $(LINKING)
+
 release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FINGERPRINT
 	deploy/release
 

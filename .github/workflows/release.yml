@@ -11,8 +11,8 @@ permissions:
 jobs:
   release:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
-    # The oldest Debian release that the package supports. buildah needs the privileges.
+    timeout-minutes: 360
+    # The oldest Debian release that the package supports. buildah and the training need the privileges.
     container:
       image: rust:1-bookworm
       options: --privileged --init
@@ -23,13 +23,15 @@ jobs:
       - uses: azure/setup-helm@v4
       - name: Check that the tag matches the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: apt-get update -qq && apt-get install -y -qq apt-utils buildah gh gnupg
+      - run: apt-get update -qq && apt-get install -y -qq apt-utils buildah gh gnupg python3-venv
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add llvm-tools
+      - run: make pgo LINKING='dynamic static'
       - name: Import the signing key
         env:
           PRIVATE_KEY: ${{ secrets.SIGNING_PRIVATE_KEY }}
         run: printenv PRIVATE_KEY | gpg --batch --import
-      - run: make release
+      - run: make release BINARY=target/pgo/althing-dynamic STATIC_BINARY=target/pgo/althing-static
         env:
           SIGNING_KEY: ${{ vars.SIGNING_KEY }}
           MAINTAINER: ${{ vars.MAINTAINER }}

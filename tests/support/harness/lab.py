@@ -23,7 +23,7 @@ from typing import Self
 
 from harness.certificates import Authority
 from harness.endpoint import Endpoint
-from harness.node import SECRET, binary
+from harness.node import SECRET, binary, save_profiles
 from harness.xmpp import stream_header
 
 START_S = 300
@@ -150,6 +150,7 @@ class Lab:
                 lab._issue_certificates()
                 lab._start_dns()
                 yield lab
+                save_profiles(lab.processes.values())
             finally:
                 for name, process in lab.processes.items():
                     process.kill()

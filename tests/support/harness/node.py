@@ -8,7 +8,8 @@ import signal
 import socket
 import subprocess
 import tomllib
-from typing import Any, Self
+from collections.abc import Iterable
+from typing import Any, Self, cast
 
 from .certificates import Authority, server_names
 from .endpoint import DOMAIN, Account, Endpoint
@@ -33,6 +34,18 @@ def binary() -> str:
     if not built:
         raise FileNotFoundError("no `althing` below target/: run `cargo build --bin althing`, or set ALTHING_BIN")
     return str(max(built, key=lambda path: path.stat().st_mtime))
+
+
+def save_profiles(processes: Iterable[subprocess.Popen[bytes] | None]) -> None:
+    """During the training of `make pgo`, shuts down the nodes among these processes: a killed one writes no profile."""
+    if "LLVM_PROFILE_FILE" not in os.environ:
+        return
+    running = [process for process in processes if process and process.poll() is None]
+    nodes = [process for process in running if cast(list[str], process.args)[0] == binary()]
+    for node in nodes:
+        node.terminate()
+    for node in nodes:
+        assert node.wait(4 * TIMEOUT_S) >= 0, f"{node.args!r} was ended by a signal, and has written no profile"
 
 
 def free_address() -> str:
@@ -219,6 +232,7 @@ class Node(Endpoint):
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, Exception):
             error.add_note(f"the end of the log:\n{self.log[-4000:]}")
+        save_profiles([self.process])
         self.end()
 
 
@@ -261,6 +275,7 @@ class Cluster:
 
     def end(self) -> None:
         """Ends the nodes that run."""
+        save_profiles(node.process for node in self.nodes)
         for node in self.nodes:
             node.end()
 

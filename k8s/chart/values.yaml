@@ -155,6 +155,8 @@ service:
   loadBalancerClass: ""
   # `Local` preserves client IP addresses, if the load balancer does.
   externalTrafficPolicy: Local
+  # `ClientIP` returns a phone to the pod that has its session, if the load balancer supports it.
+  sessionAffinity: ""
   loadBalancerSourceRanges: []
   # Fixed node ports for xmpp-client, xmpps-client, xmpp-web, xmpp-server, xmpps-server and acme. Example: { xmpp-client: 30222 }
   nodePorts: {}

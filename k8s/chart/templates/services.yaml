@@ -40,6 +40,9 @@ spec:
   {{ $key }}: {{ toJson . }}
   {{- end }}
   {{- end }}
+  {{- with .Values.service.sessionAffinity }}
+  sessionAffinity: {{ . }}
+  {{- end }}
   ipFamilyPolicy: PreferDualStack
   selector:
     {{- include "althing.selectorLabels" . | nindent 4 }}

@@ -28,7 +28,12 @@ EVERYTHING = {
     "image": {"digest": "sha256:" + 64 * "0"},
     "podLabels": {"team": 7, "app.kubernetes.io/component": "other"},
     "serviceAccount": {"name": "chat", "annotations": {"role": "backup"}},
-    "service": {"loadBalancerIP": "192.0.2.7", "loadBalancerClass": "example.org/lb", "labels": {"pool": "public"}},
+    "service": {
+        "loadBalancerIP": "192.0.2.7",
+        "loadBalancerClass": "example.org/lb",
+        "labels": {"pool": "public"},
+        "sessionAffinity": "ClientIP",
+    },
     "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}},
     "topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}],
     "nodeSelector": {"disk": "fast"},
@@ -387,6 +392,7 @@ def test_the_usual_values_reach_their_objects(everything):
     service, server = everything["Service", NAME], everything["StatefulSet", NAME]["spec"]["template"]
     assert (service["spec"]["loadBalancerIP"], service["spec"]["loadBalancerClass"]) == ("192.0.2.7", "example.org/lb")
     assert service["metadata"]["labels"]["pool"] == "public"
+    assert service["spec"]["sessionAffinity"] == "ClientIP"
     assert everything["ServiceAccount", "chat"]["metadata"]["annotations"] == {"role": "backup"}
     assert set(server["spec"]["affinity"]) == {"nodeAffinity", "podAntiAffinity"}
     assert server["spec"]["topologySpreadConstraints"] == EVERYTHING["topologySpreadConstraints"]

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from harness.api import PORT as API_PORT
 from harness.endpoint import Endpoint
 from harness.lab import INSIDE, POLL_S, START_S, Lab, Server, enter_namespaces, install, is_answering
-from harness.node import binary
+from harness.node import binary, save_profiles
 from harness.postgres import SUPERUSER, Postgres
 
 # A file of each Debian package that the lab itself does not need.
@@ -26,6 +26,7 @@ DATABASE_PACKAGES = {
 }
 DATABASE_ADDRESS = "127.0.0.1"
 EJABBERD_SCHEMA = pathlib.Path("/usr/share/ejabberd/sql/pg.sql")
+ERLANG_COOKIE = ("-setcookie", "lab")
 _addresses = (f"127.0.1.{number}" for number in itertools.count(1))
 
 
@@ -55,6 +56,11 @@ class Database:
 
     name: str
     server: Postgres
+    standby: Postgres | None = None
+
+    @property
+    def servers(self) -> list[Postgres]:
+        return [self.server, self.standby] if self.standby else [self.server]
 
     @property
     def url(self) -> str:
@@ -150,7 +156,7 @@ class BenchLab(Lab):
                 {"offline.strangers_per_hour = 0" if "| `strangers_per_hour`" in keys else ""}
                 [listen]
                 c2s = ["{address}:5222"]
-                c2s_tls = []
+                c2s_tls = ["{address}:5223"]
                 http = "{address}:5280"
                 web_tls = ["{address}:5281"]
                 """
@@ -236,20 +242,45 @@ class BenchLab(Lab):
         config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
         return self.start_ejabberd_with(self._write(f"ejabberd-{address}.yml", config), domain, address)
 
-    def start_ejabberd_with(self, config: pathlib.Path, domain: str, address: str) -> BenchServer:
+    def start_ejabberd_nodes(self, configs: dict[str, pathlib.Path], domain: str) -> BenchServer:
+        """An ejabberd cluster with a node at each address."""
+        names = [f"{config.stem}@localhost" for config in configs.values()]
+        first, *others = (
+            self.start_ejabberd_with(config, domain, address, "-sname", name, *ERLANG_COOKIE)
+            for name, (address, config) in zip(names, configs.items())
+        )
+        for name, other in zip(names[1:], others):
+            is_loaded = functools.partial(is_erlang_result, "true", name, "ejabberd, is_loaded, []")
+            self._until(is_loaded, other.processes)
+            if not is_erlang_result("ok", name, f"ejabberd_cluster, join, ['{names[0]}']"):
+                raise RuntimeError(f"{name} has not joined the cluster\n{self.log_ends()}")
+            self._until(other.is_serving, other.processes)
+            first.endpoints += other.endpoints
+            first.processes += other.processes
+            first.launchers += other.launchers
+        return first
+
+    def start_ejabberd_with(self, config: pathlib.Path, domain: str, address: str, *flags: str) -> BenchServer:
         name = config.stem
         # Idle schedulers would spin, which counts as processor time.
         command = "erl -noinput +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()
         launch = functools.partial(
             self._spawn,
             name,
-            [*command, '"spool"'],
+            [*command, '"spool"', *flags],
             "ejabberd",
             ERL_LIBS=str(next(pathlib.Path("/usr/lib").glob("*/ejabberd-*")).parent),
             EJABBERD_CONFIG_PATH=str(config),
             EJABBERD_LOG_PATH=str(self.directory / name / "ejabberd.log"),
         )
         return self._start_peer(domain, address, launch)
+
+
+def is_erlang_result(expected: str, node: str, call: str) -> bool:
+    """Calls a function on an Erlang node. `call` is the module, the function and the list of arguments."""
+    script = f"io:write(rpc:call('{node}', {call})), halt()."
+    command = ["erl", "-noinput", "-hidden", "-sname", "control@localhost", *ERLANG_COOKIE, "-eval", script]
+    return subprocess.check_output(command, text=True, timeout=START_S).endswith(expected)
 
 
 def administer(server: Server, command: str, *arguments: str) -> str:
@@ -262,6 +293,7 @@ def administer(server: Server, command: str, *arguments: str) -> str:
 
 
 def stop(server: Server) -> None:
+    save_profiles(server.processes)
     for process in server.processes:
         process.kill()
         process.wait()

@@ -41,8 +41,8 @@ bench-peers: bench-binary $(VENV)/.installed ## compare CPU time, latency and me
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/peers.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-day: bench-binary $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, CACHE
-	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
+bench-day: bench-binary $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, RUNS, CACHE
+	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/run.py $(call option,runs,RUNS) \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
 bench-pods: bench-binary $(VENV)/.installed ## measure the work per pod for the same phones on 1, 3, 6 and 9 pods (root); PODS, STORES, PHONES, QUOTA, SECONDS, USERS, CACHE

@@ -72,7 +72,7 @@ class Actions:
     async def _chat(self, sender: Phone, receiver: Phone, due: float) -> None:
         id, to = next(self._ids), stanzas.jid(receiver.user)
         async with sender.awake():
-            sender.write(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
+            sender.send(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
         due += TYPING_S / self._ledger.speed
         await sleep_until(due)
         await asyncio.gather(self._await_text(receiver, id, due), self._send(sender, receiver, id, stanzas.text(id)))

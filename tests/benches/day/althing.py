@@ -1,7 +1,8 @@
-"""Althing. A single server is filled from a backup. A cluster grows from that server, which costs less."""
+"""Althing. Stores are filled from a backup, but an embedded cluster grows from one node, which costs less."""
 
 import contextlib
 import pathlib
+import re
 import subprocess
 import time
 import typing
@@ -15,7 +16,7 @@ from harness.node import SECRET
 from harness.xmpp import b64
 from servers import BenchLab, BenchServer, Database, administer, metric
 
-KEEP_ALL = "archive.retention_days = 0"
+RETENTION = "archive.retention_days"
 # `MIN_ROUND_INTERVAL` in server/services/src/retention.rs. It applies to up to 12,000 accounts.
 ROUND_INTERVAL_S = 60
 # A measurement has at least this much time before and after the beginning of a round.
@@ -25,7 +26,7 @@ REPLICATION_TIMEOUT_S = 1800
 
 def keys_of(address: str) -> str:
     return f"""
-        {KEEP_ALL}
+        {RETENTION} = 0
         # The phones send the pings, as with ejabberd.
         limits.client_ping_s = 0
         components.listen = ["{address}:5347"]
@@ -74,7 +75,7 @@ class Althing(Subject):
 
     def fill(self) -> None:
         nodes, deadline = len(self.server.processes), time.monotonic() + REPLICATION_TIMEOUT_S
-        if nodes == 1:
+        if nodes == 1 or self.database:
             administer(self.server, "restore", str(self._backup))
             return
         while metric(self.server, "althing_cluster_replicas_may_fail") < nodes:
@@ -102,11 +103,11 @@ class Althing(Subject):
         if seconds < BEFORE_ROUND_S + AFTER_ROUND_S:
             return earliest
         until_round = BEFORE_ROUND_S + (self._started - earliest - BEFORE_ROUND_S) % ROUND_INTERVAL_S
-        return earliest + max(0, until_round + AFTER_ROUND_S - seconds)
+        return earliest + max(0, until_round + AFTER_ROUND_S - min(seconds, ROUND_INTERVAL_S))
 
     def expire(self, days: int) -> None:
         for process in self.server.processes:
             program, *_, path = typing.cast(list[str], process.args)
             config = pathlib.Path(path)
-            config.write_text(config.read_text().replace(KEEP_ALL, f"archive.retention_days = {days}"))
+            config.write_text(re.sub(rf"{RETENTION} = \d+", f"{RETENTION} = {days}", config.read_text()))
             subprocess.run([program, "reload", "--config", path], check=True, stdout=subprocess.DEVNULL)

@@ -17,7 +17,6 @@ from harness.postgres import SUPERUSER
 from harness.xmpp import b64
 from servers import DATABASE_ADDRESS, EJABBERD_SCHEMA, BenchLab, Database
 
-ADDRESS = ADDRESSES[0]
 # Those of Debian's configuration that the phones use, and the archive. Further ones would only cost time.
 MODULES: dict[str, object] = {
     **{f"mod_{name}": {} for name in "blocking caps carboncopy client_state disco offline ping privacy push".split()},
@@ -50,15 +49,18 @@ COPY_NODES = f"""
 class Ejabberd(Subject):
     database: Database
 
-    def __init__(self, lab: BenchLab, database: Database, population: Population) -> None:
+    def __init__(self, lab: BenchLab, database: Database, population: Population, nodes: int) -> None:
         self._lab, self.database, self.population = lab, database, population
         if not database.sql("SELECT to_regclass('users')"):
             database.sql(EJABBERD_SCHEMA.read_text())
-        self.server = lab.start_ejabberd_with(self._configure(MODULES), stanzas.DOMAIN, ADDRESS)
+        self._addresses = ADDRESSES[:nodes]
+        configs = {address: self._configure(address, MODULES) for address in self._addresses}
+        self.server = lab.start_ejabberd_nodes(configs, stanzas.DOMAIN)
 
-    def _configure(self, modules: dict[str, object]) -> pathlib.Path:
+    def _configure(self, address: str, modules: dict[str, object]) -> pathlib.Path:
         listeners: list[dict[str, object]] = [
-            {"port": 5222, "module": "ejabberd_c2s", "backlog": 1024},
+            {"port": 5222, "module": "ejabberd_c2s"},
+            {"port": 5223, "module": "ejabberd_c2s", "backlog": 1024, "tls": True},
             {"port": 5347, "module": "ejabberd_service", "hosts": {stanzas.PUSH_SERVICE: {"password": SECRET}}},
             {"port": 5280, "module": "ejabberd_http", "request_handlers": {"/api": "mod_http_api"}},
         ]
@@ -66,6 +68,7 @@ class Ejabberd(Subject):
             "hosts": [stanzas.DOMAIN],
             "loglevel": "warning",
             "acme": {"auto": False},
+            "certfiles": [f"{self._lab.certificates / stanzas.DOMAIN}.{suffix}" for suffix in ("pem", "key")],
             "auth_method": "sql",
             "auth_password_format": "scram",
             "default_db": "sql",
@@ -76,15 +79,15 @@ class Ejabberd(Subject):
             # Each cache can hold all its entries. The default is 1,000.
             "cache_size": 2 * CONTACTS * self.population.size,
             "api_permissions": {"lab": {"who": {"ip": "127.0.0.0/8"}, "what": "*"}},
-            "listen": [{"ip": ADDRESS, **listener} for listener in listeners],
+            "listen": [{"ip": address, **listener} for listener in listeners],
             "modules": modules,
         }
-        path = self._lab.directory / "ejabberd.yml"
+        path = self._lab.directory / f"ejabberd-{address.rpartition('.')[2]}.yml"
         path.write_text(json.dumps(config, indent=1))
         return path
 
-    def _command(self, name: str, **arguments: object) -> None:
-        with contextlib.closing(http.client.HTTPConnection(ADDRESS, 5280, timeout=ANSWER_TIMEOUT_S)) as connection:
+    def _command(self, address: str, name: str, **arguments: object) -> None:
+        with contextlib.closing(http.client.HTTPConnection(address, 5280, timeout=ANSWER_TIMEOUT_S)) as connection:
             connection.request("POST", f"/api/{name}", json.dumps(arguments))
             if (answer := connection.getresponse().read()) != b"0":
                 raise RuntimeError(f"ejabberd has answered {name} with {answer!r}")
@@ -142,8 +145,9 @@ class Ejabberd(Subject):
         self.database.sql(definitions)
 
     def end_ramp_up(self) -> None:
-        self._configure(MODULES | PUBSUB)
-        self._command("reload_config")
+        for address in self._addresses:
+            self._configure(address, MODULES | PUBSUB)
+            self._command(address, "reload_config")
 
     def expire(self, days: int) -> None:
-        self._command("delete_old_mam_messages", type="all", days=days)
+        self._command(self._addresses[0], "delete_old_mam_messages", type="all", days=days)

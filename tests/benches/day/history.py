@@ -2,9 +2,13 @@
 
 Retention counts in days. So each of the first days has as many messages as the archives gain in a second of the load,
 and a run lets a day expire for each of its seconds. The times are fixed, so a prepared store does not age.
+
+In the steady state, a sweep deletes from each account the messages of a whole sweep interval. So messages expire in
+batches of that size, and a run that is shorter than the interval affects only its share of the accounts.
 """
 
 import datetime
+import itertools
 import math
 import time
 from collections.abc import Iterator
@@ -22,6 +26,11 @@ EXPIRING_DAYS = 1800
 CONTENTS = (stanzas.text, stanzas.receipt, stanzas.marker)
 # Each message of the load enters two archives.
 PER_USER_AND_DAY = PER_HOUR[Action.TEXT] * len(CONTENTS) * 2 / 3600
+# A prime, which scatters the accounts that expire on the same day.
+STRIDE = 1_000_003
+# Althing hurries after a change of the retention period. With the messages of more seconds than this, it would
+# delete in larger steps than in the steady state.
+MAX_EXPIRY_STEP_S = 240
 
 
 class Archived(NamedTuple):
@@ -32,8 +41,21 @@ class Archived(NamedTuple):
     xml: str
 
 
+def sweep_interval_s(population: Population) -> int:
+    """As in server/services/src/retention.rs."""
+    return 60 * min(max(round(population.size / 1000), 1), 10)
+
+
+def expiry_steps(population: Population, seconds: float) -> Iterator[tuple[float, float]]:
+    """Divides a run into periods with one sweep each. A remainder of less than a minute joins the last period."""
+    starts = range(0, max(1, int(seconds) - 59), min(sweep_interval_s(population), MAX_EXPIRY_STEP_S))
+    return itertools.pairwise([*starts, seconds])
+
+
 def millis_of(population: Population, user: int, position: int) -> int:
-    day = min(int((position + user / population.size) / PER_USER_AND_DAY), EXPIRING_DAYS)
+    interval = sweep_interval_s(population)
+    batch = position // round(interval * PER_USER_AND_DAY)
+    day = min(batch * interval + user * STRIDE % interval, EXPIRING_DAYS)
     return FIRST_DAY_MS + day * DAY_MS + position
 
 

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from day import stanzas
 from day.ledger import Delivery, Ledger
 from day.plan import AWAKE_S, is_sleeper
-from day.stream import Stream, attribute, content
+from day.stream import Stream, TlsStream, attribute, content
 from harness import xmpp
 from harness.endpoint import Account, Endpoint
 from sessions import PASSWORD
@@ -33,6 +33,9 @@ class Phone:
         self._stream: Stream | None = None
         self._stream_id = ""
         self._connections = self._requests = self._handled = self._acknowledged = 0
+        # The number of stanzas sent with stream management, and the last of them, which the server may still lack.
+        self._sent = 0
+        self._unacknowledged: list[str] = []
         # By the id of a request, or by the name of another element.
         self._answers: dict[str, asyncio.Future[str]] = {}
         self._results: list[str] = []
@@ -46,6 +49,18 @@ class Phone:
     def write(self, text: str) -> None:
         assert self._stream, f"user{self.user} has no connection"
         self._stream.write(text)
+
+    def _track(self, stanza: str) -> str:
+        """Keeps a stanza for resending, and returns it. It must be written before any other."""
+        self._sent += 1
+        self._unacknowledged.append(stanza)
+        return stanza
+
+    def send(self, stanza: str) -> None:
+        self.write(self._track(stanza))
+
+    def has_unacknowledged_message(self) -> bool:
+        return any(attribute(stanza, "id").startswith(TRACKED) for stanza in self._unacknowledged)
 
     async def _exchange(self, text: str, key: str) -> str:
         answer = self._answers[key] = asyncio.Future()
@@ -61,13 +76,13 @@ class Phone:
     async def ask(self, kind: str, payload: str, to: str | None = None) -> str:
         self._requests += 1
         id = f"q{self._requests}"
-        return await self._exchange(xmpp.iq(kind, payload, to, id), id)
+        return await self._exchange(self._track(xmpp.iq(kind, payload, to, id)), id)
 
     async def ping(self) -> None:
         await self.ask("get", xmpp.PING, stanzas.DOMAIN)
 
     async def send_acknowledged(self, stanza: str) -> None:
-        await self._exchange(f"{stanza}<r xmlns='{xmpp.SM}'/>", "a")
+        await self._exchange(f"{self._track(stanza)}<r xmlns='{xmpp.SM}'/>", "a")
 
     async def read_archive(self, query: str, room: str | None = None) -> list[str]:
         """The ids that the senders have given to the messages."""
@@ -82,8 +97,8 @@ class Phone:
         # Sleepers have odd numbers. Without the shift, they would use only half of an even number of nodes.
         shift = self.user // nodes
         endpoint = self._endpoints[(self.user + shift + self._connections) % nodes]
-        stream = Stream(self._handle)
-        await stream.connect(endpoint.address, endpoint.c2s)
+        stream = TlsStream(self._handle, endpoint.domain)
+        await stream.connect(endpoint.address, endpoint.c2s_tls)
         self._stream = stream
         account = Account(stanzas.jid(self.user), PASSWORD)
         header, scram = xmpp.stream_header(account.domain), xmpp.Scram(account, "SCRAM-SHA-1")
@@ -99,6 +114,7 @@ class Phone:
         await self._exchange(xmpp.bind(stanzas.RESOURCE), "bind")
 
     async def enable_features(self) -> None:
+        self._sent, self._unacknowledged = 0, []
         self._stream_id = attribute(await self._exchange(xmpp.ENABLE, "enabled"), "id")
         await asyncio.gather(
             self.ask("set", "<enable xmlns='urn:xmpp:carbons:2'/>"),
@@ -109,7 +125,7 @@ class Phone:
         """Sends presence, and enters the room."""
         caps, occupant = self.capabilities.element, f"{stanzas.room(self.user)}/user{self.user}"
         join = f"<presence to='{occupant}'><x xmlns='{stanzas.MUC}'><history maxchars='0'/></x>{caps}</presence>"
-        await self._exchange(f"<presence>{caps}</presence>{join}", "presence")
+        await self._exchange(self._track(f"<presence>{caps}</presence>") + self._track(join), "presence")
         self._is_online = True
 
     async def log_out(self) -> None:
@@ -179,11 +195,26 @@ class Phone:
             self._answer(attribute(element, "id"), element)
         elif name == "iq":
             payload = self.capabilities.answer if stanzas.DISCO in element else ""
-            self.write(xmpp.iq("result", payload, attribute(element, "from"), attribute(element, "id")))
+            self.send(xmpp.iq("result", payload, attribute(element, "from"), attribute(element, "id")))
         else:
             if name == "enabled":
                 self._handled = self._acknowledged = 0
+            elif name in ("a", "resumed"):
+                self._drop_acknowledged(int(attribute(element, "h")))
+            # XEP-0198 §5.
+            if name == "resumed" and self._unacknowledged:
+                self._ledger.count("resends")
+                self.write("".join(self._unacknowledged))
             self._answer(name, element)
+
+    def _drop_acknowledged(self, handled: int) -> None:
+        count = handled - (self._sent - len(self._unacknowledged))
+        if 0 <= count <= len(self._unacknowledged):
+            del self._unacknowledged[:count]
+        else:
+            self._ledger.errors.append(
+                f"user{self.user} has sent {self._sent} stanzas, but the server counts {handled}"
+            )
 
     def _answer(self, key: str, element: str) -> None:
         if (answer := self._answers.get(key)) and not answer.done():

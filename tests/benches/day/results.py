@@ -32,6 +32,8 @@ class Latency:
 @dataclasses.dataclass
 class Result:
     load: Load
+    # The version of the server, and how it was built.
+    build: str = ""
     # Of one core.
     cpu_percent: dict[str, float] = dataclasses.field(default_factory=dict)
     memory_mib: dict[str, float] = dataclasses.field(default_factory=dict)
@@ -43,13 +45,19 @@ class Result:
     errors: list[str] = dataclasses.field(default_factory=list)
 
 
-def read(path: pathlib.Path) -> dict[str, Result]:
-    results = {}
-    for name, fields in (json.loads(path.read_text()) if path.exists() else {}).items():
+# The runs of each server.
+Runs = dict[str, list[Result]]
+
+
+def read(path: pathlib.Path) -> Runs:
+    runs: Runs = {}
+    for fields in json.loads(path.read_text()).get("runs", []) if path.exists() else []:
+        name = fields.pop("server")
         latencies = {what: Latency(**latency) for what, latency in fields["latencies"].items()}
-        results[name] = Result(**fields | {"load": Load(**fields["load"]), "latencies": latencies})
-    return results
+        runs.setdefault(name, []).append(Result(**fields | {"load": Load(**fields["load"]), "latencies": latencies}))
+    return runs
 
 
-def write(path: pathlib.Path, results: dict[str, Result]) -> None:
-    path.write_text(json.dumps({name: dataclasses.asdict(one) for name, one in results.items()}, indent=1) + "\n")
+def write(path: pathlib.Path, runs: Runs) -> None:
+    rows = [{"server": name} | dataclasses.asdict(result) for name in runs for result in runs[name]]
+    path.write_text(json.dumps({"runs": rows}, indent=1) + "\n")

@@ -5,18 +5,20 @@
 
 import argparse
 import gc
+import hashlib
 import os
 import pathlib
+import subprocess
 import sys
 
 from day import results, summary
 from day.history import EXPIRING_DAYS
 from day.plan import CONTACTS, PER_HOUR, ROOM_MEMBERS, Population
 from day.progress import keep_outer_proc
-from day.results import Load, Result
+from day.results import Load, Result, Runs
 from day.stores import SETUPS, Store
 from day.trial import Trial
-from harness.node import ROOT
+from harness.node import ROOT, binary
 from servers import DATABASE_PACKAGES, BenchLab, enter_lab, report
 
 SHOWN_ERRORS = 10
@@ -26,7 +28,12 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--servers", nargs="+", choices=SETUPS, default=list(SETUPS), help="the servers")
     parser.add_argument("--prepare", action="store_true", help="only fill the stores")
-    return parse_with_load(parser, users=10_000, seconds=45)
+    parser.add_argument("--runs", type=int, default=3, help="runs of each server; the table has their medians")
+    parser.add_argument("--build", help="describes Althing's build in the table, in place of the binary's path")
+    options = parse_with_load(parser, users=10_000, seconds=45)
+    if options.runs < 1:
+        parser.error("the runs must be at least 1")
+    return options
 
 
 def parse_with_load(parser: argparse.ArgumentParser, users: int, seconds: float) -> argparse.Namespace:
@@ -50,17 +57,40 @@ def load_of(options: argparse.Namespace) -> Load:
     return Load(options.users, options.seconds, options.seed, len(os.sched_getaffinity(0)), rates)
 
 
-def save(directory: pathlib.Path, name: str, result: Result) -> None:
-    """Adds the result to those of earlier runs with the same load."""
-    merged = results.read(directory / "day.json") | {name: result}
-    for other in [other for other in merged if merged[other].load != result.load]:
-        report(f"dropping the result of {SETUPS[other].title}, which had another load")
-        del merged[other]
+def describe_build(name: str, label: str | None) -> str:
+    if SETUPS[name].is_ejabberd:
+        return subprocess.check_output(["dpkg-query", "-Wf", "ejabberd ${Version}", "ejabberd"], text=True)
+    path = pathlib.Path(binary()).absolute()
+    version = subprocess.check_output([path, "--version"], text=True).strip()
+    with path.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    return f"{version} ({label or f'{path.parent.name}/{path.name}'}, SHA-256 {digest[:8]})"
+
+
+def save(directory: pathlib.Path, name: str, runs: list[Result]) -> None:
+    """Replaces the runs of this server. Those of other servers stay if they had the same load and build."""
+    merged = results.read(directory / "day.json") | {name: runs}
+    for other, (result, *_) in list(merged.items()):
+        is_same_product = SETUPS[other].is_ejabberd == SETUPS[name].is_ejabberd
+        if result.load != runs[0].load or (is_same_product and result.build != runs[0].build):
+            report(f"dropping the results of {SETUPS[other].title}, which had another load or build")
+            del merged[other]
     directory.mkdir(parents=True, exist_ok=True)
     results.write(directory / "day.json", merged)
     (directory / "day.md").write_text(summary.table(merged) + "\n")
     (directory / "day.svg").write_text(summary.plot(merged) + "\n")
     report(f"wrote day.md, day.json and day.svg to {directory}")
+
+
+def measure(store: Store, load: Load) -> Result:
+    gc.collect()
+    with BenchLab.open("certs") as lab, store.serve(lab) as subject:
+        result = Trial(subject, load).run()
+        if result.errors:
+            print(lab.log_ends(), *result.errors[:SHOWN_ERRORS], sep="\n", file=sys.stderr)
+        elif result.expired_percent < 100:
+            report("the server has not deleted all expired messages, so its figures lack some of that work")
+    return result
 
 
 def main() -> None:
@@ -69,26 +99,22 @@ def main() -> None:
     enter_lab(DATABASE_PACKAGES if any(SETUPS[name].has_database for name in options.servers) else {})
     # A collection would count as latency.
     gc.disable()
-    load = load_of(options)
-    population, has_failed = Population(options.users), False
-    for name in options.servers:
-        report(SETUPS[name].title)
-        store = Store(options.cache.resolve(), name, population)
+    stores = {name: Store(options.cache.resolve(), name, Population(options.users)) for name in options.servers}
+    for store in stores.values():
         store.prepare()
-        if options.prepare:
-            continue
-        gc.collect()
-        with BenchLab.open("certs") as lab, store.serve(lab) as subject:
-            result = Trial(subject, load).run()
-            if result.errors:
-                has_failed = True
-                print(lab.log_ends(), *result.errors[:SHOWN_ERRORS], sep="\n", file=sys.stderr)
-            elif result.expired_percent < 100:
-                report("the server has not deleted all expired messages, so its figures lack some of that work")
-        save(options.output, name, result)
-    if not options.prepare:
-        print((options.output / "day.md").read_text(), end="")
-    sys.exit(has_failed)
+    if options.prepare:
+        return
+    runs: Runs = {name: [] for name in stores}
+    # The servers take turns, so that other load on the machine affects all alike.
+    for number in range(1, options.runs + 1):
+        for name, store in stores.items():
+            report(f"{SETUPS[name].title}: run {number} of {options.runs}")
+            result = measure(store, load_of(options))
+            result.build = describe_build(name, options.build)
+            runs[name].append(result)
+            save(options.output, name, runs[name])
+    print((options.output / "day.md").read_text(), end="")
+    sys.exit(any(result.errors for name in runs for result in runs[name]))
 
 
 if __name__ == "__main__":

@@ -16,28 +16,46 @@ from day.progress import phase
 from day.subject import Subject
 from harness.lab import START_S
 from harness.postgres import Postgres
+from harness.wait import until
 from servers import DATABASE_ADDRESS, BenchLab, Database, stop
 
 # A change of what the stores contain needs the next number.
-VERSION = 1
+VERSION = 2
 # All else has its default, so each commit is flushed and autovacuum runs.
 POSTGRES_SETTINGS = ("shared_buffers = 512MB", "random_page_cost = 1.1")
+STANDBY_ADDRESS = "127.0.3.1"
 
 
 @dataclasses.dataclass(frozen=True)
 class Setup:
     title: str
     nodes: int = 1
+    # The database of a cluster has a synchronous standby, so that it too survives the loss of a machine.
     has_database: bool = False
+    is_ejabberd: bool = False
+
+    @property
+    def is_embedded_cluster(self) -> bool:
+        return self.nodes > 1 and not self.has_database
 
 
 SINGLE, EJABBERD = "one", "ejabberd"
 SETUPS = {
     SINGLE: Setup("Althing, 1 node"),
     "three": Setup("Althing, 3 nodes", nodes=3),
-    "postgres": Setup("Althing, PostgreSQL", has_database=True),
-    EJABBERD: Setup("ejabberd, PostgreSQL", has_database=True),
+    "postgres": Setup("Althing, 1 node, PostgreSQL", has_database=True),
+    "postgres-three": Setup("Althing, 3 nodes, PostgreSQL", nodes=3, has_database=True),
+    EJABBERD: Setup("ejabberd, 1 node", has_database=True, is_ejabberd=True),
+    "ejabberd-three": Setup("ejabberd, 3 nodes", nodes=3, has_database=True, is_ejabberd=True),
 }
+
+
+@contextlib.contextmanager
+def with_standby(database: Database) -> Iterator[Database]:
+    with Postgres(STANDBY_ADDRESS, primary=database.server) as standby:
+        database.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
+        until(lambda: database.sql("SELECT sync_state FROM pg_stat_replication") == "sync", "a synchronous standby")
+        yield dataclasses.replace(database, standby=standby)
 
 
 def copy(source: pathlib.Path, target: pathlib.Path) -> None:
@@ -49,7 +67,9 @@ class Store:
     def __init__(self, cache: pathlib.Path, name: str, population: Population) -> None:
         self._cache, self._name, self._population = cache, name, population
         messages = "" if population.archived == ARCHIVED else f"-{population.archived}-messages"
-        self._folder = cache / f"{population.size}-users{messages}-v{VERSION}" / name
+        # All of ejabberd's data is in its database, so its setups share a store.
+        self._owner = EJABBERD if SETUPS[name].is_ejabberd else name
+        self._folder = cache / f"{population.size}-users{messages}-v{VERSION}" / self._owner
         self._backup = self._folder.with_name("althing.backup")
 
     @contextlib.contextmanager
@@ -58,7 +78,7 @@ class Store:
         setup, database = SETUPS[self._name], None
         with contextlib.ExitStack() as cleanup:
             with phase("copying the store"):
-                is_new_cluster = setup.nodes > 1 and not self._folder.exists()
+                is_new_cluster = setup.is_embedded_cluster and not self._folder.exists()
                 for node in (self._folder.with_name(SINGLE) if is_new_cluster else self._folder).glob("node-*"):
                     copy(node, lab.directory / node.name)
                 if setup.has_database:
@@ -67,12 +87,14 @@ class Store:
                         shutil.rmtree(postgres.directory / "data")
                         copy(self._folder / "database", postgres.directory / "data")
                     database = Database("postgres", cleanup.enter_context(postgres))
+                    if setup.nodes > 1 and self._folder.exists():
+                        database = cleanup.enter_context(with_standby(database))
                 # Otherwise, the kernel would write the copy during the run.
                 os.sync()
             with phase("starting the server"):
                 subject: Subject
-                if database and self._name == EJABBERD:
-                    subject = Ejabberd(lab, database, self._population)
+                if database and setup.is_ejabberd:
+                    subject = Ejabberd(lab, database, self._population, setup.nodes)
                 else:
                     subject = Althing(lab, database, self._population, setup.nodes, self._backup)
             cleanup.callback(stop, subject.server)
@@ -94,13 +116,16 @@ class Store:
         """The folder gets its name when it is complete."""
         if self._folder.exists():
             return
+        if self._owner != self._name:
+            Store(self._cache, self._owner, self._population).prepare()
+            return
         partial = self._folder.with_suffix(".partial")
         if partial.exists():
             shutil.rmtree(partial)
         partial.mkdir(parents=True)
         if self._name != EJABBERD:
             self.prepare_backup()
-        if SETUPS[self._name].nodes > 1:
+        if SETUPS[self._name].is_embedded_cluster:
             Store(self._cache, SINGLE, self._population).prepare()
         with BenchLab.open("certs") as lab, self.serve(lab) as subject, phase(f"filling {self._folder}"):
             subject.fill()

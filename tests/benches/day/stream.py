@@ -1,13 +1,18 @@
 """A connection that splits what a server sends into elements. It has no XML parser, to save processor time."""
 
 import asyncio
+import contextlib
 import re
+import ssl
 import typing
 from collections.abc import Callable
 
 START_TAG = re.compile(r"<([\w:]+)[^>]*>")
 # All connections read into it, one after the other.
 _buffer = memoryview(bytearray(1 << 16))
+# Verifying the lab's certificate would load only the generator.
+_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_context.check_hostname, _context.verify_mode = False, ssl.CERT_NONE
 
 
 def attribute(element: str, name: str) -> str:
@@ -74,3 +79,39 @@ class Stream(asyncio.BufferedProtocol):
         self._is_ending = True
         self.write("</stream:stream>")
         await self._ended.wait()
+
+
+class TlsStream(Stream):
+    """Direct TLS (XEP-0368) with a full handshake. asyncio's own TLS needs a buffer of 256 KiB per connection."""
+
+    def __init__(self, handle: Callable[[str, str], None], domain: str) -> None:
+        super().__init__(handle)
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = _context.wrap_bio(self._incoming, self._outgoing, server_hostname=domain)
+        self._unsent = b""
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._incoming.write(_buffer[:nbytes])
+        with contextlib.suppress(ssl.SSLWantReadError):
+            while self._incoming.pending and (data := self._tls.read(len(_buffer))):
+                _buffer[: len(data)] = data
+                super().buffer_updated(len(data))
+        self._flush()
+
+    def write(self, text: str) -> None:
+        self._unsent += text.encode()
+        self._flush()
+
+    def _flush(self) -> None:
+        # The first write starts the handshake, and succeeds once that is complete.
+        with contextlib.suppress(ssl.SSLWantReadError):
+            while self._unsent:
+                self._unsent = self._unsent[self._tls.write(self._unsent) :]
+        self._transport.write(self._outgoing.read())
+
+    def disconnect(self) -> None:
+        # Sends close_notify without waiting for the server's.
+        with contextlib.suppress(ssl.SSLError):
+            self._tls.unwrap()
+        self._transport.write(self._outgoing.read())
+        super().disconnect()

@@ -54,7 +54,7 @@ class Subject(abc.ABC):
         return cpu_s(self.server.processes)
 
     def database_cpu_s(self) -> float:
-        return cpu_s([self.database.server]) if self.database else 0
+        return cpu_s(self.database.servers) if self.database else 0
 
     def wait_until_quiet(self) -> None:
         """Waits for compactions and other work that is left from earlier phases."""

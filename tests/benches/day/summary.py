@@ -1,14 +1,17 @@
 """The results as a Markdown table and as bars in SVG."""
 
-from day.results import Result
-from day.stores import EJABBERD, SETUPS
+import statistics
+from collections.abc import Callable
+
+from day.results import Result, Runs
+from day.stores import SETUPS
 from plot import COLOURS, GREY, WIDTH, text
 from table import MISSING, Cell, markdown, ratio, show
 
 CPU, MEMORY = "CPU with the database, % of a core", "memory with the database, MiB"
 PANELS = (CPU, MEMORY, "message: p99, ms", "resumption: p99, ms", "login: p99, ms", "login: median, ms")
-PANEL_HEIGHT, ROW_HEIGHT = 130, 22
-BAR_LEFT, BAR_WIDTH, BAR_HEIGHT = 155, 210, 15
+PANEL_HEIGHT, ROW_HEIGHT = 174, 22
+BAR_LEFT, BAR_WIDTH, BAR_HEIGHT = 200, 170, 15
 
 
 def costs(result: Result) -> dict[str, float]:
@@ -33,25 +36,46 @@ def details(result: Result) -> dict[str, float]:
     }
 
 
-def table(results: dict[str, Result]) -> str:
-    names, lines = [name for name in SETUPS if name in results], []
+def medians(runs: Runs, figures_of: Callable[[Result], dict[str, float]]) -> dict[str, dict[str, float]]:
+    """The median of each figure, by its title and server. One failed run leaves a server without figures."""
+    rows: dict[str, dict[str, float]] = {}
+    for name in SETUPS:
+        if name in runs and not any(result.errors for result in runs[name]):
+            figures = [figures_of(result) for result in runs[name]]
+            for title in dict.fromkeys(title for run in figures for title in run):
+                rows.setdefault(title, {})[name] = statistics.median(run[title] for run in figures if title in run)
+    return rows
+
+
+def table(runs: Runs) -> str:
+    names, lines = [name for name in SETUPS if name in runs], []
+    references = [name for name in names if SETUPS[name].is_ejabberd]
     for figures_of in (costs, details):
-        columns = {name: figures_of(results[name]) for name in names if not results[name].errors}
-        for title in dict.fromkeys(title for figures in columns.values() for title in figures):
-            cells: dict[str, Cell] = {name: columns.get(name, {}).get(title, MISSING) for name in names}
+        for title, values in medians(runs, figures_of).items():
+            cells: dict[str, Cell] = {name: values.get(name, MISSING) for name in names}
             line = [title]
             for name, cell in cells.items():
-                times = ratio(cells, name, EJABBERD) if figures_of is costs and name != EJABBERD else MISSING
-                line.append(show(cell) + ("" if times == MISSING else f" ({times}×)"))
+                times = "; ".join(ratio(cells, name, reference) for reference in references)
+                is_compared = times and figures_of is costs and name in values and name not in references
+                line.append(show(cell) + (f" ({times})" if is_compared else ""))
             lines.append(line)
-    lines.append(["errors", *(str(len(results[name].errors)) for name in names)])
-    load = results[names[0]].load
-    note = f"{load.users:,} users for {load.seconds:g} s on {load.cores} cores. In brackets: the ratio to ejabberd."
-    return f"{markdown([SETUPS[name].title for name in names], lines)}\n\n{note}"
+    cpu = lambda result: MISSING if result.errors else show(costs(result)[CPU])
+    lines.append(["CPU of each run", *("; ".join(map(cpu, runs[name])) for name in names)])
+    lines.append(["errors", *(str(sum(len(result.errors) for result in runs[name])) for name in names)])
+    load = runs[names[0]][0].load
+    notes = [
+        f"{load.users:,} users with TLS for {load.seconds:g} s on {load.cores} cores; medians of the runs.",
+        f"Builds: {'; '.join(dict.fromkeys(runs[name][0].build for name in names))}.",
+        "ejabberd uses PostgreSQL. With three nodes, PostgreSQL has a synchronous standby.",
+    ]
+    if references:
+        notes.append(f"In parentheses: the ratio to {'; to '.join(SETUPS[name].title for name in references)}.")
+    return "\n".join([markdown([SETUPS[name].title for name in names], lines), "", *notes])
 
 
 def panel(title: str, values: dict[str, float]) -> list[str]:
-    parts, colours = [text(BAR_LEFT, ROW_HEIGHT, title, "start")], dict(zip(SETUPS, COLOURS))
+    parts = [text(BAR_LEFT, ROW_HEIGHT, title, "middle")]
+    colours = {name: COLOURS[setup.has_database + setup.is_ejabberd] for name, setup in SETUPS.items()}
     for row, (name, value) in enumerate(values.items(), 2):
         y, width = row * ROW_HEIGHT, max(1, round(BAR_WIDTH * value / max(values.values())))
         parts += [
@@ -62,13 +86,12 @@ def panel(title: str, values: dict[str, float]) -> list[str]:
     return parts
 
 
-def plot(results: dict[str, Result]) -> str:
-    columns = {name: costs(results[name]) for name in SETUPS if name in results and not results[name].errors}
+def plot(runs: Runs) -> str:
+    rows = medians(runs, costs)
     height = len(PANELS) // 2 * PANEL_HEIGHT
     size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
     parts = [f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13" fill="{GREY}">']
     for number, title in enumerate(PANELS):
-        values = {name: figures[title] for name, figures in columns.items() if title in figures}
         corner = f"{number % 2 * WIDTH // 2} {number // 2 * PANEL_HEIGHT}"
-        parts += [f'<g transform="translate({corner})">', *panel(title, values), "</g>"]
+        parts += [f'<g transform="translate({corner})">', *panel(title, rows.get(title, {})), "</g>"]
     return "\n".join([*parts, "</svg>"])

@@ -20,7 +20,7 @@ from usage import proportional_bytes
 
 # After this time, as many phones fall asleep as wake up.
 WARM_UP_S = 10
-DRAIN_TIMEOUT_S = 30
+DRAIN_TIMEOUT_S, DRAIN_POLL_S = 30, 0.5
 CHECKED_USERS = 200
 
 
@@ -114,22 +114,27 @@ class Trial:
         subject, seconds = self._subject, self._load.seconds
         clocks = {"server": subject.server_cpu_s, "database": subject.database_cpu_s, "generator": time.process_time}
         read_clocks = lambda: {name: clock() for name, clock in clocks.items()}
-        postmaster = f"; postmaster {outer_pids([subject.database.server])}" if subject.database else ""
+        postmaster = f"; postmaster {outer_pids(subject.database.servers)}" if subject.database else ""
         pids = outer_pids(subject.server.processes)
         await sleep_until(self._ledger.start)
         report(f"measuring for {seconds:g} s; pids {pids}{postmaster}")
         before = await asyncio.to_thread(read_clocks)
-        self._ledger.spawn("expiry", asyncio.to_thread(subject.expire, history.retention_days(seconds)))
+        self._ledger.spawn("expiry", self._expire())
         await sleep_until(self._ledger.end)
         after = await asyncio.to_thread(read_clocks)
         result.cpu_percent = {name: (after[name] - before[name]) * 100 / seconds for name in clocks}
         result.memory_mib = await asyncio.to_thread(self._read_memory)
 
+    async def _expire(self) -> None:
+        for start_s, end_s in history.expiry_steps(self._population, self._load.seconds):
+            await sleep_until(self._ledger.start + start_s)
+            await asyncio.to_thread(self._subject.expire, history.retention_days(end_s))
+
     def _read_memory(self) -> dict[str, float]:
         server, database = self._subject.server, self._subject.database
         return {
             "server": sum(proportional_bytes(process.pid) for process in server.processes) / 2**20,
-            "database": proportional_bytes(database.server.pid) / 2**20 if database else 0,
+            "database": sum(proportional_bytes(one.pid) for one in database.servers) / 2**20 if database else 0,
         }
 
     async def _drain(self) -> None:
@@ -138,7 +143,8 @@ class Trial:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
                 while ledger.tasks:
-                    await asyncio.wait(ledger.tasks)
+                    await for_each(filter(Phone.has_unacknowledged_message, self._phones), Phone.wake)
+                    await asyncio.sleep(DRAIN_POLL_S)
                 await for_each({self._phones[delivery.receiver] for delivery in ledger.awaited}, Phone.wake)
                 if ledger.awaited:
                     await asyncio.wait(ledger.awaited.values())

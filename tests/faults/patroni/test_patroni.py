@@ -102,7 +102,7 @@ class Conversation:
     def __init__(self, cluster: Cluster) -> None:
         self.nodes, self.api = cluster.nodes, Api(cluster.nodes[0])
         self.room = f"room{time.monotonic_ns()}@conference.localhost"
-        self.api.put(f"/v1/rooms/{self.room}", {})
+        self.api.put(f"/v1/rooms/{self.room}", {"options": {"members_only": False}})
         self.users = [User(node, self.room) for node in self.nodes]
         self.contacts = dict(zip(self.users, self.users[1:] + self.users[:1]))
         self.threads: list[concurrent.futures.Future[None]] = []
@@ -147,8 +147,7 @@ class Conversation:
         self.raise_failures()
 
     def archive(self, owner: str) -> list[str]:
-        """The message bodies, oldest first."""
-        return [item["body"] for item in self.api.items(f"/v1/{owner}/messages")]
+        return [item["body"] for item in self.api.items(f"/v1/{owner}/messages", order="oldest_first")]
 
     def check_messages(self) -> None:
         self.raise_failures()

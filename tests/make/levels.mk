@@ -47,8 +47,9 @@ NEXTEST ?= $(shell command -v cargo-nextest)
 rust = $(CARGO) $(if $(NEXTEST),nextest run --workspace $(1) --,test --workspace --no-fail-fast $(1) -- --test-threads 4) \
 	$(foreach name,::slow_ $(2),--skip $(name)) $(3)
 
-# Runs the Python tests of the level $(1), or all.
-python = $(PYTEST) tests/integration/python tests/lint -q -rfEs -n 3 $(addprefix --level=,$(1)) --durations 10 --junit-xml target/test-logs/$@.xml
+# Runs the Python tests of the level $(1), or all. Those of the gate mostly wait for timers, so more of them run at once.
+python = $(PYTEST) tests/integration/python tests/lint -q -rfEs -n $(if $(filter gate,$(1)),5,3) \
+	$(addprefix --level=,$(1)) --durations 10 --junit-xml target/test-logs/$@.xml
 
 # Only doctests have `.rs` in their names; `--doc` would also search the large crates that have `doctest = false`.
 DOCTESTS = $(CARGO) test -q --workspace -- .rs

@@ -97,8 +97,8 @@ postgresql:
 
 # Each pod's data volume. Kubernetes does not allow changing these values later.
 persistence:
-  # Users x messages per user per day x archive.retention_days x 1.6 KB, plus uploads, plus 5Gi. 20Gi holds a year for 1,000 users
-  # who send 20 messages a day. With PostgreSQL, the database needs the space for messages: set config.health.database_gib.
+  # Users x messages per user per day x archive.retention_days x 0.7 KB, plus uploads, plus 5Gi. 20Gi holds a year for 3,000 users
+  # who send 20 messages a day. With PostgreSQL, the database needs 1.6 KB per message instead: set config.health.database_gib.
   size: 20Gi
   # Empty: the default class.
   storageClass: ""

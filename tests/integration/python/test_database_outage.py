@@ -27,7 +27,7 @@ def database():
 
 @pytest.fixture(scope="module")
 def node(database, tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("outage"), store(database, "single")) as started:
+    with Node(tmp_path_factory.mktemp("outage"), store(database, "single") + "offline.messages = 20") as started:
         yield started
 
 
@@ -120,6 +120,27 @@ def test_a_resend_on_a_new_stream_is_stored_and_delivered_once(node):
         recipient.ask("set", "<query xmlns='urn:xmpp:mam:2'/>")
         recipient.close()
     assert sum(name(element) == "message" for element in recipient.skipped) == 3
+
+
+@pytest.mark.parametrize("obstacle", ["no account", "blocked", "full inbox"])
+def test_an_unchanged_retry_of_a_rejected_message_is_delivered(node, obstacle):
+    ann, ben = session(node, node.add_user(), bind2(ENABLE)), Account.unique("ben")
+    message = chat(ben.jid, "retried", "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>")
+    if obstacle == "blocked":
+        blocker = session(node, node.add_user(ben), bind2())
+        blocker.ask("set", f"<block xmlns='urn:xmpp:blocking'><item jid='{ann.jid}'/></block>")
+    elif obstacle == "full inbox":
+        ann.chat(node.add_user(ben).jid, *["filler"] * 20)
+    ann.send(message)
+    ann.ask("get", PING)
+    if obstacle == "no account":
+        node.add_user(ben)
+    recipient = Party(session(node, ben, bind2(), then=("<presence/>",)))
+    recipient.ask("set", "<unblock xmlns='urn:xmpp:blocking'/>")
+    recipient.ask()
+    assert "retried" not in recipient.bodies.pop(ann.jid, [])
+    ann.send(message)
+    recipient.read_until(lambda element: element.findtext("{*}body") == "retried")
 
 
 def resident_mib(node):

@@ -192,6 +192,8 @@ features! {
     SignOn since 8,
     /// Shared groups can be visible to non-members.
     VisibleGroups since 8,
+    /// A message between local accounts gets its id from its origin-id, instead of its place in the stream.
+    LocalOriginIds since 8,
 }
 
 impl Feature {

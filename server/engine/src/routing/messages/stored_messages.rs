@@ -24,6 +24,7 @@ use althing_base::rules::delivery_rules;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::runtime::workers;
 use althing_cluster::backoff::Backoff;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -171,7 +172,10 @@ fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<Sta
     let from = message.from().filter(|_| message.element().has_child("origin-id", ns::STANZA_ID))?;
     let first = if node.is_remote(from) {
         as_first_sent(message)
-    } else if is_ours(node, from) && message.to().is_none_or(|to| is_ours(node, to)) {
+    } else if is_ours(node, from)
+        && message.to().is_none_or(|to| is_ours(node, to))
+        && node.storage.engine.supports(Feature::LocalOriginIds)
+    {
         // The new session can have another resource.
         Some(as_first_sent(message).as_ref().unwrap_or(message).with_from(from.to_bare()))
     } else {

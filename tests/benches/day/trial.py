@@ -137,14 +137,19 @@ class Trial:
             "database": sum(proportional_bytes(one.pid) for one in database.servers) / 2**20 if database else 0,
         }
 
+    async def _wake_senders(self) -> None:
+        """A phone that fell asleep before its message was acknowledged resends it only when it resumes."""
+        await for_each(filter(Phone.has_unacknowledged_message, self._phones), Phone.wake)
+
     async def _drain(self) -> None:
         """Texts must arrive by themselves. What causes no alert arrives when the app is opened."""
         ledger = self._ledger
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
                 while ledger.tasks:
-                    await for_each(filter(Phone.has_unacknowledged_message, self._phones), Phone.wake)
+                    await self._wake_senders()
                     await asyncio.sleep(DRAIN_POLL_S)
+                await self._wake_senders()
                 await for_each({self._phones[delivery.receiver] for delivery in ledger.awaited}, Phone.wake)
                 if ledger.awaited:
                     await asyncio.wait(ledger.awaited.values())

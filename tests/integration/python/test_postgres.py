@@ -442,10 +442,10 @@ def test_logins_and_bundles_need_few_round_trips(postgres, nodes):
     account = node.add_user()
     contacts = add_contacts(node, account, 20)
     round_trips, statements = cost(lambda: log_in_with_pep(node, account, contacts).close())
-    assert 0 < round_trips <= 11 and statements <= 37
+    assert 0 < round_trips <= 11 and statements <= 18
     client, request = session(node, account, bind2()), f"<pubsub xmlns='{PUBSUB}'><items node='{BUNDLE}'/></pubsub>"
     assert client.ask("get", request, contacts[0]).find(".//{x}x") is not None
-    assert cost(lambda: client.ask("get", request, contacts[0]))[0] == 3
+    assert cost(lambda: client.ask("get", request, contacts[0])) == (3, 3)
 
 
 def test_publications_of_different_users_share_no_lock(postgres, nodes):

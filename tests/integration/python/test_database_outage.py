@@ -127,15 +127,16 @@ def test_an_unchanged_retry_of_a_rejected_message_is_delivered(node, obstacle):
     ann, ben = session(node, node.add_user(), bind2(ENABLE)), Account.unique("ben")
     message = chat(ben.jid, "retried", "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>")
     if obstacle == "blocked":
-        blocker = session(node, node.add_user(ben), bind2())
-        blocker.ask("set", f"<block xmlns='urn:xmpp:blocking'><item jid='{ann.jid}'/></block>")
+        recipient = Party.log_in(node, ben)
+        recipient.ask("set", f"<block xmlns='urn:xmpp:blocking'><item jid='{ann.jid}'/></block>")
     elif obstacle == "full inbox":
         ann.chat(node.add_user(ben).jid, *["filler"] * 20)
     ann.send(message)
     ann.ask("get", PING)
     if obstacle == "no account":
         node.add_user(ben)
-    recipient = Party(session(node, ben, bind2(), then=("<presence/>",)))
+    if obstacle != "blocked":
+        recipient = Party(session(node, ben, bind2(), then=("<presence/>",)))
     recipient.ask("set", "<unblock xmlns='urn:xmpp:blocking'/>")
     recipient.ask()
     assert "retried" not in recipient.bodies.pop(ann.jid, [])

@@ -374,6 +374,10 @@ impl<'a> Writer<'a> {
             self.detach(broken.error);
         }
         if failure.is_contention() {
+            // Another node's commit keeps its locks while it waits for a standby, so this node would never see the outage.
+            if let Some(Err(outage)) = self.connection.as_ref().map(status::check_standby) {
+                self.detach(outage.error);
+            }
             return;
         }
         let is_full = matches!(failure.error, DatabaseError::DiskFull(_));

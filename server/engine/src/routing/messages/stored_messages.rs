@@ -681,11 +681,16 @@ impl PreparedMessage {
         };
         // `outcome` has one value per account that stores the message: the sender's first.
         let is_for_both = outcome.len() > usize::from(self.account.is_some());
-        let entry = |account, outcome, way, owed: Vec<_>| {
+        let entry = |account, outcome: Option<&OwnerOutcome>, way, owed: Vec<_>| {
             let number = number(outcome);
             let is_pending = number.is_some() && way == CopyDirection::Received && self.policy.is_pending;
             let message = Some(self.stanza.clone());
-            Arc::new(Entry { account, number, id: self.id, way, message, owed, is_pending })
+            // Sessions remember ids, and would discard a retry after its sender is unblocked.
+            let id = match outcome {
+                Some(OwnerOutcome::Refused) => StanzaId::derived(b"refused", &[&self.id.as_bytes()[..]]),
+                _ => self.id,
+            };
+            Arc::new(Entry { account, number, id, way, message, owed, is_pending })
         };
         if let Some(sender) = self.sender(node) {
             let entry =

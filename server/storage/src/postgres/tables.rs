@@ -21,12 +21,16 @@ macro_rules! get {
     };
 }
 
-/// Adds the rows of the [merged](Scan::is_merged) scans. The third column has the number of the scan, from 1.
+/// Adds the rows of the [merged](Wanted::split_scans) scans. The third column has the number of the scan, from 1.
 macro_rules! and_scans {
-    () => {
-        " UNION ALL SELECT COALESCE(long_key, k), v, number \
-         FROM unnest($4::bytea[], $5::bytea[], $6::bigint[]) WITH ORDINALITY AS scans (low, high, most, number), \
-         LATERAL (SELECT k, long_key, v FROM althing_hot WHERE k >= low AND k < high ORDER BY k LIMIT most) AS page"
+    ($table:literal) => {
+        concat!(
+            " UNION ALL SELECT COALESCE(long_key, k), v, number \
+             FROM unnest($4::bytea[], $5::bytea[], $6::bigint[]) WITH ORDINALITY AS scans (low, high, most, number), \
+             LATERAL (SELECT k, long_key, v FROM ",
+            $table,
+            " WHERE k >= low AND k < high ORDER BY k LIMIT most) AS page"
+        )
     };
 }
 
@@ -37,12 +41,8 @@ macro_rules! and_batch {
     };
 }
 
-/// Without and with scans: the server spends time on each part of a statement, even on one that reads nothing.
-const GET: [&str; 2] = [get!(), concat!(get!(), and_scans!())];
-const GET_AND_FIND_BATCH: [&str; 2] = [
-    concat!(get!(), and_batch!("node = $4 AND batch >= $5")),
-    concat!(get!(), and_scans!(), and_batch!("node = $7 AND batch >= $8")),
-];
+/// Without and with the check of the batch. The server spends time on each part of a statement, even on one that reads nothing.
+const GET: [&str; 2] = [get!(), concat!(get!(), and_batch!("node = $4 AND batch >= $5"))];
 
 /// The bytes of values that one round trip fetches by key, apart from the last value.
 const MAX_VALUE_BYTES: i64 = 8 << 20;
@@ -57,6 +57,8 @@ struct Statements {
     scan: [&'static str; 2],
     /// The same in the order of the whole keys, which needs a sort.
     sorted_scan: [&'static str; 2],
+    /// As [`GET`], with scans of this table.
+    get_and_scan: [&'static str; 2],
 }
 
 macro_rules! scan {
@@ -89,6 +91,10 @@ macro_rules! statements {
             ),
             scan: [scan!($table, "k"), scan!($table, "k DESC")],
             sorted_scan: [scan!($table, "1"), scan!($table, "1 DESC")],
+            get_and_scan: [
+                concat!(get!(), and_scans!($table)),
+                concat!(get!(), and_scans!($table), and_batch!("node = $7 AND batch >= $8")),
+            ],
         }
     };
 }
@@ -111,10 +117,9 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Whether the statement that reads keys also runs this scan. Most scans are of this kind; each other one is a statement.
-    fn is_merged(&self) -> bool {
+    fn can_merge(&self, table: Table) -> bool {
         let has_short_bounds = !is_long(&self.range.start) && !is_long(&self.range.end);
-        !self.is_backwards && has_short_bounds && matches!(self.range.tables(), [Table::Hot])
+        !self.is_backwards && has_short_bounds && matches!(self.range.tables(), [only] if *only == table)
     }
 
     fn call(&self, statements: [&'static str; 2]) -> Call<'_> {
@@ -155,6 +160,13 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
+    /// The scans that are merged into the statement that reads keys, all of one table, and those that need their own statements.
+    fn split_scans(&self) -> (Vec<&Scan>, Vec<&Scan>) {
+        let count = |table: Table| self.scans.iter().filter(|scan| scan.can_merge(table)).count();
+        let table = if count(Table::Cold) > count(Table::Hot) { Table::Cold } else { Table::Hot };
+        self.scans.iter().partition(|scan| scan.can_merge(table))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.keys.len() + self.scans.len()
     }
@@ -208,7 +220,7 @@ pub(super) fn fetch_snapshot(
     ends: bool,
 ) -> Result<Fetched, Failure> {
     // A single statement sees one snapshot anyway. But behind a pooler, only a transaction has the planner settings.
-    let needs_transaction = !ends || connection.is_pooled() || !wanted.scans.iter().all(Scan::is_merged);
+    let needs_transaction = !ends || connection.is_pooled() || !wanted.split_scans().1.is_empty();
     let begin = Vec::from_iter(needs_transaction.then(|| Call::new(BEGIN_SNAPSHOT)));
     fetch_and_end(connection, begin, wanted, Some(writing), ends)
 }
@@ -222,7 +234,7 @@ fn fetch_and_end<'a>(
     ends: bool,
 ) -> Result<Fetched, Failure> {
     let before = calls.len();
-    let (merged, separate): (Vec<&Scan>, Vec<&Scan>) = wanted.scans.iter().partition(|scan| scan.is_merged());
+    let (merged, separate) = wanted.split_scans();
     let has_get = !wanted.keys.is_empty() || !merged.is_empty() || writing.is_some();
     calls.extend(has_get.then(|| get_call(wanted, &merged, writing)));
     for &scan in &separate {
@@ -249,9 +261,9 @@ fn fetch_and_end<'a>(
     if writing.is_some() {
         Writing::check(Some(&batch))?;
     }
-    for (number, scan) in (1_i64..).zip(merged.into_iter().chain(separate)) {
+    for (number, scan) in (1_i64..).zip(merged.iter().chain(&separate).copied()) {
         let tables = scan.range.tables();
-        let found = if scan.is_merged() {
+        let found = if number <= merged.len() as i64 {
             let mut rows = scanned.remove(&number).unwrap_or_default();
             // A union need not keep the order of its parts.
             rows.sort_by(|one, other| indexed(&one.0).cmp(&indexed(&other.0)));
@@ -270,8 +282,8 @@ fn get_call<'a>(wanted: &'a Wanted, scans: &[&'a Scan], writing: Option<Writing>
     let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
         wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
     };
-    let forms = if writing.is_some() { GET_AND_FIND_BATCH } else { GET };
-    let sql = forms[usize::from(!scans.is_empty())];
+    let forms = scans.first().map_or(GET, |scan| statements(Table::of(&scan.range.start)).get_and_scan);
+    let sql = forms[usize::from(writing.is_some())];
     let mut call = Call::new(sql).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES);
     if !scans.is_empty() {
         let (starts, ends): (Vec<&'a [u8]>, Vec<&'a [u8]>) =

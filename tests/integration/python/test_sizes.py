@@ -56,7 +56,7 @@ def forecasts(node):
 
 @pytest.mark.gate
 def test_a_growing_disk_warns_across_restarts_and_a_damaged_history_starts_over(tmp_path):
-    rate = shutil.disk_usage(tmp_path).free // 20 // MIB
+    rate = shutil.disk_usage(tmp_path).total // 25 // MIB
     file = write_history(tmp_path, data_growth=rate * MIB)
     with Node(tmp_path) as node:
         assert f"growing by {rate} MiB a day" in forecasts(node)["data_growth"]

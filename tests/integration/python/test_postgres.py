@@ -61,7 +61,7 @@ class Server(Postgres):
         """Creates a database and returns its name."""
         name = f"chat{next(self._numbers)}"
         self.sql(f"CREATE DATABASE {name} {options}")
-        if "OWNER chat" in options and (statements := layout()):
+        if options == "OWNER chat" and (statements := layout()):
             self.sql(f"SET ROLE chat; {statements}", name)
         return name
 

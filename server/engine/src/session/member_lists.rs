@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use althing_base::rules::contacts::Groups;
-use althing_cluster::routes::{Routes, is_session};
 use althing_proto::jid::BareJid;
 use althing_storage::{GetMemberList, MemberList, OwnRoster, Storage, StorageError};
 
@@ -69,30 +68,6 @@ fn is_used(slot: &Slot) -> bool {
         list.as_ref().is_some_and(|(list, _)| Arc::strong_count(list) > 1)
     };
     Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|list| is_held(&list))
-}
-
-/// Lists the accounts that are online. The viewers of a visible group are stored nowhere, so they come from the route table.
-#[doc(hidden)]
-#[derive(Clone)]
-pub struct OnlineAccounts(pub Arc<dyn Routes>);
-
-impl OnlineAccounts {
-    /// The accounts in the wanted domains.
-    #[must_use]
-    pub fn list(&self, is_wanted: &dyn Fn(&str) -> bool) -> Vec<BareJid> {
-        let table = self.0.table();
-        let sessions = table.accounts().filter_map(|routes| Some(&routes.first()?.0));
-        sessions
-            .filter(|jid| is_session(jid) && is_wanted(jid.domain().as_str()))
-            .map(|jid| jid.to_bare())
-            .collect()
-    }
-}
-
-impl std::fmt::Debug for OnlineAccounts {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OnlineAccounts")
-    }
 }
 
 /// The groups in the roster of `account`.

@@ -7,6 +7,8 @@ pub mod directed;
 mod groups;
 pub mod invisible;
 pub mod occupants;
+#[doc(hidden)]
+pub mod online;
 pub mod privacy;
 pub mod reception;
 pub mod remote;
@@ -68,7 +70,7 @@ pub struct SessionState {
     /// Whether the account is or was in a shared roster group.
     has_groups: bool,
     /// Finds the viewers of a member of a visible group.
-    pub(super) online: Option<super::member_lists::OnlineAccounts>,
+    pub(super) online: Option<online::OnlineAccounts>,
     /// The groups in the client's roster, if they are older than those of `contacts`.
     outdated_groups: Option<Groups>,
     /// Subscription requests that the user has not answered, as XML.

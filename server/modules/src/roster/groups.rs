@@ -15,7 +15,8 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::UserEvent;
 use althing_engine::routing;
 use althing_engine::routing::nodes::account_events;
-use althing_engine::session::member_lists::{MemberLists, OnlineAccounts};
+use althing_engine::session::member_lists::MemberLists;
+use althing_engine::session::state::online::OnlineAccounts;
 use althing_proto::jid::BareJid;
 use althing_storage::{
     ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, DeleteGroup, GetGroupMembers,

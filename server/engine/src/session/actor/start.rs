@@ -31,10 +31,10 @@ use crate::session::delivery::{IncomingStanza, STORE_RETRY_DELAY};
 use crate::session::ending;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 use crate::session::lifecycle::Event;
-use crate::session::member_lists::OnlineAccounts;
 use crate::session::outbox::Outbox;
 use crate::session::state::SessionState;
 use crate::session::state::occupants::KnownOccupants;
+use crate::session::state::online::OnlineAccounts;
 use crate::session::stream::records;
 use crate::session::transfer::handover::{
     Carried, SleepFields, Ticket, TransferredSession, UnacknowledgedStanza,

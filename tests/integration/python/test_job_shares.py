@@ -19,6 +19,8 @@ pytestmark = pytest.mark.slow
 ACCOUNTS, ROOMS, OUTBOXES, PHONES = 400, 300, 30, 12
 SERVICE = f"gateway.{DOMAIN}"
 SCANNED_ROWS = "SELECT sum(rows) FROM pg_stat_statements WHERE query ~ 'althing_(hot|cold).* ORDER BY '"
+# Many nodes on a busy machine must not lose each other, because each loss adds a scan.
+TIMEOUTS = {"heartbeat_ms": 1000, "election_ms": 4000, "suspend_ms": 14000, "close_ms": 30000, "down_ms": 40000}
 EXPIRY_TIMEOUT_S = 120 + TIMEOUT_S
 
 
@@ -37,10 +39,15 @@ def until_next_round(node, job):
     until(lambda: last() > before, f"a round of {job}", EXPIRY_TIMEOUT_S)
 
 
-def federation():
+def new_cluster(directory, config="", **options):
     """All remote domains have an address at which nothing listens, so their outboxes stay."""
     hosts = f'hosts = ["remote.test={free_address()}:5269"]'
-    return f'federation = {{ enabled = true, listen = ["{{address}}:5269"], listen_tls = [], {hosts} }}\n'
+    config += f'federation = {{ enabled = true, listen = ["{{address}}:5269"], listen_tls = [], {hosts} }}\n'
+    cluster = Cluster(directory, API + config, **options)
+    for node in cluster.nodes:
+        node.settings["cluster"] |= TIMEOUTS
+        node.configure()
+    return cluster
 
 
 def populate(node, accounts, rooms):
@@ -65,13 +72,13 @@ def until_outboxes_are_served(nodes):
 @pytest.mark.parametrize("store", both_stores())
 def test_nine_nodes_read_no_more_rows_than_three(tmp_path, store):
     with contextlib.ExitStack() as stack:
-        config, database = API + federation(), None
+        config, database = "", None
         if store == "postgres":
             settings = ("fsync = off", "max_connections = 300", "shared_preload_libraries = pg_stat_statements")
             database = stack.enter_context(Postgres(free_address(), *settings))
             database.sql("CREATE DATABASE chat; CREATE EXTENSION pg_stat_statements")
             config += f'storage = {{ backend = "postgres", url = "{database.url("chat")}" }}\n'
-        cluster = Cluster(tmp_path, config, size=10)
+        cluster = new_cluster(tmp_path, config, size=10)
         nodes, cluster.nodes = cluster.nodes, cluster.nodes[:3]
         stack.enter_context(cluster)
         populate(nodes[0], ACCOUNTS, ROOMS)
@@ -88,7 +95,9 @@ def test_nine_nodes_read_no_more_rows_than_three(tmp_path, store):
         for size in (3, 9):
             # Each count covers one minute, with a round of expiry and the crash of an additional node.
             cluster.nodes = nodes[: size + 1]
-            cluster.start()
+            for node in cluster.nodes:
+                if not node.process:
+                    node.start()
             additional = cluster.nodes.pop()
             first = by_id(cluster.nodes)[0]
             until_next_round(first, "message_expiry")
@@ -135,7 +144,7 @@ def until_archives_expire(nodes, api, users):
 
 
 def test_all_nodes_wake_phones_and_take_over_from_a_lost_one(tmp_path):
-    with Cluster(tmp_path, API + federation(), size=5) as cluster:
+    with new_cluster(tmp_path, size=5) as cluster:
         *survivors, crashed = cluster.nodes
         api, users = populate(survivors[0], OUTBOXES, 0)
         service = Client(survivors[0], "component", SERVICE).handshake(SECRET)
@@ -158,7 +167,7 @@ def test_all_nodes_wake_phones_and_take_over_from_a_lost_one(tmp_path):
 @needs_release
 @pytest.mark.parametrize("old", [0, 1], ids=["the first node is old", "another node is old"])
 def test_all_shares_are_done_during_an_upgrade(tmp_path, old):
-    with Cluster(tmp_path, API + federation(), kind=ReleasedNode) as cluster:
+    with new_cluster(tmp_path, kind=ReleasedNode) as cluster:
         *survivors, crashed = by_id(cluster.nodes)
         for node in (survivors[1 - old], crashed):
             node.change_release(True)

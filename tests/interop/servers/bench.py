@@ -20,6 +20,7 @@ PAIRS = 25
 WINDOW = int(os.environ.get("ALTHING_BENCH_WINDOW", "10"))
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "10"))
 WARM_UP_S = 2
+CONNECT_TIMEOUT_S = 60
 ROUNDS = 3
 BODY = "x" * 100
 END = b"</message>"
@@ -64,13 +65,18 @@ def measure(north: Server, south: Server) -> tuple[float, float]:
         for one, other in pairs + [pair[::-1] for pair in pairs]:
             selector.register(one.socket, selectors.EVENT_READ, (one, other))
             one.send(other, WINDOW)
+        # On a slow machine, connecting the servers takes longer than the warm-up.
+        deadline = time.monotonic() + CONNECT_TIMEOUT_S
+        while not all(client.received for client in clients):
+            assert time.monotonic() < deadline, "a client has received nothing"
+            for key, _ in selector.select(1):
+                Talker.answer(*key.data)
         for seconds in (WARM_UP_S, SECONDS):
             end = time.monotonic() + seconds
             while (left_s := end - time.monotonic()) > 0:
                 for key, _ in selector.select(left_s):
                     Talker.answer(*key.data)
             marks.append((north.cpu_s() + south.cpu_s(), sum(client.received for client in clients)))
-    assert all(client.received for client in clients), "a client has received nothing"
     for client in clients:
         client.socket.close()
     cpu_s, count = marks[1][0] - marks[0][0], marks[1][1] - marks[0][1]

@@ -131,6 +131,14 @@ class Member(Host):
         command = [f"{postgres_programs()}/psql", "-XAtq", "--set=ON_ERROR_STOP=1", url]
         return subprocess.check_output(command, input=statements, text=True, env={}, timeout=TIMEOUT_S).strip()
 
+    @contextlib.contextmanager
+    def read_only(self) -> Iterator[None]:
+        self.sql("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
+        try:
+            yield
+        finally:
+            self.sql("ALTER SYSTEM RESET default_transaction_read_only; SELECT pg_reload_conf()")
+
 
 class Patroni:
     def __init__(self, directory: pathlib.Path) -> None:

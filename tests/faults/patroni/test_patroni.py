@@ -223,14 +223,19 @@ def test_a_long_outage_beside_a_flood(patroni: Patroni, cluster: Cluster, conver
     memory = lambda: [node.metric("process_resident_memory_bytes") for node in cluster.nodes]
     with conversation.running():
         with contextlib.ExitStack() as outage:
-            for member in patroni.members:
-                outage.enter_context(member.killed())
+            # Patroni's timing varies by more than the 30 s that the nodes have to spare. So it promotes a standby as
+            # usual, but no host accepts writes until the time is up.
+            old = patroni.until_primary()
+            outage.enter_context(old.killed())
             began, before = time.monotonic(), memory()
+            for standby in set(patroni.members) - {old}:
+                outage.enter_context(standby.read_only())
             for client in flooders:
                 outage.callback(client.drop)
                 flood(client)
             conversation.continue_for(began + OUTAGE_S - time.monotonic())
             growth = max(after - earlier for after, earlier in zip(memory(), before))
+            assert not any(node.metric("althing_database_up") for node in cluster.nodes)
         conversation.until_delivered()
         print(f"chats waited for {time.monotonic() - began:.0f} s; memory grew by {growth / MIB:.0f} MiB")
     assert growth < MAX_GROWTH_BYTES

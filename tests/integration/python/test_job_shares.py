@@ -108,7 +108,8 @@ def test_nine_nodes_read_no_more_rows_than_three(tmp_path, store):
             until_outboxes_are_served(cluster.nodes)
         print(f"rows read on {store}, by number of nodes: {counts}")
         assert counts[3] >= ACCOUNTS + ROOMS + OUTBOXES
-        assert counts[9] <= 1.3 * counts[3]
+        # This leaves room for one additional scan. If every node lists the rows, the factor is 2.5.
+        assert counts[9] <= 1.7 * counts[3]
 
 
 def add_phone(node):

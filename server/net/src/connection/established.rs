@@ -42,6 +42,8 @@ const MAX_READ_AHEAD_BYTES: usize = 256 * 1024;
 const FORCED_WINDOW_DELAY: Duration = Duration::from_millis(100);
 /// Interval of the checks during a pause. It is shorter than any `limits.ack_timeout_s`.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a client's pings are looked for while its backlog from a database failover drains.
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The search for responses behind a held request.
 #[derive(Default)]
@@ -66,6 +68,8 @@ pub(super) struct Established {
     elements: VecDeque<Element>,
     /// Actions for what was read while the session waited.
     read_ahead: Vec<Action>,
+    /// Set from a database failover until the session has caught up with the client.
+    next_backlog_check: Option<Instant>,
     rate: Arc<AccountRate>,
     /// Bytes that were read, and are not counted in `rate` yet.
     uncharged_bytes: usize,
@@ -111,6 +115,7 @@ impl Established {
             silence,
             elements: early,
             read_ahead: Vec::new(),
+            next_backlog_check: None,
             rate,
             uncharged_bytes: early_bytes,
             in_order,
@@ -228,7 +233,7 @@ impl Established {
         loop {
             let (future, mut rest) = tokio::select! {
                 biased;
-                progress = advance_until_held(&node, &session, work) => match progress {
+                progress = advance_until_held(&node, &session, work, self.next_backlog_check) => match progress {
                     Progress::Waiting(future, rest) if rest.pacing != Pacing::Held => (future, rest),
                     progress => return progress,
                 },
@@ -237,6 +242,7 @@ impl Established {
             let waiting = rest.elements.iter_mut().chain(later.iter_mut());
             keepalives::respond(&node, &session.jid, &self.outbox, waiting);
             let effects = Box::pin(self.outlast_failover(future)).await;
+            self.next_backlog_check = Some(Instant::now() + BACKLOG_CHECK_INTERVAL);
             let Some(rest) = continue_with(&node, &session, effects, rest).await else {
                 return Progress::Ended;
             };
@@ -370,6 +376,7 @@ impl Established {
         if !self.read_ahead.is_empty() {
             return Some(std::mem::take(&mut self.read_ahead));
         }
+        self.next_backlog_check = None;
         let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
         let (mut actions, drained) = (Vec::new(), outbox.drained_bytes());
         tokio::select! {
@@ -445,7 +452,7 @@ fn log_arrival(element: &Element, session: &SessionHandle) {
 /// Lets the session process work without [pacing](Pacing). Returns `false` if the session has ended.
 pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> bool {
     loop {
-        let (future, rest) = match advance_until_held(node, session, work).await {
+        let (future, rest) = match advance_until_held(node, session, work, None).await {
             Progress::Waiting(future, rest) => (future, rest),
             progress => return matches!(progress, Progress::Done),
         };
@@ -454,13 +461,22 @@ pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mu
     }
 }
 
-/// Lets the session process the work, and awaits the futures that it returns, except for a held request and during a failover.
-async fn advance_until_held(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> Progress {
+/// Lets the session process the work, and awaits the futures that it returns, except for a held request, during a failover,
+/// and after `until`.
+async fn advance_until_held(
+    node: &Arc<NodeContext>,
+    session: &SessionHandle,
+    mut work: Work,
+    until: Option<Instant>,
+) -> Progress {
     loop {
         let (mut future, rest) = match session.advance(work).await {
             Ok(Progress::Waiting(future, rest)) if rest.pacing != Pacing::Held => (future, rest),
             progress => return progress.unwrap_or(Progress::Ended),
         };
+        if until.is_some_and(|until| Instant::now() >= until) {
+            return Progress::Waiting(future, rest);
+        }
         let effects = tokio::select! {
             biased;
             effects = &mut future => effects,

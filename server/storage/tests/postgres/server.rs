@@ -21,7 +21,7 @@ pub fn programs() -> Result<PathBuf, String> {
 
 /// The statements for a new database: none, or the manual's partitions with `ALTHING_TEST_PARTITIONS=1`.
 #[must_use]
-pub fn layout() -> String {
+pub(crate) fn layout() -> String {
     output(launcher().arg("layout"), "").unwrap()
 }
 

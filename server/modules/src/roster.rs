@@ -193,11 +193,11 @@ fn set(packet: &Packet, owner: &BareJid, contact: BareJid, change: RosterChange,
             StanzaError::new(StanzaCondition::NotAllowed, "you cannot be your own contact"),
         );
     }
-let groups = view.session.and_then(SessionState::groups);
-if matches!(change, RosterChange::Remove) && groups.is_some_and(|groups| groups.is_visible(&contact)) {
-let text = "this contact is in a group that everyone sees: you can block it, but not remove it";
-return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text));
-}
+    let groups = view.session.and_then(SessionState::groups);
+    if matches!(change, RosterChange::Remove) && groups.is_some_and(|groups| groups.is_visible(&contact)) {
+        let text = "this contact is in a group that everyone sees: you can block it, but not remove it";
+        return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text));
+    }
     let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
     Outcome::later(async move {
         match change_item(&node, &owner, &contact, change).await {

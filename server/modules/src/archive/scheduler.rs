@@ -79,8 +79,12 @@ pub(crate) async fn read(
     if query.words.is_empty() {
         return Ok(archive.read(&node.storage, &query.archive, &query.words).await);
     }
-    let busy =
-        || StanzaError::new(StanzaCondition::ResourceConstraint, "too many searches are running: try again later");
+    let busy = || {
+        StanzaError::new(
+            StanzaCondition::ResourceConstraint,
+            "too many searches are running: try again later",
+        )
+    };
     let scheduler = node.state::<Scheduler>();
     let queue = match archive {
         ArchiveOf::User(_) => &scheduler.users,

@@ -120,7 +120,8 @@ pub(crate) fn fold(mut text: &str) -> String {
     let mut folded = String::with_capacity(text.len());
     while let Some(start) = text.bytes().position(|byte| !byte.is_ascii()) {
         let (ascii, rest) = text.split_at(start);
-        let (other, rest) = rest.split_at(rest.bytes().position(|byte| byte.is_ascii()).unwrap_or(rest.len()));
+        let (other, rest) =
+            rest.split_at(rest.bytes().position(|byte| byte.is_ascii()).unwrap_or(rest.len()));
         folded.push_str(ascii);
         folded.extend(fold_unicode(other));
         text = rest;

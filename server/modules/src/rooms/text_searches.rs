@@ -66,6 +66,7 @@ impl TextSearches {
 
 /// Responds to a search with a temporary error.
 pub(super) fn ask_to_retry(node: &Arc<NodeContext>, request: &Stanza) {
-    let error = StanzaError::new(StanzaCondition::ResourceConstraint, "the search was interrupted: try again");
+    let error =
+        StanzaError::new(StanzaCondition::ResourceConstraint, "the search was interrupted: try again");
     spawn_effects(node, request.error(error).into_iter().map(Effect::Route).collect());
 }

@@ -62,9 +62,11 @@ class Actions:
         async with sender.awake():
             await sender.send_acknowledged(f"<message to='{to}' type='{kind}' id='{id}'>{content}</message>")
 
-    async def _await_text(self, receiver: Phone, id: str, due: float) -> None:
+    async def _await_text(self, sender: Phone, receiver: Phone, id: str, due: float) -> None:
         """A sleeping receiver needs a push alert first. So only the latency to a connected one is recorded."""
         connection = receiver.connection()
+        if receiver is not sender:
+            self._ledger.unannounced[receiver.user].add(id)
         arrived = await self._ledger.expect(Delivery(receiver.user, id))
         if connection and connection is receiver.connection():
             self._ledger.record("message", due, arrived)
@@ -75,7 +77,8 @@ class Actions:
             sender.send(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
         due += TYPING_S / self._ledger.speed
         await sleep_until(due)
-        await asyncio.gather(self._await_text(receiver, id, due), self._send(sender, receiver, id, stanzas.text(id)))
+        arrival = self._await_text(sender, receiver, id, due)
+        await asyncio.gather(arrival, self._send(sender, receiver, id, stanzas.text(id)))
         await self._send(receiver, sender, f"{id}-receipt", stanzas.receipt(id))
         await asyncio.sleep(READING_S / self._ledger.speed)
         await self._send(receiver, sender, f"{id}-marker", stanzas.marker(id))
@@ -85,7 +88,7 @@ class Actions:
         await sender.wake()
         due += TYPING_S / self._ledger.speed
         await sleep_until(due)
-        arrivals = [self._await_text(self._phones[user], id, due) for user in room_members(sender.user)]
+        arrivals = [self._await_text(sender, self._phones[user], id, due) for user in room_members(sender.user)]
         await asyncio.gather(*arrivals, self._send(sender, None, id, stanzas.text(id)))
         await asyncio.sleep(READING_S / self._ledger.speed)
         await self._send(reader, None, f"{id}-marker", stanzas.marker(id))

@@ -24,6 +24,8 @@ class Ledger:
         self.latencies: dict[str, list[float]] = collections.defaultdict(list)
         self.errors: list[str] = []
         self.awaited: dict[Delivery, asyncio.Future[float]] = {}
+        # By user, the awaited texts of others that no push alert has followed yet.
+        self.unannounced: dict[int, set[str]] = collections.defaultdict(set)
         self.tasks: set[asyncio.Task[None]] = set()
 
     def count(self, what: str) -> None:
@@ -41,6 +43,7 @@ class Ledger:
     def settle(self, delivery: Delivery) -> bool:
         """Records an arrival. Returns whether it was awaited."""
         arrival = self.awaited.pop(delivery, None)
+        self.unannounced[delivery.receiver].discard(delivery.id)
         if arrival and not arrival.cancelled():
             arrival.set_result(time.monotonic())
         return arrival is not None

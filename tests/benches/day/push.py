@@ -36,6 +36,7 @@ class PushService:
             self._ledger.count("push alerts" if is_alert else "silent pushes")
             if is_alert:
                 user = int(attribute(element[element.index("<publish ") :], "node"))
+                self._ledger.unannounced[user].clear()
                 self._ledger.spawn(f"the alert of user{user}", self._alert(self._phones[user]))
         else:
             self._ledger.errors.append(f"the push service has got {element[:500]}")

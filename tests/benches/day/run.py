@@ -10,6 +10,7 @@ import os
 import pathlib
 import subprocess
 import sys
+import traceback
 
 from day import results, summary
 from day.history import EXPIRING_DAYS
@@ -109,7 +110,12 @@ def main() -> None:
     for number in range(1, options.runs + 1):
         for name, store in stores.items():
             report(f"{SETUPS[name].title}: run {number} of {options.runs}")
-            result = measure(store, load_of(options))
+            try:
+                result = measure(store, load_of(options))
+            # The other runs still take place.
+            except Exception as error:
+                traceback.print_exc()
+                result = Result(load_of(options), errors=[repr(error)])
             result.build = describe_build(name, options.build)
             runs[name].append(result)
             save(options.output, name, runs[name])

@@ -36,9 +36,14 @@ def binary() -> str:
     return str(max(built, key=lambda path: path.stat().st_mtime))
 
 
+def is_training() -> bool:
+    """Whether this is a workload of `make pgo`."""
+    return "LLVM_PROFILE_FILE" in os.environ
+
+
 def save_profiles(processes: Iterable[subprocess.Popen[bytes] | None]) -> None:
     """During the training of `make pgo`, shuts down the nodes among these processes: a killed one writes no profile."""
-    if "LLVM_PROFILE_FILE" not in os.environ:
+    if not is_training():
         return
     running = [process for process in processes if process and process.poll() is None]
     nodes = [process for process in running if cast(list[str], process.args)[0] == binary()]

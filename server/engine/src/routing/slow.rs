@@ -32,6 +32,14 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// The quota of a connected client, as a multiple of the quota of an absent one.
 const CONNECTED_FACTOR: u32 = 10;
 
+/// The limit for an account with a session, if `quota` is the limit for an absent one.
+pub(crate) fn extended_quota(quota: InboxQuota) -> InboxQuota {
+    InboxQuota {
+        messages: quota.messages.saturating_mul(CONNECTED_FACTOR),
+        bytes: quota.bytes.saturating_mul(u64::from(CONNECTED_FACTOR)),
+    }
+}
+
 /// How a sender to a slow receiver is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
@@ -115,12 +123,8 @@ impl SlowReceivers {
 
     /// Records how much is pending for a slow receiver. `quota` is the limit for an absent account.
     pub fn set_waiting(&self, receiver: &Jid, (waiting, quota): (InboxSummary, InboxQuota), now: Instant) {
-        let most = InboxQuota {
-            messages: quota.messages.saturating_mul(CONNECTED_FACTOR),
-            bytes: quota.bytes.saturating_mul(u64::from(CONNECTED_FACTOR)),
-        };
         if let Some(slow) = self.receivers.lock().get_mut(receiver) {
-            (slow.last_count, slow.is_full) = (Some(now), waiting.is_beyond(most));
+            (slow.last_count, slow.is_full) = (Some(now), waiting.is_beyond(extended_quota(quota)));
         }
     }
 }

@@ -15,6 +15,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::error::StreamCondition;
 use althing_proto::time::Timestamp;
 use althing_storage::{DeliverySession, DeviceId, InboxQuota, ReadNumbers};
 
@@ -24,11 +25,12 @@ use crate::core::effect::Effect;
 use crate::core::message_entry::{self, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
-use crate::routing::failover;
 use crate::routing::messages::{inbox, notifications, stored_messages};
+use crate::routing::{failover, slow};
 use crate::session::delivery::{
     Action, DELAY_AFTER, Delivery, IncomingStanza, Queued, Read, ReadResult, Response, Surroundings,
 };
+use crate::session::handle::EndReason;
 use crate::session::lifecycle::{Event, Phase};
 use crate::session::outbox::{Acknowledger, Outbox};
 use crate::session::state::SessionState;
@@ -283,7 +285,7 @@ impl Session {
     }
 
     /// Leaves a message in the store, because the client has no connection. If more messages are pending than an absent user may
-    /// have, the sender gets an error.
+    /// have, the sender gets an error, unless its retry would be discarded as a duplicate of the archived message.
     pub(super) fn leave_in_store(&mut self, stanza: Stanza) {
         let (bytes, space) = (stanza.to_bytes().len() as u64, &mut self.inbox_space);
         if space.messages > 0 && space.bytes >= bytes {
@@ -294,7 +296,18 @@ impl Session {
         self.spawn(async move { storage.inbox_usage(account).await }, |session, usage| {
             let (quota, is_receipt) =
                 (session.node.config().offline.quota(), delivery_rules::is_receipt(stanza.element()));
+            let must_stay = !is_receipt && stanza.element().has_child("origin-id", ns::STANZA_ID);
             match usage {
+                Ok(usage) if must_stay && usage.pending.is_beyond(quota) => {
+                    if usage.pending.is_beyond(slow::extended_quota(quota))
+                        && session.lifecycle.is_detached()
+                        && let Some(handle) = session.node.sessions.get(session.state.index())
+                    {
+                        // Without a session, the store rejects messages before it archives them.
+                        let reason = EndReason::Error(StreamCondition::ResourceConstraint.into());
+                        session.node.runtime.spawn(async move { handle.end(reason).await });
+                    }
+                }
                 Ok(usage)
                     if usage.pending.is_beyond(quota) || is_receipt && usage.receipts > quota.messages =>
                 {

@@ -12,6 +12,7 @@ use althing_cluster::cluster::Cluster;
 use althing_cluster::node_id::NodeId;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::components::Ending;
+use althing_engine::routing::failover;
 use althing_engine::routing::rooms::backlog;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_engine::session::handle::{EndReason, SessionHandle};
@@ -53,6 +54,15 @@ const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks whether the store has failed.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long streams stay open during a database failover, so that the senders of held messages get their errors.
+const BOUNCE_DELAY: Duration = Duration::from_millis(500);
+
+async fn wait_for_bounces(context: &NodeContext) {
+    if failover::is_active(context) {
+        tokio::time::sleep(BOUNCE_DELAY).await;
+    }
+}
+
 /// Returns the reason when the store has stopped writing. Only a new process can open it again.
 pub(super) async fn store_failure(context: &NodeContext) -> String {
     loop {
@@ -66,6 +76,7 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
 /// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
 /// `system-shutdown`.
 pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
+    wait_for_bounces(context).await;
     context.state::<Relays>().close_clients(usize::MAX);
     // Those with a connection come first, because their users wait.
     let (mut sessions, sleeping) = context.sessions.connected_and_sleeping();
@@ -107,6 +118,7 @@ fn count_receivers(context: &NodeContext) -> usize {
 
 /// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
 pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
+    wait_for_bounces(context).await;
     let (connected, sleeping) = context.sessions.connected_and_sleeping();
     let size = SESSIONS_PER_DRAIN_STEP * count_receivers(context).max(1);
     let leave = |group| async move {

@@ -14,8 +14,10 @@ use tokio::time::{Instant, sleep};
 
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
+use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_storage::postgres::FailoverGate;
 
+use super::bounce;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
 
@@ -40,12 +42,30 @@ pub async fn begun(node: &NodeContext) {
     }
 }
 
-/// Waits until messages are no longer held.
-pub(crate) fn ended(node: &Arc<NodeContext>) -> BoxFuture<'static, Effects> {
+/// Waits until the node is stopping during a failover, so that it cannot hold messages any longer.
+pub(crate) async fn interrupted(node: &NodeContext) {
+    let Some(gate) = gate(node) else { return pending().await };
+    let _ = node.stopping.subscribe().wait_for(|stopping| *stopping).await;
+    gate.wait_until(true).await;
+}
+
+/// Bounces a held message if the node is stopping. This is for senders without XEP-0198, which would not resend it.
+pub(crate) fn bounce_if_stopping(node: &NodeContext, message: &Stanza) -> Option<Effects> {
+    let is_stopping = *node.stopping.borrow();
+    let text = "the server is shutting down, and its database is unavailable: try again later";
+    is_stopping
+        .then(|| bounce::answer(node, message, StanzaError::new(StanzaCondition::ResourceConstraint, text)))
+}
+
+/// Waits until messages are no longer held. If a message `may_bounce`, the wait also ends when it is [`interrupted`].
+pub(crate) fn ended(node: &Arc<NodeContext>, may_bounce: bool) -> BoxFuture<'static, Effects> {
     let node = Arc::clone(node);
     Box::pin(async move {
         if let Some(gate) = gate(&node) {
-            gate.wait_until(false).await;
+            tokio::select! {
+                () = gate.wait_until(false) => {}
+                () = interrupted(&node), if may_bounce => {}
+            }
         }
         Effects::new()
     })

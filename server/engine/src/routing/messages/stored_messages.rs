@@ -441,8 +441,15 @@ impl PreparedMessage {
     ) -> Result<Vec<OwnerOutcome>, StorageError> {
         let (since, losses, mut backoff) = (Instant::now(), node.lease.losses(), BACKOFF);
         let mut may_be_stored = false;
+        let is_resumable = ack_guard.as_deref().and_then(AckGuard::resumable_session).is_some();
         loop {
-            let error = match storing.await {
+            let result = tokio::select! {
+                biased;
+                result = &mut storing => result,
+                // The sender needs its error before its stream closes. The command stays in the store's queue.
+                () = failover::interrupted(node), if !is_resumable => return Err(StorageError::Unknown),
+            };
+            let error = match result {
                 Ok(numbers) => return Ok(numbers),
                 Err(error) => error,
             };

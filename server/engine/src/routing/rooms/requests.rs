@@ -418,7 +418,15 @@ impl Queues {
 async fn empty_queue(node: Arc<NodeContext>, room: BareJid) {
     loop {
         let Some(batch) = node.state::<RoomQueues>().0.lock().take_batch(&node, &room) else { return };
-        let result = send_batch(&node, &room, &batch).await;
+        let needs_error = batch.iter().any(|it| it.waiters.ack_guard.is_none() && it.request.is_chat());
+        let result = tokio::select! {
+            biased;
+            result = send_batch(&node, &room, &batch) => result,
+            () = failover::interrupted(&node), if needs_error => {
+                let text = "the server is shutting down: the stanza may still reach the room";
+                Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)))
+            }
+        };
         for queued in batch {
             finish(&node, &room, queued, &result).await;
         }

@@ -226,8 +226,8 @@ impl Shared {
     }
 
     /// Waits for the end of a failover. An abandoned stream frees its stanzas immediately.
-    fn hold(&self) -> BoxFuture<'static, Effects> {
-        let (ended, received) = (failover::ended(&self.node), Arc::clone(&self.received));
+    fn hold(&self, may_bounce: bool) -> BoxFuture<'static, Effects> {
+        let (ended, received) = (failover::ended(&self.node, may_bounce), Arc::clone(&self.received));
         Box::pin(async move {
             tokio::select! {
                 effects = ended => effects,
@@ -238,7 +238,12 @@ impl Shared {
 
     fn start(&self, routing: &mut Routing) -> Next {
         if admission::is_held(&self.node, &routing.stanza) {
-            return Next::Wait(self.hold());
+            let is_component = self.stranger_filter.is_none();
+            if is_component && let Some(error) = failover::bounce_if_stopping(&self.node, &routing.stanza) {
+                routing.is_started = true;
+                return Next::Effects(error);
+            }
+            return Next::Wait(self.hold(is_component));
         }
         if routing.is_held {
             routing.screening = filters::screen(&self.node, &routing.stanza, Entrance::Peer);

@@ -18,7 +18,7 @@ use crate::core::screening::Screening;
 use crate::routing::nodes::account_events;
 use crate::routing::presence::{broadcast, probes};
 use crate::routing::router::Origin;
-use crate::routing::{self, Next, bounce, failover};
+use crate::routing::{self, Next, bounce};
 use crate::session::account_rates::{AccountRate, AccountRates};
 use crate::session::delivery::IncomingStanza;
 use crate::session::handle::{EndReason, Pacing, Progress, Work};
@@ -75,8 +75,8 @@ impl Session {
                 return Progress::Ended;
             } else if let Some(room) = self.next_stanza(&work) {
                 return Progress::Waiting(room, work);
-            } else if work.elements.front().is_some_and(|next| self.is_held_for_failover(next)) {
-                return Progress::Waiting(failover::ended(&self.node), work);
+            } else if let Some(next) = self.hold_for_failover(&mut work) {
+                next
             } else if let Some(pause) = work.elements.front().and_then(|next| self.pace_for_room(next)) {
                 // The pauses can add up to minutes, so the connection keeps reading.
                 if work.pacing != Pacing::Off && self.outbox.is_open() {

@@ -7,7 +7,6 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use minidom::Element;
 use tokio::time::{Instant, timeout};
 
 use althing_proto::jid::Jid;
@@ -16,7 +15,7 @@ use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition,
 use super::Session;
 use crate::core::pipeline::Effects;
 use crate::routing::rooms::failed_answer;
-use crate::routing::{admission, failover};
+use crate::routing::{Next, admission, failover};
 use crate::session::bursts;
 use crate::session::credit::RequestKind;
 use crate::session::handle::{Pacing, Progress, Work};
@@ -58,11 +57,18 @@ impl Session {
         Progress::Waiting(changed.boxed(), Work { pacing: Pacing::Held, ..work })
     }
 
-    /// Whether the client's `next` element has to wait for the end of a database failover.
-    pub(super) fn is_held_for_failover(&self, next: &Element) -> bool {
-        failover::is_active(&self.node)
-            && Stanza::received(next.clone(), self.state.jid())
-                .is_ok_and(|stanza| admission::is_held(&self.node, &stanza))
+    /// Holds or bounces the client's next element if it needs the store during a database failover.
+    pub(super) fn hold_for_failover(&self, work: &mut Work) -> Option<Next> {
+        let next = work.elements.front().filter(|_| failover::is_active(&self.node))?;
+        let stanza = Stanza::received(next.clone(), self.state.jid()).ok();
+        let message = stanza.filter(|stanza| admission::is_held(&self.node, stanza))?;
+        let may_bounce = self.received.is_none();
+        if may_bounce && let Some(error) = failover::bounce_if_stopping(&self.node, &message) {
+            work.elements.pop_front();
+            work.screenings.pop_front();
+            return Some(Next::Effects(error));
+        }
+        Some(Next::Wait(failover::ended(&self.node, may_bounce)))
     }
 
     fn room_key(&self, occupant: &Jid) -> u64 {

@@ -39,6 +39,7 @@ use althing_engine::routing::messages::{inbox, notifications, stored_messages};
 use althing_engine::routing::nodes::{account_events, transit, usage};
 use althing_engine::routing::presence::{broadcast, probes};
 use althing_engine::routing::rooms::listeners;
+use althing_engine::routing::rooms::requests::ATTEMPT_TIMEOUT;
 use althing_engine::routing::servers::{room_pace, senders};
 use althing_engine::routing::{bounce, deliver, spawn_effects};
 use althing_engine::session::handle::{EndReason, Refused, SessionHandle};
@@ -285,7 +286,10 @@ impl NodeExecutor {
             ClusterTask::AskRoom(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
                 let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
-                return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::AskRoom(handled.await)) })));
+                // A room waits out a database failover. After this timeout, the sender is already retrying.
+                return Ok(Begun::Later(Box::pin(async move {
+                    Ok(TaskReply::AskRoom(timeout(ATTEMPT_TIMEOUT, handled).await.ok().flatten()))
+                })));
             }
             ClusterTask::SendToServer(task) => {
                 let malformed =

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_rt::task::JoinHandle;
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use minidom::Element;
 use tokio::io::ReadHalf;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -477,9 +477,11 @@ async fn advance_until_held(
         if until.is_some_and(|until| Instant::now() >= until) {
             return Progress::Waiting(future, rest);
         }
+        let check_due = OptionFuture::from(until.map(sleep_until));
         let effects = tokio::select! {
             biased;
             effects = &mut future => effects,
+            Some(()) = check_due => return Progress::Waiting(future, rest),
             () = failover::begun(node) => return Progress::Waiting(future, rest),
         };
         let Some(rest) = continue_with(node, session, effects, rest).await else { return Progress::Ended };

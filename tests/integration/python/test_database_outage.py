@@ -4,6 +4,7 @@ import collections
 import contextlib
 import json
 import pathlib
+import signal
 import time
 
 import pytest
@@ -12,7 +13,7 @@ from harness.client import Client, session
 from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
-from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, resume
+from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, outcome, resume
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
 ROOM, BOT, FAR = f"team@conference.{DOMAIN}", f"bot@gateway.{DOMAIN}", "far.test"
@@ -144,6 +145,58 @@ def test_an_unchanged_retry_of_a_rejected_message_is_delivered(node, obstacle):
     recipient.read_until(lambda element: element.findtext("{*}body") == "retried")
 
 
+def test_deduplicated_messages_stay_pending_beyond_the_quota_of_a_disconnected_session(node):
+    ann, ben = Party.log_in(node), node.add_user()
+    phone = session(node, ben, bind2(ENABLE), then=("<presence/>",))
+    phone.sync()
+    detached = node.metric("althing_sessions_detached")
+    phone.drop()
+    node.until_metric("althing_sessions_detached", lambda count: count > detached)
+    # The long ones fill the session's buffer, so that it leaves the others in the store.
+    texts = [str(number) + "x" * 90_000 * (number < 6) for number in range(50)]
+    for text in [*texts, texts[-1]]:
+        ann.client.send(chat(ben.jid, text, "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>"))
+    ann.ask()
+    Party(session(node, ben, bind2(), then=("<presence/>",))).expect(ann.jid, texts)
+    ann.ask()
+
+
+def test_a_stopping_node_bounces_messages_that_would_not_be_resent(database, tmp_path):
+    with Node(tmp_path, store(database, "stopping")) as node, contextlib.ExitStack() as cleanup:
+        ann, bot, ben = Party.log_in(node, managed=False), Party.attach(node), node.add_user()
+        ann.create_room("ann")
+        database.stop("immediate")
+        cleanup.callback(database.start)
+        # The first message usually reaches the store's queue before the node notices the outage.
+        messages = [(ann, ben.jid), (ann, ben.jid), (ann, ROOM), (bot, ben.jid)]
+        for sender, to in messages:
+            sender.write(to, "held")
+            sender.ask()
+        node.process.send_signal(signal.SIGTERM)
+        for sender, _ in messages:
+            assert outcome(sender.client.message()) in ("resource-constraint", "internal-server-error")
+
+
+@pytest.mark.slow
+def test_pings_get_a_response_while_the_backlog_drains(database, tmp_path):
+    with Node(tmp_path, store(database, "draining")) as node:
+        ann, ben = Party.log_in(node), node.add_user()
+        slow_writes = """CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(0.2); RETURN NULL; END';
+            CREATE TRIGGER pause AFTER INSERT ON althing_cold EXECUTE FUNCTION pause()"""
+        database.sql(slow_writes, "draining")
+        database.stop("immediate")
+        for number in range(40):
+            # Each request waits for the commit of the message before it.
+            request = iq("get", "<query xmlns='http://jabber.org/protocol/disco#items'/>", DOMAIN, str(number))
+            ann.client.send(chat(ben.jid, "held"), request)
+        ann.ask()
+        database.start()
+        ann.read_until(lambda element: element.get("id") == "1")
+        ann.client.send(iq("get", PING))
+        assert ann.read_until(lambda element: element.get("id") in ("request", "39")).get("id") == "request"
+
+
 def resident_mib(node):
     status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
     return int(status.partition("VmRSS:")[2].split()[0]) / 1024
@@ -215,3 +268,4 @@ def test_all_conversations_outlast_150_seconds_beside_a_flood(database, tmp_path
         for occupant in (ann, ben, fay):
             occupant.expect(f"{ROOM}/ben", texts)
             occupant.expect(f"{ROOM}/fay", texts[skipped:])
+        assert not [line for node in cluster.nodes for line in node.log.splitlines() if "task timed out" in line]

@@ -180,7 +180,31 @@ pub(super) fn read_size(connection: &Connection) -> Result<u64, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::requires_standby;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_setting_is_safe_unless_archivers_can_confirm_a_commit(
+            names in prop::collection::vec(r#"db[0-9]|"db-[0-9]"|[vV]ault|"VAULT"|pg_receivewal|[*]"#, 1..5),
+            method in prop::option::of("(ANY |any |FIRST )?"),
+            count in 1..4_usize,
+            space in "[ \t]{0,2}",
+        ) {
+            let list = names.join(&format!("{space},{space}"));
+            let (setting, required) = match method {
+                Some(method) => (format!("{method}{count}{space}({space}{list}{space}){space}"), count),
+                None => (list, 1),
+            };
+            let archivers = names.iter().filter(|name| !name.contains("db")).count();
+            let is_safe = !setting.contains('*') && archivers < required;
+            prop_assert_eq!(requires_standby(&setting, &["vault"]), is_safe, "{}", setting);
+        }
+    }
 
     #[test]
     fn only_named_standbys_make_a_failover_safe() {

@@ -18,7 +18,11 @@ pytestmark = pytest.mark.slow
 
 ACCOUNTS, ROOMS, OUTBOXES, PHONES = 400, 300, 30, 12
 SERVICE = f"gateway.{DOMAIN}"
-SCANNED_ROWS = "SELECT sum(rows) FROM pg_stat_statements WHERE query ~ 'althing_(hot|cold).* ORDER BY '"
+# A statement that checks the node's commits returns one row for that, even if it polls an empty range.
+SCANNED_ROWS = """
+    SELECT sum(rows - calls * (query ~ 'althing_writers')::int) FROM pg_stat_statements
+    WHERE query ~ 'althing_(hot|cold).* ORDER BY '
+    """
 # Many nodes on a busy machine must not lose each other, because each loss adds a scan.
 TIMEOUTS = {"heartbeat_ms": 1000, "election_ms": 4000, "suspend_ms": 14000, "close_ms": 30000, "down_ms": 40000}
 EXPIRY_TIMEOUT_S = 120 + TIMEOUT_S
@@ -33,10 +37,13 @@ def by_id(nodes):
     return sorted(nodes, key=lambda node: ids[node.settings["node"]["name"]])
 
 
-def until_next_round(node, job):
-    last = lambda: total([node], f'althing_job_last_success_timestamp_seconds{{task="{job}"}}')
-    before = last()
-    until(lambda: last() > before, f"a round of {job}", EXPIRY_TIMEOUT_S)
+def last_round(node, job):
+    return total([node], f'althing_job_last_success_timestamp_seconds{{task="{job}"}}')
+
+
+def until_next_round(node, job, after=None):
+    after = last_round(node, job) if after is None else after
+    until(lambda: last_round(node, job) > after, f"a round of {job}", EXPIRY_TIMEOUT_S)
 
 
 def new_cluster(directory, config="", **options):
@@ -98,18 +105,21 @@ def test_nine_nodes_read_no_more_rows_than_three(tmp_path, store):
             for node in cluster.nodes:
                 if not node.process:
                     node.start()
-            additional = cluster.nodes.pop()
+            # IDs are random. If the first node crashed, its successor would search all archives for future times.
             first = by_id(cluster.nodes)[0]
+            additional = cluster.nodes.pop(-2 if cluster.nodes[-1] is first else -1)
             until_next_round(first, "message_expiry")
             before = rows_read()
+            rounds = {job: last_round(first, job) for job in ("rooms", "message_expiry")}
             additional.end()
-            until_next_round(first, "message_expiry")
+            for job, last in rounds.items():
+                until_next_round(first, job, last)
             counts[size] = rows_read() - before
             until_outboxes_are_served(cluster.nodes)
         print(f"rows read on {store}, by number of nodes: {counts}")
         assert counts[3] >= ACCOUNTS + ROOMS + OUTBOXES
-        # This leaves room for one additional scan. If every node lists the rows, the factor is 2.5.
-        assert counts[9] <= 1.7 * counts[3]
+        # If every node lists the rows, the factor is 2.5.
+        assert counts[9] <= 1.3 * counts[3]
 
 
 def add_phone(node):

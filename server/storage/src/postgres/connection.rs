@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
-use futures_util::future::{Either, ready};
+use futures_util::future::{Either, poll_fn, ready};
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
-use tokio_postgres::{Client, Config, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, Row, Socket, Statement};
 
 use althing_proto::text::decode_text;
 
@@ -187,7 +188,7 @@ impl Connector {
         let limit = config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT).saturating_mul(2);
         match wait(&runtime, limit, Box::pin(config.connect(tls.connector))) {
             Ok((client, socket)) => {
-                runtime.spawn(socket);
+                runtime.spawn(drive(socket));
                 // A pooler accepts the login, and then lets the first statement wait. So that has the limit of the login.
                 let (host, timeout) = (host.to_string(), limit);
                 let (is_encrypted, session) =
@@ -199,6 +200,21 @@ impl Connector {
                 runtime.shutdown_background();
                 Err(failure)
             }
+        }
+    }
+}
+
+/// Sends requests and reads responses until the connection ends.
+///
+/// If a commit is cancelled while it waits for a standby, PostgreSQL warns and then reports success, although a failover could
+/// lose it. Closing the connection at the warning leaves the outcome unknown until a later commit has been replicated.
+async fn drive<T: AsyncRead + AsyncWrite + Unpin>(mut socket: tokio_postgres::Connection<Socket, T>) {
+    while let Some(Ok(message)) = poll_fn(|context| socket.poll_message(context)).await {
+        let AsyncMessage::Notice(notice) = message else { continue };
+        tracing::debug!(reason = notice.message(), "the database has sent a notice");
+        // The warning has no code of its own, and its text is translated.
+        if notice.routine() == Some("SyncRepWaitForLSN") {
+            return;
         }
     }
 }

@@ -139,6 +139,35 @@ async fn nodes_follow_a_failover_and_outlast_a_crash() {
 }
 
 #[tokio::test]
+async fn a_cancelled_wait_for_the_standby_acknowledges_nothing() {
+    if !is_installed() {
+        return;
+    }
+    let primary = Server::start(&[]);
+    let url = format!("host=127.0.0.1 port={} user=althing dbname=postgres", primary.port());
+    let node = Node::attached(options(&url), 1).await;
+    let require_standby = |name: &str| {
+        primary.sql("postgres", &format!("ALTER SYSTEM SET synchronous_standby_names = '{name}'"));
+        primary.sql("postgres", "SELECT pg_reload_conf()");
+    };
+    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let cancel_commits = async |count: usize| {
+        for _ in 0..count {
+            until(async || !primary.sql("postgres", cancel).is_empty()).await;
+        }
+    };
+    require_standby("absent");
+    cancel_commits(1).await;
+    let mut created = std::pin::pin!(node.create("juliet"));
+    tokio::select! {
+        biased;
+        result = &mut created => panic!("{result:?} without a standby"),
+        () = cancel_commits(3) => require_standby(""),
+    }
+    assert_eq!(created.await, Ok(true));
+}
+
+#[tokio::test]
 async fn lost_commits_and_settings_that_lose_them_are_reported() {
     let Some(database) = Database::create().await else { return };
     let mut options = database.options();

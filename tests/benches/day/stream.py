@@ -13,6 +13,8 @@ _buffer = memoryview(bytearray(1 << 16))
 # Verifying the lab's certificate would load only the generator.
 _context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _context.check_hostname, _context.verify_mode = False, ssl.CERT_NONE
+# As on Android and iOS. The host's OpenSSL configuration may prefer P-384, which costs both sides far more.
+_context.set_ecdh_curve("X25519")
 
 
 def attribute(element: str, name: str) -> str:

@@ -13,7 +13,7 @@ from harness.client import Client, session
 from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
-from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, outcome, resume
+from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, resume
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
 ROOM, BOT, FAR = f"team@conference.{DOMAIN}", f"bot@gateway.{DOMAIN}", "far.test"
@@ -174,7 +174,8 @@ def test_a_stopping_node_bounces_messages_that_would_not_be_resent(database, tmp
             sender.ask()
         node.process.send_signal(signal.SIGTERM)
         for sender, _ in messages:
-            assert outcome(sender.client.message()) in ("resource-constraint", "internal-server-error")
+            condition, *_ = names(sender.client.message().find("{*}error"))
+            assert condition in ("resource-constraint", "internal-server-error")
 
 
 @pytest.mark.slow

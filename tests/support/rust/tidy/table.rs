@@ -276,4 +276,9 @@ pub const UNSUPERVISED: &[(&str, &str, &str)] = &[
     ("server/net/src/connection/established.rs", "run", "belongs to one connection"),
     ("server/node/src/probes.rs", "serve", "belongs to one connection"),
     ("server/services/src/backup/making.rs", "read", "belongs to one backup"),
+    (
+        "server/storage/src/postgres/connection.rs",
+        "drive",
+        "its end closes one connection, and the store reconnects",
+    ),
 ];

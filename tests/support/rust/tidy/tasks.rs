@@ -17,6 +17,7 @@ struct Looping<'a> {
     path: &'a str,
     name: &'a str,
     is_method: bool,
+    is_public: bool,
 }
 
 /// Checks that each looping task is supervised or `allowed`, and that each exception is needed.
@@ -60,18 +61,18 @@ impl Looping<'_> {
     /// Whether `task`, a part of `code` in the file `path`, may call this function.
     fn is_called(&self, path: &str, code: &str, task: &str) -> bool {
         let module = self.path.trim_end_matches(".rs").trim_end_matches("/mod").rsplit('/').next();
+        let is_same_crate = self.path.split("/src/").next() == path.split("/src/").next();
         task.match_indices(&format!("{}(", self.name)).any(|(start, _)| {
             let before = &task[..start];
             if self.is_method {
                 // Types are unknown, and a block calls many methods with common names.
-                let is_same_crate = self.path.split("/src/").next() == path.split("/src/").next();
                 before.ends_with('.') && (self.path == path || is_same_crate && !task.starts_with("async"))
             } else if let Some(prefix) = before.strip_suffix("::") {
                 module.is_some_and(|module| prefix.ends_with(module))
             } else {
                 let imports = |line: &str| line.starts_with("use ") && contains_word(line, self.name);
                 !before.ends_with(|last: char| last.is_alphanumeric() || "._".contains(last))
-                    && (self.path == path || code.lines().any(imports))
+                    && (self.path == path || (is_same_crate || self.is_public) && code.lines().any(imports))
             }
         })
     }
@@ -99,7 +100,8 @@ fn looping<'a>(path: &'a str, code: &'a str) -> impl Iterator<Item = Looping<'a>
         let (body, _) = rest.split_once(&format!("\n{indent}}}"))?;
         let loops = body.lines().filter_map(|line| line.get(indent.len() + 4..)).any(is_loop);
         let name = name.split('<').next()?;
-        (returns_nothing && loops).then_some(Looping { path, name, is_method: !indent.is_empty() })
+        let (is_method, is_public) = (!indent.is_empty(), before.trim() == "pub");
+        (returns_nothing && loops).then_some(Looping { path, name, is_method, is_public })
     })
 }
 

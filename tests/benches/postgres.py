@@ -1,7 +1,4 @@
-"""What a stored message costs with PostgreSQL, and whether four nodes store more than one. Needs root.
-
-"Measurements" in docs/operators/postgresql.md describes the method.
-"""
+"""What a stored message costs with PostgreSQL, and whether four nodes store more than one. Needs root."""
 
 import collections
 import dataclasses

@@ -4,13 +4,14 @@
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
 use althing_proto::ns;
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Security};
 use althing_tests::cluster::{LONG_LEASES, TestCluster};
 use althing_tests::deadline::eventually;
 use althing_tests::endpoint::Endpoint;
-use althing_tests::login::{connect, newcomer};
+use althing_tests::login::{authenticated, connect, newcomer};
 use althing_tests::node::TestNode;
 use althing_tests::resumable::{Resumable, SM};
+use althing_tests::setup::DOMAIN;
 use minidom::Element;
 
 /// The smallest window and send buffer, so that a few messages make a device lag.
@@ -101,4 +102,34 @@ async fn the_copy_arrives_after_the_recipient_has_moved_to_another_node() {
     .await
     .unwrap();
     assert_eq!(scene.catch_up().await, ["copy of copied"]);
+}
+
+/// The store gets an acknowledgement a moment later, so the session moves while the node still has it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moving_device_gets_a_chat_that_another_one_has_just_acknowledged() {
+    let cluster = TestCluster::start(3, &format!("{LIMITS}{LONG_LEASES}")).await.unwrap();
+    let (old, new) = (cluster.endpoint(0), cluster.endpoint(1));
+    let phone = Resumable::newcomer(&old).await.unwrap();
+    let desk = connect(&old, &phone.account, "desk").await.unwrap();
+    let desk = Resumable::come_online(phone.account.clone(), desk).await.unwrap();
+    let mut scene = Scene { phone, desk, sender: newcomer(&old, "sender").await.unwrap() };
+    let (account, desk) = (scene.phone.account.bare(DOMAIN), scene.desk.client.jid().to_owned());
+    let mut stream = authenticated(&new, &scene.desk.account, Security::StartTls).await.unwrap();
+
+    // Headlines are not stored, so the desk has no acknowledgements of its own for which its move would wait.
+    let mut bodies = vec!["?".to_owned(); WINDOW_STANZAS];
+    bodies.push("x".repeat(LARGE_BODY_BYTES));
+    for body in bodies {
+        let filler =
+            format!("<message type='headline' to='{desk}' id='filler'><body>{body}</body></message>");
+        scene.sender.send(&filler).await.unwrap();
+    }
+    scene.send(&account, "shared", "?").await;
+    scene.phone.message("shared").await.unwrap();
+    scene.phone.client.send(&format!("<a xmlns='{SM}' h='{}'/>", scene.phone.handled)).await.unwrap();
+    let Resumable { id, handled, .. } = &scene.desk;
+    stream.send(&format!("<resume xmlns='{SM}' previd='{id}' h='{handled}'/>")).await.unwrap();
+    assert!(stream.element().await.unwrap().is("resumed", SM));
+    scene.desk.client = stream.bound(desk);
+    assert_eq!(scene.catch_up().await, ["shared"]);
 }

@@ -6,6 +6,7 @@
 //! delivered again.
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,8 +59,17 @@ pub struct InboxAcks {
     written: Notify,
 }
 
-/// The acknowledgements of an account.
-type Unstored = foldhash::HashSet<(StanzaId, Option<DeviceId>)>;
+/// The acknowledgements of an account, each with its sources.
+type Unstored = foldhash::HashMap<(StanzaId, Option<DeviceId>), Vec<Source>>;
+
+/// The origin of an acknowledgement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The message is withdrawn, so no session is to send it.
+    Server,
+    /// The client whose resource has this hash. The account's other clients may still be owed the message (promise 19).
+    Client(u64),
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -77,17 +87,23 @@ struct State {
 impl InboxAcks {
     /// Queues the acknowledgement of a message.
     pub fn queue(node: &Arc<NodeContext>, ack: InboxAck) {
-        Self::queue_from(node, ack, None);
+        Self::queue_from(node, SessionAck { message: ack, resource: None }, Source::Server);
     }
 
-    /// As [`queue`](Self::queue), and settles the push registrations of `resource`: see [`SessionAck::resource`].
-    pub(crate) fn queue_from(node: &Arc<NodeContext>, ack: InboxAck, resource: Option<String>) {
+    fn queue_from(node: &Arc<NodeContext>, ack: SessionAck, source: Source) {
         let mut state = node.routing().acks.state.lock();
         if state.count >= MAX_WAITING {
-            node.metrics.dropped(Dropped::AcksFull);
-        } else if state.unstored.entry(ack.user.clone()).or_default().insert((ack.id, ack.device)) {
+            return node.metrics.dropped(Dropped::AcksFull);
+        }
+        let InboxAck { user, id, device } = &ack.message;
+        let sources = state.unstored.entry(user.clone()).or_default().entry((*id, *device)).or_default();
+        let is_first = sources.is_empty();
+        if !sources.contains(&source) {
+            sources.push(source);
+        }
+        if is_first {
             state.count += 1;
-            state.push(node, SessionAck { message: ack, resource });
+            state.push(node, ack);
         }
     }
 
@@ -113,32 +129,58 @@ impl InboxAcks {
     /// acknowledgement without a device counts for all devices.
     #[must_use]
     pub fn arrived(&self, user: &BareJid, device: Option<DeviceId>) -> Vec<StanzaId> {
-        let state = self.state.lock();
-        let acks = state.unstored.get(user).into_iter().flatten();
-        acks.filter(|(_, by)| by.is_none() || *by == device).map(|(id, _)| *id).collect()
+        self.list(user, device, |_| true)
     }
 
-    /// Whether this message is one of them.
+    fn list(
+        &self,
+        user: &BareJid,
+        device: Option<DeviceId>,
+        is_selected: impl Fn(&Source) -> bool,
+    ) -> Vec<StanzaId> {
+        let state = self.state.lock();
+        let acks = state.unstored.get(user).into_iter().flatten();
+        acks.filter(|((_, by), sources)| (by.is_none() || *by == device) && sources.iter().any(&is_selected))
+            .map(|((id, _), _)| *id)
+            .collect()
+    }
+
+    /// Whether this message has [arrived](Self::arrived).
     #[must_use]
     pub fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
         let state = self.state.lock();
         state
             .unstored
             .get(user)
-            .is_some_and(|acks| acks.contains(&(id, device)) || acks.contains(&(id, None)))
+            .is_some_and(|acks| acks.contains_key(&(id, device)) || acks.contains_key(&(id, None)))
     }
 }
 
 impl Acknowledger {
     /// Records that the client has received a message and all earlier ones, so that its push service need not hear of them.
     pub fn mark_received_through(&self, id: StanzaId) {
-        let ack = InboxAck { user: self.user.clone(), id, device: self.device };
-        InboxAcks::queue_from(&self.node, ack, Some(self.resource.clone()));
+        self.queue(id, Some(self.resource.clone()));
     }
 
     /// Records that the client has received a message.
     pub fn mark_received(&self, id: StanzaId) {
-        InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
+        self.queue(id, None);
+    }
+
+    /// The messages that may still be in the store, but that this client must not get again. Those that only the account's other
+    /// clients have acknowledged are not among them.
+    pub(crate) fn unstored(&self) -> Vec<StanzaId> {
+        let sources = [Source::Server, self.source()];
+        self.node.routing().acks.list(&self.user, self.device, |source| sources.contains(source))
+    }
+
+    fn queue(&self, id: StanzaId, resource: Option<String>) {
+        let message = InboxAck { user: self.user.clone(), id, device: self.device };
+        InboxAcks::queue_from(&self.node, SessionAck { message, resource }, self.source());
+    }
+
+    fn source(&self) -> Source {
+        Source::Client(self.node.seen_keys.hash_one(&self.resource))
     }
 }
 
@@ -172,7 +214,7 @@ impl State {
     /// Records that an acknowledgement was written.
     fn finish(&mut self, InboxAck { user, id, device }: &InboxAck) {
         let Some(acks) = self.unstored.get_mut(user) else { return };
-        self.count -= usize::from(acks.remove(&(*id, *device)));
+        self.count -= usize::from(acks.remove(&(*id, *device)).is_some());
         if acks.is_empty() {
             self.unstored.remove(user);
         }
@@ -265,5 +307,22 @@ mod tests {
         assert_eq!(known.map(|(id, at)| acks.is_acknowledged(&user, id, at)), [true, false, true]);
         InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: desk });
         assert_eq!(acks.arrived(&user, desk).len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_moving_session_skips_only_what_its_own_client_has_acknowledged() {
+        let node = Arc::new(crate::testing::context());
+        let user = BareJid::new("b@localhost").unwrap();
+        let [phone, desk] = ["phone", "desk"].map(|resource| Acknowledger {
+            node: Arc::clone(&node),
+            user: user.clone(),
+            device: None,
+            resource: resource.to_owned(),
+        });
+        let id = StanzaId::from_bytes([7; 16]);
+        phone.mark_received_through(id);
+        assert_eq!((phone.unstored(), desk.unstored()), (vec![id], vec![]));
+        desk.mark_received(id);
+        assert_eq!(desk.unstored(), [id]);
     }
 }

@@ -222,7 +222,7 @@ impl Session {
         *self.state.seen_mut() = seen;
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         let own = node.sessions.get(index);
-        let (device, is_given) = (self.device(), given.is_some());
+        let (acknowledger, is_given) = (self.acknowledger(), given.is_some());
         let has_acks = self.has_acknowledgements();
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if let Some(writer) = row_writer {
@@ -233,7 +233,7 @@ impl Session {
                 // Without this, the new actor would send messages again that the client has acknowledged.
                 node.routing().acks.flush(&jid.to_bare()).await;
             }
-            handed.carried.arrived.extend(node.routing().acks.arrived(&jid.to_bare(), device));
+            handed.carried.arrived.extend(acknowledger.unstored());
             let mut moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
             if moved.is_err() && is_given && node.lease.holds() {
                 // The target may be down. The caller then finds another place for the session.

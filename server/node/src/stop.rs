@@ -54,12 +54,12 @@ const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks whether the store has failed.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long streams stay open during a database failover, so that the senders of held messages get their errors.
-const BOUNCE_DELAY: Duration = Duration::from_millis(500);
+/// Timeout for bouncing the messages that are held during a database failover. A sender that keeps writing uses all of it.
+const BOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn wait_for_bounces(context: &NodeContext) {
-    if failover::is_active(context) {
-        tokio::time::sleep(BOUNCE_DELAY).await;
+    if timeout(BOUNCE_TIMEOUT, failover::bounced(context)).await.is_err() {
+        warn!("timed out bouncing held messages: senders without stream management may lose some");
     }
 }
 

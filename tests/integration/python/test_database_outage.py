@@ -172,8 +172,10 @@ def test_a_stopping_node_bounces_messages_that_would_not_be_resent(database, tmp
         for sender, to in messages:
             sender.write(to, "held")
             sender.ask()
+        backlog = [(ann, ben.jid)] * 1000
+        ann.client.send(*(chat(to, "held") for _, to in backlog))
         node.process.send_signal(signal.SIGTERM)
-        for sender, _ in messages:
+        for sender, _ in messages + backlog:
             condition, *_ = names(sender.client.message().find("{*}error"))
             assert condition in ("resource-constraint", "internal-server-error")
 

@@ -6,6 +6,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -23,6 +24,47 @@ use crate::core::pipeline::Effects;
 
 /// How often a suspended deadline is checked.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A stopping node waits until no message has been bounced for this long, because a stream's backlog is read in steps.
+const BOUNCE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The waits that end with a bounce if the node stops.
+#[derive(Debug, Default)]
+pub(super) struct Bounces {
+    waiting: AtomicU64,
+    /// Grows whenever a wait ends or a message is bounced.
+    progress: AtomicU64,
+}
+
+/// Counts one wait until it is dropped.
+struct Waiting<'a>(&'a Bounces);
+
+impl<'a> Waiting<'a> {
+    fn begin(node: &'a NodeContext) -> Self {
+        let bounces = &node.routing().bounces;
+        bounces.waiting.fetch_add(1, Ordering::SeqCst);
+        Waiting(bounces)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.progress.fetch_add(1, Ordering::SeqCst);
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Waits until a stopping node has bounced its held messages, so that their senders get the errors before their streams close.
+pub async fn bounced(node: &NodeContext) {
+    let Bounces { waiting, progress } = &node.routing().bounces;
+    while is_active(node) {
+        let before = progress.load(Ordering::SeqCst);
+        sleep(BOUNCE_INTERVAL).await;
+        if waiting.load(Ordering::SeqCst) == 0 && progress.load(Ordering::SeqCst) == before {
+            return;
+        }
+    }
+}
 
 fn gate(node: &NodeContext) -> Option<&FailoverGate> {
     node.storage.engine.postgres().map(|database| database.gate())
@@ -45,6 +87,7 @@ pub async fn begun(node: &NodeContext) {
 /// Waits until the node is stopping during a failover, so that it cannot hold messages any longer.
 pub(crate) async fn interrupted(node: &NodeContext) {
     let Some(gate) = gate(node) else { return pending().await };
+    let _waiting = Waiting::begin(node);
     let _ = node.stopping.subscribe().wait_for(|stopping| *stopping).await;
     gate.wait_until(true).await;
 }
@@ -53,8 +96,10 @@ pub(crate) async fn interrupted(node: &NodeContext) {
 pub(crate) fn bounce_if_stopping(node: &NodeContext, message: &Stanza) -> Option<Effects> {
     let is_stopping = *node.stopping.borrow();
     let text = "the server is shutting down, and its database is unavailable: try again later";
-    is_stopping
-        .then(|| bounce::answer(node, message, StanzaError::new(StanzaCondition::ResourceConstraint, text)))
+    is_stopping.then(|| {
+        node.routing().bounces.progress.fetch_add(1, Ordering::SeqCst);
+        bounce::answer(node, message, StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    })
 }
 
 /// Waits until messages are no longer held. If a message `may_bounce`, the wait also ends when it is [`interrupted`].

@@ -90,6 +90,8 @@ pub struct RoutingState {
     pub remote_copies: Mutex<RemoteCopies>,
     /// The number of stanzas that this node has sent to several sessions.
     copied_stanzas: AtomicU64,
+    /// Messages that are held during a database failover, and bounced if the node stops.
+    bounces: failover::Bounces,
 }
 
 impl NodeContext {

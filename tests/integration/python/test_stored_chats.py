@@ -228,6 +228,19 @@ def test_receipts_for_a_disconnected_session_have_their_own_quota(nodes, api, se
     assert set(refused) <= {"r0", "last"}
 
 
+def test_a_disconnected_session_with_a_full_backlog_loses_no_chat_and_no_retry(nodes, api, sender, ann, ben):
+    api.put(f"/v1/users/{ben.jid}/contacts/{ann.jid}")
+    online(nodes[1], ben, "<enable xmlns='urn:xmpp:sm:3' resume='true'/>").drop()
+    chats = ((str(number), body("x" * 5000) + origin(number)) for number in range(1000))
+    accepted = []
+    while not write(sender, ben.jid, chat := next(chats)):
+        accepted.append(chat[0])
+    assert len(accepted) >= 200
+    assert [message.get("id") for message in pending(nodes[1], ben)] == accepted
+    until(lambda: not write(sender, ben.jid, chat), "space in the inbox")
+    assert len(archive(api, ben)) == len(accepted) + 2
+
+
 def test_a_contact_behind_a_bridge_retracts_only_its_own_messages(nodes, api, ben):
     bridge = Client(nodes[0], "component", f"irc.{DOMAIN}").handshake(SECRET)
     author, other, private = f"a@irc.{DOMAIN}/1", f"b@irc.{DOMAIN}", "<x xmlns='http://jabber.org/protocol/muc#user'/>"

@@ -19,10 +19,11 @@ use althing_services::conditions::{Condition, Severity, Topic};
 use althing_storage::{PluginHead, PluginSecrets, PluginVersion};
 
 use crate::api::{Api, RequestError};
-use crate::diagnostics::{Diagnostics, Problem};
+use crate::bots::{Chat, MAX_CONVERSATIONS, MESSAGE_TIME_LIMIT};
+use crate::diagnostics::{Diagnostics, Problem, missing_secrets_fix};
 use crate::handler::Handler;
 use crate::host::{CallHost, EventCall, Limits};
-use crate::manifest::{Description, Outage};
+use crate::manifest::Description;
 use crate::runtime::{CPU_LIMIT, Call, Failure, Finished, Program, Runtime};
 
 /// Maximum number of concurrent calls of a plug-in on a node, apart from its events and timers.
@@ -47,13 +48,15 @@ pub(crate) struct Plugin {
     pub(crate) diagnostics: Arc<Diagnostics>,
     runtime: Result<Runtime, Inactive>,
     shares: Shares,
+    /// The permits of its bots' handlers, apart from those of the others.
+    pub(crate) conversations: Shares,
     /// Each version has its own connections, because APNs ties a connection to one key.
     client: OnceLock<Result<HttpClient, String>>,
     pub(crate) calls: AtomicU64,
     pub(crate) failures: AtomicU64,
 }
 
-/// Why none of a plug-in's handlers apply.
+/// Why a plug-in has no thread.
 enum Inactive {
     Disabled,
     /// It comes from a backup, which lacks these settings.
@@ -73,6 +76,8 @@ pub(crate) struct Invocation {
     /// The account towards whose workload the CPU time counts.
     pub(crate) account: Option<BareJid>,
     pub(crate) event: Option<Arc<EventCall>>,
+    /// The conversation of a bot's handler. Dropping such a call aborts it.
+    pub(crate) chat: Option<Arc<Chat>>,
 }
 
 /// The time that a handler may take, and its CPU time over all its waits.
@@ -82,6 +87,8 @@ fn time_limits(handler: &Handler) -> (Duration, Duration) {
         Handler::Request { .. } | Handler::Route { .. } => (Duration::from_secs(10), 5 * CPU_LIMIT),
         Handler::Push(_) => (Duration::from_secs(30), 5 * CPU_LIMIT),
         Handler::Event(_) => (Duration::from_secs(30), Duration::MAX),
+        Handler::Bot { .. } => (MESSAGE_TIME_LIMIT, Duration::MAX),
+        Handler::Command { .. } => (Duration::from_secs(30), 5 * CPU_LIMIT),
         Handler::Timer { .. } => (Duration::from_secs(600), Duration::MAX),
     }
 }
@@ -112,7 +119,9 @@ impl Plugin {
             None => {
                 let (name, catalog, expected) =
                     (head.name.clone(), (node.state::<Api>().catalog)(), Some(description.clone()));
-                let program = Program { name, source, settings, domains: domains.clone(), catalog, expected };
+                let fixture = crate::fixture::Fixture::of(node).cloned();
+                let program =
+                    Program { name, source, settings, domains: domains.clone(), catalog, expected, fixture };
                 Ok(Runtime::start(
                     program,
                     Arc::clone(&diagnostics),
@@ -131,13 +140,14 @@ impl Plugin {
             diagnostics,
             runtime,
             shares: Shares::new(MAX_CALLS),
+            conversations: Shares::new(MAX_CONVERSATIONS),
             client: OnceLock::new(),
             calls: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         }
     }
 
-    /// Whether its handlers apply. If it has failed to load, they do, and fail.
+    /// Whether it has been started. If it has failed to load, its calls fail.
     pub(crate) fn is_active(&self) -> bool {
         self.runtime.is_ok()
     }
@@ -190,22 +200,15 @@ impl Plugin {
         let (Some(handler), Ok(runtime)) = (self.description.handlers.get(position), &self.runtime) else {
             return Err(Failure::Load("it is not running".to_owned()));
         };
-        let (began, Invocation { input, tree, holder, account, event }) = (Instant::now(), invocation);
+        let (began, Invocation { input, tree, holder, account, event, chat }) = (Instant::now(), invocation);
         let Finished { result, cpu } = match self.take_share(runtime, holder).await {
             Ok(share) => {
                 // The time limit begins now, so a flood only slows its sender.
                 let (time_limit, cpu_limit) = time_limits(handler);
-                let host = Arc::new(CallHost::new(node, self, share, event));
-                runtime
-                    .call(Call {
-                        handler: position,
-                        input,
-                        tree,
-                        host,
-                        deadline: Instant::now() + time_limit,
-                        cpu_limit,
-                    })
-                    .await
+                let (is_long, deadline) = (chat.is_some(), Instant::now() + time_limit);
+                let host = Arc::new(CallHost::new(node, self, share, event, chat));
+                let call = Call { handler: position, input, tree, host, deadline, cpu_limit };
+                if is_long { runtime.call_long(call).await } else { runtime.call(call).await }
             }
             Err(failure) => failure.into(),
         };
@@ -249,31 +252,25 @@ impl Plugin {
         let repair = format!(
             "`althing plugin logs {name}` shows details. Install a fix, or run `althing plugin rollback {name}` or `althing plugin disable {name}`."
         );
+        let (severity, effect) = match self.description.refuses_in_outage() {
+            true => (Severity::Critical, ", so everything that it hooks is refused"),
+            false => (Severity::Warning, ""),
+        };
         let failure = match &self.runtime {
             Ok(runtime) => runtime.problem(),
             Err(Inactive::Disabled) => return None,
             Err(Inactive::MissingSecrets(names)) => {
                 let what = format!(
-                    "is not running, because backups omit its secret settings: {}.",
+                    "is not running{effect}. Backups omit its secret settings: {}.",
                     names.join(", ")
                 );
-                return Some(condition(
-                    Severity::Warning,
-                    what,
-                    format!("Run `althing plugin set {name} --secret NAME=VALUE`."),
-                ));
+                return Some(condition(severity, what, missing_secrets_fix(name, names)));
             }
             Err(Inactive::Unreadable(error)) => {
                 Some(Failure::Load(format!("its description is unreadable: {error}")))
             }
         };
         if let Some(failure) = failure {
-            let is_refusing =
-                self.description.outage() == Outage::Refuse && self.handlers().any(|(_, it)| it.is_hook());
-            let (severity, effect) = match is_refusing {
-                true => (Severity::Critical, ", so everything that it hooks is refused"),
-                false => (Severity::Warning, ""),
-            };
             let what = format!("is not working{effect}: {}.", self.diagnostics.clean(&failure.to_string()));
             return Some(condition(severity, what, repair).on(node));
         }
@@ -284,6 +281,10 @@ impl Plugin {
                 ),
                 format!("Install a fix, or skip the event with `althing plugin skip {name}`."),
             ),
+            Problem::Backlog { bot, reason } => (
+                format!("has unanswered messages for its bot {bot}: {reason}."),
+                format!("`althing plugin logs {name}` shows details. Check the store, and the services that the bot waits for."),
+            ),
             Problem::Looping => (
                 "is being throttled, because its event handlers react to what plug-ins have done.".to_owned(),
                 "If this is a loop, make the handler ignore events whose apikey begins with \"plugin:\"."
@@ -292,6 +293,15 @@ impl Plugin {
             Problem::Gap => (
                 "has missed events, which expired before it handled them.".to_owned(),
                 "Check whether the missed events matter. This warning clears automatically.".to_owned(),
+            ),
+            Problem::Behind { since } => (
+                format!("is falling behind: it is still handling the events of {}.", since.to_xep0082()),
+                "Events are handled one at a time. Make the handler faster, or use `plugin.bot` for conversations."
+                    .to_owned(),
+            ),
+            Problem::Unread { account, count } => (
+                format!("sends as {account}, which has {count} unread messages and refuses new ones when its inbox is full."),
+                "Use `plugin.bot`, or call `markConversationRead` for each message that it has handled.".to_owned(),
             ),
             Problem::Failing { count, error } => {
                 (format!("has recently had {count} failed calls. The last: {error}."), repair)

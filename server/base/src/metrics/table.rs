@@ -144,6 +144,16 @@ pub const METRICS: &[Metric] = &[
         &["plugin", "hook", "result"],
         "Calls of plug-in handlers. The result is `ok`, `rewrite`, `refuse`, `drop`, `gone`, `throttled` or `failed`.",
     ),
+    counter(
+        "althing_bot_messages_total",
+        &["plugin", "result"],
+        "Messages that bots have taken from their inboxes. The result is `handled`, `ignored`, `failed` or `undeliverable`.",
+    ),
+    gauge(
+        "althing_bot_backlog_messages",
+        &["plugin"],
+        "Questions that this node's bots are answering or have queued.",
+    ),
     histogram(
         "althing_plugin_call_duration_seconds",
         WAITING,
@@ -255,7 +265,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_room_mentions_total",
         &["result"],
-        "Mentions of members who were not in the room: `notified`, or `skipped` because of a block, a muted room or a recent notification.",
+        "Mentions of bots, and of members who were not in the room: `notified`, or `skipped` because of a block, a muted room, a recent notification or a full queue.",
     ),
     counter(
         "althing_s2s_room_overflows_total",

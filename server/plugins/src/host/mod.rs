@@ -3,6 +3,7 @@
 mod fetch;
 mod locate;
 pub(crate) mod store;
+mod web;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -17,6 +18,8 @@ use althing_base::runtime::shares::Share;
 use althing_engine::core::context::NodeContext;
 
 use crate::api::{Api, ApiCall, KEY_PREFIX, RequestError};
+use crate::bots::Chat;
+use crate::commands;
 use crate::plugin::Plugin;
 use crate::registry;
 use crate::runtime::Host;
@@ -32,11 +35,16 @@ type Response = BoxFuture<'static, Result<String, RequestError>>;
 pub(crate) struct Limits {
     operations: Arc<Semaphore>,
     updates: store::UpdateLocks,
+    pub(crate) commands: commands::CommandPermits,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS)), updates: Default::default() }
+        Limits {
+            operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS)),
+            updates: Default::default(),
+            commands: Default::default(),
+        }
     }
 }
 
@@ -57,10 +65,12 @@ pub(crate) struct CallHost {
     node: Arc<NodeContext>,
     plugin: Arc<Plugin>,
     event: Option<Arc<EventCall>>,
+    chat: Option<Arc<Chat>>,
     running: Semaphore,
     held: store::HeldLocks,
     /// Requests that the handler has not awaited keep it too, which slows down the sender.
-    _share: Option<Share>,
+    share: parking_lot::Mutex<Option<Share>>,
+    bodies: parking_lot::Mutex<fetch::OpenBodies>,
 }
 
 #[derive(Deserialize)]
@@ -81,10 +91,20 @@ impl CallHost {
         plugin: &Arc<Plugin>,
         share: Option<Share>,
         event: Option<Arc<EventCall>>,
+        chat: Option<Arc<Chat>>,
     ) -> Self {
         let (node, plugin, running) =
             (Arc::clone(node), Arc::clone(plugin), Semaphore::new(CONCURRENT_REQUESTS));
-        CallHost { node, plugin, event, running, held: Default::default(), _share: share }
+        CallHost {
+            node,
+            plugin,
+            event,
+            chat,
+            running,
+            held: Default::default(),
+            share: share.into(),
+            bodies: Default::default(),
+        }
     }
 
     fn prepare(self: &Arc<Self>, kind: &str, input: &str) -> Result<Response, RequestError> {
@@ -93,6 +113,18 @@ impl CallHost {
             // These must not wait for a permit, which other updates may hold while they wait for the lock.
             "lock" | "unlock" => return store::prepare(host, kind, parse(input)?),
             "locate" => return Ok(ready(locate::run(&host, &parse::<String>(input)?)).boxed()),
+            "sleep" | "timeout" => return Ok(web::sleep(host, parse(input)?).boxed()),
+            "chat" => {
+                let chat = self.chat.clone().ok_or_else(|| RequestError::invalid("this call has no chat"))?;
+                return Ok(chat.request(parse(input)?));
+            }
+            "read" => return Ok(fetch::read(host, parse(input)?).boxed()),
+            "close" => return Ok(ready(Ok(fetch::close(&host, parse(input)?))).boxed()),
+            "open" => fetch::open(host, parse(input)?).boxed(),
+            "commandReply" => {
+                let reply = parse(input)?;
+                async move { commands::reply(&host.node, &host.plugin, reply).await }.boxed()
+            }
             "api" => host.prepare_operation(parse(input)?)?,
             "fetch" => fetch::run(host, parse(input)?).boxed(),
             _ => store::prepare(host, kind, parse(input)?)?,
@@ -104,6 +136,10 @@ impl CallHost {
                 return Err(RequestError::new("unauthorized", "the plug-in was disabled or removed"));
             }
             work.await.inspect_err(|error| {
+                if let Some(chat) = &host.chat {
+                    let is_outage = ["unavailable", "outcome-unknown"].contains(&error.kind);
+                    chat.has_met_outage.store(is_outage, Ordering::Relaxed);
+                }
                 if let Some(event) = &host.event {
                     event.is_refused.store(
                         ["not-found", "conflict", "forbidden", "invalid"].contains(&error.kind),
@@ -118,15 +154,15 @@ impl CallHost {
         self: Arc<Self>,
         ApiRequest { method, mut input }: ApiRequest,
     ) -> Result<Response, RequestError> {
-        let Api { catalog, perform } = *self.node.state::<Api>();
+        let Api { catalog, find_sent, perform } = *self.node.state::<Api>();
         let operation = catalog().find(&method).map_err(RequestError::invalid)?;
-        let mut is_keyed = false;
+        let mut automatic_key = None;
         if let Some(event) = &self.event {
             event.has_changes.fetch_or(!operation.scope.ends_with(":read"), Ordering::Relaxed);
-            is_keyed = operation.has_idempotency_key && !input.contains_key("idempotency_key");
-            if is_keyed {
+            if operation.has_idempotency_key && !input.contains_key("idempotency_key") {
                 let key = format!("{}/{}", event.id, event.sends.fetch_add(1, Ordering::Relaxed));
-                input.insert("idempotency_key".to_owned(), key.into());
+                input.insert("idempotency_key".to_owned(), key.as_str().into());
+                automatic_key = Some(key);
             }
         }
         let Plugin { head, description, domains, .. } = &*self.plugin;
@@ -146,7 +182,10 @@ impl CallHost {
                 Err(RequestError::new("outcome-unknown", "the operation was interrupted"))
             }) {
                 // An earlier attempt has sent another text, such as one with the time in it.
-                Err(error) if is_keyed && error.kind == "idempotency-key-reused" => Ok("{}".to_owned()),
+                Err(error) if error.kind == "idempotency-key-reused" && automatic_key.is_some() => {
+                    find_sent(Arc::clone(&self.node), self.plugin.head.id, automatic_key.unwrap_or_default())
+                        .await
+                }
                 result => result.map_err(|error| RequestError {
                     message: format!("{method}: {}", error.message),
                     ..error
@@ -159,5 +198,9 @@ impl CallHost {
 impl Host for CallHost {
     fn request(self: Arc<Self>, kind: &str, input: &str) -> Response {
         self.prepare(kind, input).unwrap_or_else(|error| ready(Err(error)).boxed())
+    }
+
+    fn release(&self) {
+        self.share.lock().take();
     }
 }

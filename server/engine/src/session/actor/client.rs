@@ -358,6 +358,9 @@ pub(crate) fn split_unacknowledged(left: Vec<UnacknowledgedStanza>, jid: &FullJi
         };
         match stanza.kind() {
             Kind::Iq(_) => answers.extend(unanswered(&stanza, &jid.to_bare())),
+            // A draft of a streamed reply. Another device may have the final text already, which it would overwrite.
+            _ if stanza.element().has_child("no-store", ns::HINTS)
+                && stanza.element().has_child("replace", "urn:xmpp:message-correct:0") => {}
             _ => messages.push(delayed(&stanza, &jid.to_bare(), at)),
         }
     }

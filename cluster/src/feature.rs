@@ -194,6 +194,10 @@ features! {
     VisibleGroups since 8,
     /// A message between local accounts gets its id from its origin-id, instead of its place in the stream.
     LocalOriginIds since 8,
+    /// Plug-ins have bots and room commands.
+    Bots since 8,
+    /// A plug-in can have more than 256 KiB of source.
+    LargePlugins since 8,
 }
 
 impl Feature {

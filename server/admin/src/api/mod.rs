@@ -30,6 +30,8 @@ use routes::{Found, Unrouted};
 
 /// Maximum size of the body of a request, in bytes.
 const MAX_BODY_BYTES: usize = 1 << 20;
+/// For the 1 MiB of a plug-in's source, whose escapes in JSON take more.
+const MAX_PLUGIN_BODY_BYTES: usize = 3 << 20;
 /// The time in which the body must arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits for its operation.
@@ -104,7 +106,8 @@ async fn answer_operation(
     let read = async {
         let key = admission::bearer(&head.headers)?;
         let admitted = admission::admit(node, client, key, Cost::of(&entry.spec)).await?;
-        let input = found.input(head.uri.query(), &head.headers, &read_body(body).await?)?;
+        let limit = if entry.spec.name == "put_plugin" { MAX_PLUGIN_BODY_BYTES } else { MAX_BODY_BYTES };
+        let input = found.input(head.uri.query(), &head.headers, &read_at_most(body, limit).await?)?;
         Ok((admitted, input))
     };
     let count = |error: &Error| node.metrics.operations.refuse(entry.spec.name, error.kind.name());
@@ -122,12 +125,16 @@ async fn answer_operation(
 /// # Errors
 /// It is too large or too slow.
 pub async fn read_body(body: Incoming) -> Result<Bytes, Error> {
+    read_at_most(body, MAX_BODY_BYTES).await
+}
+
+async fn read_at_most(body: Incoming, limit: usize) -> Result<Bytes, Error> {
     let too_large =
-        || Error::new(ErrorKind::TooLarge, format!("the request body exceeds {MAX_BODY_BYTES} bytes"));
-    if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
+        || Error::new(ErrorKind::TooLarge, format!("the request body exceeds {limit} bytes"));
+    if body.size_hint().lower() > limit as u64 {
         return Err(too_large());
     }
-    match timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await {
+    match timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => Err(Error::new(ErrorKind::Malformed, format!("the body cannot be read: {error}"))),

@@ -4,8 +4,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ring::rand::SystemRandom;
-use rquickjs::context::EvalOptions;
 use rquickjs::promise::MaybePromise;
 use rquickjs::{Coerced, Context, Ctx, Error, Exception, Function, Module, Object, Persistent, Value};
 use serde_json::json;
@@ -13,15 +11,13 @@ use serde_json::json;
 use althing_base::runtime::jwt::SigningKey;
 
 use super::budget::Budget;
-use super::{Failure, MEMORY_LIMIT, Program, STACK_BYTES};
+use super::{Failure, MEMORY_LIMIT, Program, STACK_BYTES, library};
 use crate::api::RequestError;
 use crate::diagnostics::Diagnostics;
 use crate::handler::Handler;
 use crate::manifest::{Description, Manifest};
 
 const PRELUDE: &str = include_str!("prelude.js");
-/// The file name of the prelude. Stack traces omit its frames.
-const PRELUDE_NAME: &str = "<prelude>";
 const OUT_OF_MEMORY: &str = "InternalError: out of memory";
 const MAX_HANDLERS: usize = 256;
 /// Maximum size of a request or a result, in bytes.
@@ -38,10 +34,36 @@ pub(super) struct Request {
     pub(super) input: String,
 }
 
+/// Names a request, and the call that it belongs to.
+#[derive(Clone, Copy)]
+pub(super) struct RequestId {
+    pub(super) call: u64,
+    pub(super) request: u64,
+}
+
+/// Why a call's requests and timers end.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    Aborted,
+    Expired,
+}
+
+impl Ending {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Ending::Aborted => "the handler was aborted",
+            Ending::Expired => "the handler has run out of time",
+        }
+    }
+}
+
 /// The output of one run of JavaScript.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) requests: Vec<Request>,
+    pub(super) cancelled: Vec<RequestId>,
+    /// Code of other calls that can continue now. Each waits for a request that only needs to be settled.
+    pub(super) woken: Vec<RequestId>,
     /// The calls that have ended, by id.
     pub(super) finished: Vec<(u64, Result<String, Failure>)>,
     /// The errors of promises that nothing awaits.
@@ -71,6 +93,7 @@ struct Exchange {
 pub(super) struct Engine {
     invoke: Persistent<Function<'static>>,
     settle: Persistent<Function<'static>>,
+    end: Persistent<Function<'static>>,
     exchange: Rc<RefCell<Exchange>>,
     context: Context,
 }
@@ -88,8 +111,7 @@ impl Engine {
         runtime.set_max_stack_size(STACK_BYTES / 4);
         let budget = Rc::clone(budget);
         runtime.set_interrupt_handler(Some(Box::new(move || budget.interrupt_if_spent())));
-        let refusal =
-            "api, store, fetch() and locate() can only be used in a handler, not while the plug-in loads";
+        let refusal = "api, store, fetch(), locate() and timers can only be used in a handler, not while the plug-in loads";
         let exchange = Exchange { allowance: Allowance { requests: 0, refusal }, ..Exchange::default() };
         let (exchange, context) =
             (Rc::new(RefCell::new(exchange)), Context::full(&runtime).map_err(internal)?);
@@ -114,9 +136,9 @@ impl Engine {
             let unhandled = take_rejections(&ctx, &exchange).pop();
             loaded.and_then(|loaded| unhandled.map_or(Ok(loaded), |failure| Err(failure.to_string())))
         });
-        let (manifest, [invoke, settle]) = loaded.map_err(Failure::Load)?;
+        let (manifest, [invoke, settle, end]) = loaded.map_err(Failure::Load)?;
         let handlers = std::mem::take(&mut exchange.borrow_mut().handlers);
-        Ok((Engine { invoke, settle, exchange, context }, Description { manifest, handlers }))
+        Ok((Engine { invoke, settle, end, exchange, context }, Description { manifest, handlers }))
     }
 
     /// Starts a call of the handler at this position.
@@ -133,7 +155,7 @@ impl Engine {
     /// Continues the code that awaits a request.
     pub(super) fn settle(
         &self,
-        request: u64,
+        RequestId { call, request }: RequestId,
         result: &Result<String, RequestError>,
         allowance: Allowance,
     ) -> Output {
@@ -141,7 +163,16 @@ impl Engine {
             Ok(json) => (json.as_str(), ""),
             Err(error) => (error.message.as_str(), error.kind),
         };
-        self.run(allowance, |ctx| self.settle.clone().restore(ctx)?.call((request, text, kind)))
+        self.run(allowance, |ctx| self.settle.clone().restore(ctx)?.call((call, request, text, kind)))
+    }
+
+    /// Aborts the signal of a call, and fails these requests.
+    pub(super) fn end(&self, call: u64, requests: Vec<u64>, ending: Ending, allowance: Allowance) -> Output {
+        let name = match ending {
+            Ending::Aborted => "AbortError",
+            Ending::Expired => "TimeoutError",
+        };
+        self.run(allowance, |ctx| self.end.clone().restore(ctx)?.call((call, requests, ending.text(), name)))
     }
 
     fn run(&self, allowance: Allowance, enter: impl FnOnce(&Ctx<'_>) -> rquickjs::Result<()>) -> Output {
@@ -177,17 +208,18 @@ impl From<Error> for LoadError {
     }
 }
 
-/// Returns the manifest, and the prelude's functions `invoke` and `settle`.
+/// Returns the manifest, and the prelude's functions `invoke`, `settle` and `end`.
 fn evaluate<'js>(
     ctx: &Ctx<'js>,
     program: &Program,
     exchange: &Rc<RefCell<Exchange>>,
     diagnostics: &Arc<Diagnostics>,
-) -> Result<(Manifest, [Persistent<Function<'static>>; 2]), LoadError> {
-    let mut options = EvalOptions::default();
-    options.filename = Some(PRELUDE_NAME.to_owned());
-    let prelude: Function<'js> = ctx.eval_with_options(PRELUDE, options)?;
-    let prelude: Object<'js> = prelude.call((host(ctx, program, exchange, diagnostics)?,))?;
+) -> Result<(Manifest, [Persistent<Function<'static>>; 3]), LoadError> {
+    if let Some(fixture) = &program.fixture {
+        fixture.shift_date(ctx)?;
+    }
+    let arguments = (host(ctx, program, exchange, diagnostics)?, library::install(ctx)?);
+    let prelude: Object<'js> = library::compile(ctx, "prelude", PRELUDE)?.call(arguments)?;
 
     let file = format!("{}.js", program.name);
     let (module, evaluated) = Module::declare(ctx.clone(), file.as_str(), program.source.as_str())?.eval()?;
@@ -215,7 +247,7 @@ fn evaluate<'js>(
     }
     let export =
         |name: &str| prelude.get::<_, Function<'js>>(name).map(|function| Persistent::save(ctx, function));
-    Ok((manifest, [export("invoke")?, export("settle")?]))
+    Ok((manifest, [export("invoke")?, export("settle")?, export("end")?]))
 }
 
 /// The functions that the prelude calls.
@@ -225,7 +257,7 @@ fn host<'js>(
     exchange: &Rc<RefCell<Exchange>>,
     diagnostics: &Arc<Diagnostics>,
 ) -> rquickjs::Result<Object<'js>> {
-    let [registered, requested, finished, failed] = [(); 4].map(|()| Rc::clone(exchange));
+    let [registered, requested, cancelled, woken, finished, failed] = [(); 6].map(|()| Rc::clone(exchange));
     let (catalog, diagnostics) = (program.catalog, Arc::clone(diagnostics));
     let register = move |json: String| {
         let handlers = &mut registered.borrow_mut().handlers;
@@ -245,6 +277,15 @@ fn host<'js>(
         output.requests.push(Request { id, kind, input });
         None
     };
+    let cancel = move |call: u64, request: u64| {
+        let output = &mut cancelled.borrow_mut().output;
+        match output.requests.iter().rposition(|it| it.id == request) {
+            Some(position) => drop(output.requests.remove(position)),
+            None => output.cancelled.push(RequestId { call, request }),
+        }
+    };
+    let wake =
+        move |call: u64, request: u64| woken.borrow_mut().output.woken.push(RequestId { call, request });
     let finish = move |call: u64, json: String| {
         let too_large = || Failure::Invalid(format!("its result exceeds {} MiB", MAX_JSON_BYTES >> 20));
         let result = Some(json).filter(|json| json.len() <= MAX_JSON_BYTES).ok_or_else(too_large);
@@ -260,11 +301,12 @@ fn host<'js>(
     let host = Object::new(ctx.clone())?;
     host.set("register", Function::new(ctx.clone(), register)?)?;
     host.set("request", Function::new(ctx.clone(), request)?)?;
+    host.set("cancel", Function::new(ctx.clone(), cancel)?)?;
+    host.set("wake", Function::new(ctx.clone(), wake)?)?;
     host.set("finish", Function::new(ctx.clone(), finish)?)?;
     host.set("fail", Function::new(ctx.clone(), fail)?)?;
     host.set("log", Function::new(ctx.clone(), log)?)?;
     host.set("describe", Function::new(ctx.clone(), |error: Value<'js>| failure_of(&error).to_string())?)?;
-    host.set("uuid", Function::new(ctx.clone(), random_uuid)?)?;
     host.set("signJwt", Function::new(ctx.clone(), sign_jwt)?)?;
     Ok(host)
 }
@@ -276,17 +318,6 @@ fn sign_jwt(ctx: Ctx<'_>, key: String, header: String, claims: String) -> rquick
             .sign(serde_json::from_str(&header)?, &serde_json::from_str(&claims)?)?)
     };
     sign().map_err(|error| Exception::throw_message(&ctx, &format!("signJwt: {error}")))
-}
-
-/// RFC 9562 §5.4.
-fn random_uuid() -> rquickjs::Result<String> {
-    let random = ring::rand::generate::<[u8; 16]>(&SystemRandom::new()).map_err(|_| Error::Unknown)?;
-    let bits = u128::from_be_bytes(random.expose()) & !(0xf << 76 | 0b11 << 62) | (4 << 76 | 0b10 << 62);
-    let mut text = format!("{bits:032x}");
-    for at in [20, 16, 12, 8] {
-        text.insert(at, '-');
-    }
-    Ok(text)
 }
 
 fn take_rejections(ctx: &Ctx<'_>, exchange: &RefCell<Exchange>) -> Vec<Failure> {

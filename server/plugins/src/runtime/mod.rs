@@ -6,16 +6,19 @@
 //! | `worker.rs` | the thread: its open calls, and the replacement of an engine that has hit a limit |
 //! | `engine.rs` | one QuickJS runtime with the plug-in loaded |
 //! | `budget.rs` | the limit on CPU time |
-//! | `prelude.js` | the object `plugin` |
+//! | `prelude.js` | the object `plugin`, and which call the running code belongs to |
+//! | `library.rs`, `web/` | the scripts that are loaded at first use, such as the web standards |
 
 mod budget;
 mod engine;
+pub(crate) mod library;
 #[cfg(test)]
 mod tests;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -48,6 +51,8 @@ pub(crate) struct Program {
     pub(crate) catalog: &'static Catalog,
     /// The handlers that it has registered at its installation. `None` before that.
     pub(crate) expected: Option<Description>,
+    /// Only in `althing plugin test`.
+    pub(crate) fixture: Option<Arc<crate::fixture::Fixture>>,
 }
 
 /// Why a call has no result.
@@ -75,6 +80,9 @@ pub(crate) enum Failure {
 pub(crate) trait Host: Send + Sync {
     /// Starts a request with its input in JSON. It is called in the order of the requests, and must not block.
     fn request(self: Arc<Self>, kind: &str, input: &str) -> BoxFuture<'static, Result<String, RequestError>>;
+
+    /// Lets the next queued call start: the handler has returned, and only timers are left.
+    fn release(&self) {}
 }
 
 /// A call of a handler.
@@ -107,12 +115,9 @@ impl From<Failure> for Finished {
 
 enum Input {
     /// The sender is for the results of the call's requests. So the thread ends when the handle and the last call are gone.
-    Call(Call, oneshot::Sender<Finished>, mpsc::Sender<Input>),
-    Settle {
-        call: u64,
-        request: u64,
-        result: Result<String, RequestError>,
-    },
+    Call(u64, Call, oneshot::Sender<Finished>, mpsc::Sender<Input>),
+    Settle(engine::RequestId, Result<String, RequestError>),
+    Abort(u64),
 }
 
 /// The state that the thread reports to its callers.
@@ -123,10 +128,34 @@ struct Status {
     busy_since: Mutex<Option<Instant>>,
 }
 
+/// What each thread of a plug-in starts with.
+struct Setup {
+    program: Program,
+    diagnostics: Arc<Diagnostics>,
+    tasks: tokio::runtime::Handle,
+    priority: WorkPriority,
+}
+
 /// The handle of a plug-in's thread.
 pub(crate) struct Runtime {
     inputs: mpsc::Sender<Input>,
     status: Arc<Status>,
+    last_call: AtomicU64,
+    setup: Arc<Setup>,
+    /// The thread for long calls, so that they share neither CPU time nor memory with hooks.
+    long: OnceLock<Box<Runtime>>,
+}
+
+/// Aborts a call when it is dropped, unless the id has been taken.
+struct AbortGuard<'a>(&'a Runtime, Option<u64>);
+
+impl Drop for AbortGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.1 {
+            // This only fails if the thread has panicked.
+            drop(self.0.inputs.send(Input::Abort(id)));
+        }
+    }
 }
 
 impl Runtime {
@@ -137,20 +166,24 @@ impl Runtime {
         tasks: tokio::runtime::Handle,
         priority: WorkPriority,
     ) -> Self {
+        Self::spawn(Arc::new(Setup { program, diagnostics, tasks, priority }))
+    }
+
+    fn spawn(setup: Arc<Setup>) -> Self {
         let (inputs, received) = mpsc::channel();
         let status = Arc::new(Status { loaded: watch::Sender::new(None), busy_since: Mutex::default() });
-        let (thread, shared) =
-            (std::thread::Builder::new().name(format!("plugin {}", program.name)), Arc::clone(&status));
+        let thread = std::thread::Builder::new().name(format!("plugin {}", setup.program.name));
+        let (shared, own) = (Arc::clone(&status), Arc::clone(&setup));
         let started = thread.stack_size(STACK_BYTES).spawn(move || {
-            priority.apply();
-            worker::run(&program, &received, &shared, &diagnostics, &tasks);
+            own.priority.apply();
+            worker::run(&own.program, &received, &shared, &own.diagnostics, &own.tasks);
         });
         if let Err(error) = started {
             status
                 .loaded
                 .send_replace(Some(Err(Failure::Load(format!("its thread cannot be started: {error}")))));
         }
-        Runtime { inputs, status }
+        Runtime { inputs, status, last_call: AtomicU64::new(0), setup, long: OnceLock::new() }
     }
 
     /// Waits until the program is loaded, for at most `limit`.
@@ -160,28 +193,47 @@ impl Runtime {
         result.ok().and_then(Result::ok).and_then(|loaded| loaded.clone()).unwrap_or(Err(Failure::Deadline))
     }
 
-    /// Why the plug-in does not work at all.
+    /// Why one of the plug-in's threads does not work at all.
     pub(crate) fn problem(&self) -> Option<Failure> {
+        self.own_problem().or_else(|| self.long.get()?.own_problem())
+    }
+
+    fn own_problem(&self) -> Option<Failure> {
         let is_busy = self.status.busy_since.lock().is_some_and(|since| since.elapsed() >= MAX_BUSY_TIME);
         let failure = self.status.loaded.borrow().as_ref().and_then(|loaded| loaded.as_ref().err().cloned());
         failure.or(is_busy.then_some(Failure::Stuck))
     }
 
     pub(crate) fn is_stuck(&self) -> bool {
-        self.problem() == Some(Failure::Stuck)
+        self.own_problem() == Some(Failure::Stuck)
     }
 
     /// Runs a handler. Returns by the deadline, whatever the thread does.
     pub(crate) async fn call(&self, call: Call) -> Finished {
+        self.run(self.last_call.fetch_add(1, Ordering::Relaxed), call).await
+    }
+
+    /// The same on the thread for long calls. Dropping the future aborts the call: its signal fires, and its requests and timers end.
+    pub(crate) async fn call_long(&self, call: Call) -> Finished {
+        let long = self.long.get_or_init(|| Box::new(Self::spawn(Arc::clone(&self.setup))));
+        let id = long.last_call.fetch_add(1, Ordering::Relaxed);
+        let mut guard = AbortGuard(long, Some(id));
+        let finished = long.run(id, call).await;
+        // Nothing of a failed call may go on beside its retry.
+        guard.1.take_if(|_| finished.result.is_ok());
+        finished
+    }
+
+    async fn run(&self, id: u64, call: Call) -> Finished {
         let ((reply, finished), deadline) = (oneshot::channel(), call.deadline);
-        let gone = || self.problem().unwrap_or(Failure::Stuck).into();
-        if self.is_stuck() || self.inputs.send(Input::Call(call, reply, self.inputs.clone())).is_err() {
+        let gone = || self.own_problem().unwrap_or(Failure::Stuck).into();
+        if self.is_stuck() || self.inputs.send(Input::Call(id, call, reply, self.inputs.clone())).is_err() {
             return gone();
         }
         match timeout_at(deadline, finished).await {
             Ok(Ok(finished)) => finished,
             Ok(Err(_)) => gone(),
-            Err(_) => self.problem().unwrap_or(Failure::Deadline).into(),
+            Err(_) => self.own_problem().unwrap_or(Failure::Deadline).into(),
         }
     }
 }

@@ -1,6 +1,6 @@
 // The object `plugin`, and the calls between it and Rust (engine.rs). docs/developers/plugins.md describes the interface.
 // This script evaluates to a function, so that a plug-in cannot reach `host`.
-(host) => {
+(host, shared) => {
   // Enough to keep markup out of a name. The parser checks the rest.
   const NAME = /^[^\s<>&"'=/:!?]+$/;
   const TEMPORARY = ["internal", "network", "outcome-unknown", "too-many-requests", "unavailable"];
@@ -133,25 +133,106 @@
     }
   }
 
+  const NativePromise = Promise;
+  const { then } = Promise.prototype;
+  /** The call whose code is running. Its requests and timers count towards that call's limits, and end with it. */
+  let current;
+  /** The calls whose handlers have returned a promise that is pending, by id. */
+  const running = new Map();
   const requests = new Map();
   let lastRequest = 0;
 
-  /** Asks the node for something. The error is created here, so that its stack trace shows the caller. */
-  function request(kind, input) {
+  /** Starts a request of the current call, and returns its id. */
+  function send(kind, input, resolve, reject) {
+    // Created here, so that its stack trace shows the caller.
     const error = new Error();
-    return new Promise((resolve, reject) => {
-      const id = ++lastRequest;
-      const refusal = host.request(id, kind, encode(input));
-      if (refusal) throw Object.assign(error, { message: refusal });
-      requests.set(id, { resolve, reject, error });
+    const refusal = host.request(++lastRequest, kind, encode(input));
+    if (refusal) throw Object.assign(error, { message: refusal });
+    requests.set(lastRequest, { call: current, resolve, reject, error });
+    return lastRequest;
+  }
+
+  function cancel(id) {
+    if (requests.has(id)) host.cancel(requests.get(id).call.id, id);
+    requests.delete(id);
+  }
+
+  /** Asks the node for something. */
+  function request(kind, input, signal) {
+    return new NativePromise((resolve, reject) => {
+      if (!signal) return send(kind, input, resolve, reject);
+      if (signal.aborted) throw signal.reason;
+      const abort = () => (cancel(id), reject(signal.reason));
+      const after = (finish) => (value) => (signal.removeEventListener("abort", abort), finish(value));
+      const id = send(kind, input, after(resolve), after(reject));
+      signal.addEventListener("abort", abort);
     });
   }
 
-  function settle(id, json, type) {
-    const { resolve, reject, error } = requests.get(id);
+  function settle(callId, id, json, type) {
+    const { call, waker, resolve, reject, error } = requests.get(id);
     requests.delete(id);
+    current = call.id === callId ? call : waker;
     if (type) reject(Object.assign(error, { message: json, type, temporary: TEMPORARY.includes(type) }));
     else resolve(JSON.parse(json));
+  }
+
+  /** Ends a call's requests and timers, and aborts its signal. */
+  function end(callId, ids, message, name) {
+    const [reason, ended] = [new DOMException(message, name), ids.map((id) => requests.get(id))];
+    current = running.get(callId) ?? ended[0]?.call;
+    if (running.delete(callId)) current.controller.abort(reason);
+    ended.forEach((entry, index) => requests.delete(ids[index]) && entry.reject(reason));
+  }
+
+  /** Runs `work` as part of another call, right after the current one yields. If that call is over, the current one adopts the work. */
+  function runAs(call, work) {
+    const result = new NativePromise((resolve) => {
+      requests.set(++lastRequest, { call, waker: current, resolve: () => resolve(NativePromise.try(work)) });
+      host.wake(call.id, lastRequest);
+    });
+    return Object.assign(result, { then });
+  }
+
+  // A promise that several calls share, such as a mutex, must continue each of them as itself. The engine has no AsyncContext, and `await`
+  // only uses then() if a promise's constructor is not the built-in one.
+  const bind = (callback, call) => (call && typeof callback === "function" ? (value) => (call === current ? callback(value) : runAs(call, () => callback(value))) : callback);
+  globalThis.Promise = NativePromise.prototype.constructor = new Proxy(NativePromise, {});
+  NativePromise.prototype.then = function (onValue, onError) {
+    return then.call(this, bind(onValue, current), bind(onError, current));
+  };
+
+  class Call {
+    #controller;
+    constructor(id) {
+      this.id = id;
+    }
+    get controller() {
+      return (this.#controller ??= new (shared.load("events").AbortController)());
+    }
+    get signal() {
+      return this.controller.signal;
+    }
+    /** A request of this call, whichever call's code is running. */
+    request(kind, input, signal) {
+      const own = () => (this === current ? request(kind, input, signal) : NativePromise.reject(new Error("the handler that this belongs to has ended")));
+      return this === current ? own() : NativePromise.resolve().then(() => runAs(this, own));
+    }
+  }
+
+  const warnings = new Map();
+
+  /** Logs a likely mistake, at most once a minute. */
+  function warn(text) {
+    if (Date.now() - warnings.get(text) < 60000) return;
+    warnings.set(text, Date.now());
+    host.log(true, text);
+  }
+
+  function verdict(method, ...fields) {
+    if (current) current.unreturned = Object.assign(new Error(`the handler called plugin.${method}() but did not return it, so it had no effect`), { name: "" });
+    if (current?.hasPassed) warn(host.describe(current.unreturned));
+    return new Verdict(...fields);
   }
 
   const parseValue = (json) => (json === null ? undefined : JSON.parse(json));
@@ -218,7 +299,8 @@
   }
 
   async function fetch(url, options = {}) {
-    checkKeys(options, "option of fetch()", ["method", "headers", "json", "body", "timeout"]);
+    checkKeys(options, "option of fetch()", ["method", "headers", "json", "body", "timeout", "signal"]);
+    if (options.signal) return shared.load("fetch").fetchWithOptions(url, options);
     const { method = isMissing(options.json ?? options.body) ? "GET" : "POST", timeout } = options;
     const { status, headers, body } = await request("fetch", { url, method: method.toUpperCase(), timeout, ...content(options) });
     return {
@@ -298,30 +380,39 @@
   const handlers = [];
   let isSetUp = false;
 
-  function register(method, name, options, handler) {
+  function register(method, name, options, handler, adapter = ADAPTERS[method]) {
     if (handler === undefined) [options, handler] = [{}, options];
     if (isSetUp) throw new Error(`${method}() must be called while the plug-in loads, not in a handler`);
     if (typeof handler !== "function") throw new TypeError(`the last argument of ${method}() must be a function`);
     const mistake = host.register(encode({ method, name, options }));
     if (mistake) throw new Error(mistake);
-    handlers.push({ handler, adapter: ADAPTERS[method] });
+    handlers.push({ handler, adapter });
   }
 
-  function invoke(call, index, input, tree) {
+  function invoke(id, index, json, tree) {
     isSetUp = true;
+    const call = (current = new Call(id));
     const { handler, adapter } = handlers[index];
-    const argument = adapter.argument(JSON.parse(input), tree);
-    const finish = (result) => host.finish(call, encode(adapter.result(result, argument)));
+    const input = JSON.parse(json);
+    const argument = adapter.argument(input, tree, call);
+    const finish = (result) => {
+      running.delete(id);
+      call.hasPassed = !(result instanceof Verdict);
+      if (call.hasPassed && call.unreturned) warn(host.describe(call.unreturned));
+      host.finish(id, encode(adapter.result(result, argument, call)));
+    };
     const fail = (error) => {
+      running.delete(id);
       const recovered = adapter.recover?.(error);
-      if (recovered) host.finish(call, encode(recovered));
+      if (recovered) host.finish(id, encode(recovered));
       else if (error instanceof Verdict && !adapter.recover) finish(error);
-      else host.fail(call, error);
+      else host.fail(id, error);
     };
     try {
-      const result = handler(argument);
-      if (result instanceof Promise) result.then(finish).catch(fail);
-      else finish(result);
+      const result = adapter.second ? handler(argument, adapter.second(input, call)) : handler(argument);
+      if (!(result instanceof NativePromise)) return finish(result);
+      running.set(id, call);
+      result.then(finish).catch(fail);
     } catch (error) {
       fail(error);
     }
@@ -339,7 +430,9 @@
 
   const log = (isWarning) => (...values) => host.log(isWarning, values.map(show).join(" ").toWellFormed());
   globalThis.console = { debug: log(false), log: log(false), info: log(false), warn: log(true), error: log(true) };
-  globalThis.crypto = { randomUUID: () => host.uuid() };
+  Object.assign(shared, { register, request, send, cancel, currentCall: () => current, warn, checkKeys, encode, hookResult, isMissing, Verdict });
+  shared.define("fetch", "fetch", "Headers", "Request", "Response");
+  shared.define("timers", "setTimeout", "setInterval", "clearTimeout", "clearInterval");
 
   const operation = (_, method) => (typeof method === "string" && !["then", "toJSON"].includes(method) ? (input = {}) => request("api", { method, input }) : undefined);
 
@@ -355,10 +448,12 @@
       every: (interval, options, handler) => register("every", interval, options, handler),
       route: (method, path, options, handler) => register("route", `${method} ${path}`, options, handler),
       pushService: (name, handler) => register("pushService", name, {}, handler),
+      bot: (...values) => shared.load("bots")(...values),
+      command: (...values) => shared.load("commands")(...values),
       signJwt,
-      refuse: (reason, condition) => new Verdict("refuse", reason, condition),
-      drop: () => new Verdict("drop"),
-      startDisabled: () => new Verdict("disable"),
+      refuse: (reason, condition) => verdict("refuse", "refuse", reason, condition),
+      drop: () => verdict("drop", "drop"),
+      startDisabled: () => verdict("startDisabled", "disable"),
       api: new Proxy({}, { get: operation }),
       store: new Store(),
       locate: (address) => request("locate", String(address)),
@@ -367,5 +462,5 @@
     });
   }
 
-  return { create, invoke, settle };
+  return { create, invoke, settle, end };
 };

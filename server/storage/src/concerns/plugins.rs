@@ -21,7 +21,7 @@ pub(crate) const ROWS: &[Keyspace] = &[HEADS, VERSIONS, SECRETS];
 #[doc(hidden)]
 pub const MAX_PLUGINS: usize = 64;
 /// Maximum size of a version with its settings and secrets, in bytes.
-const MAX_VERSION_BYTES: usize = 512 << 10;
+const MAX_VERSION_BYTES: usize = 1280 << 10;
 
 fn head_key(name: &str) -> Vec<u8> {
     [&[HEADS.kind()], name.as_bytes()].concat()

@@ -1,7 +1,13 @@
 // The objects `test` and `t` of a plug-in's test file (testing.rs). Calls of `host` block until the server has responded.
 // Most methods throw at once instead of rejecting their promise, so that a forgotten `await` cannot hide a failure.
-(host) => {
+(host, shiftDate) => {
   const WAIT_MS = 5000;
+  // Enough for a bot's retries.
+  const ANSWER_WAIT_MS = 15000;
+  const MUC = "http://jabber.org/protocol/muc";
+  const now = Date.now;
+  let offset = 0;
+  shiftDate(() => offset);
   const escape = (text) => String(text).replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
   const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
   const sorted = (_, value) => (isObject(value) ? Object.fromEntries(Object.keys(value).sort().map((key) => [key, value[key]])) : value);
@@ -15,7 +21,7 @@
 
   function user(name) {
     const { client, jid } = request("user", { name });
-    const unread = [];
+    const [unread, rooms] = [[], new Set()];
     let lastId = 0;
 
     function send(xml) {
@@ -23,21 +29,21 @@
       return Promise.resolve();
     }
 
-    function next(match) {
-      const matches = typeof match === "function" ? match : (stanza) => stanza.xml.includes(match);
-      const deadline = Date.now() + WAIT_MS;
-      for (let index = 0; ; index++) {
+    function take(wanted, matches, { skip = 0, wait = WAIT_MS } = {}) {
+      const deadline = now() + wait;
+      for (let index = skip; ; index++) {
         if (index === unread.length) {
-          const stanza = Date.now() < deadline && request("receive", { client, milliseconds: Math.max(0, deadline - Date.now()) });
+          const stanza = now() < deadline && request("receive", { client, milliseconds: Math.max(0, deadline - now()) });
           if (!stanza) break;
           unread.push(stanza);
         }
-        if (matches(unread[index])) return Promise.resolve(unread.splice(index, 1)[0]);
+        if (matches(unread[index])) return unread.splice(index, 1)[0];
       }
-      const wanted = typeof match === "function" ? "matching stanza" : `stanza with ${show(match)}`;
       const arrived = unread.map((stanza) => `\n  ${stanza.xml}`).join("") || " nothing";
-      throw new Error(`${name} received no ${wanted} within ${WAIT_MS / 1000} s. Unread:${arrived}`);
+      throw new Error(`${name} received no ${wanted} within ${wait / 1000} s. Unread:${arrived}`);
     }
+
+    const next = (match) => Promise.resolve(typeof match === "function" ? take("matching stanza", match) : take(`stanza with ${show(match)}`, (stanza) => stanza.xml.includes(match)));
 
     function iq(type, payload, to) {
       const id = `test-${++lastId}`;
@@ -45,11 +51,74 @@
       return next((stanza) => stanza.name === "iq" && stanza.id === id && ["result", "error"].includes(stanza.type));
     }
 
-    const message = (to, body) => send(`<message type="chat" id="test-${++lastId}" to="${escape(to)}"><body>${escape(body)}</body></message>`);
+    const message = (to, body) => send(`<message type="${rooms.has(to) ? "groupchat" : "chat"}" id="test-${++lastId}" to="${escape(to)}"><body>${escape(body)}</body></message>`);
+    // The response shows that the server has processed the earlier stanzas.
+    const ping = () => iq("get", '<ping xmlns="urn:xmpp:ping"/>', "localhost");
+    const isFrom = (stanza, address) => stanza.from?.split("/")[0] === address;
+
+    function expect(wanted, from, matches, options) {
+      const stanza = take(`${wanted} from ${from}`, (it) => isFrom(it, from) && (it.type === "error" || matches(it)), options);
+      if (stanza.type === "error") throw new Error(`${name} received an error: ${stanza.xml}`);
+      return stanza;
+    }
+
+    function join(room) {
+      send(`<presence to="${escape(`${room}/${name}`)}"><x xmlns="${MUC}"><history maxstanzas="0"/></x></presence>`);
+      const own = expect("presence", room, (stanza) => stanza.name === "presence" && stanza.from === `${room}/${name}` && !stanza.type);
+      // XEP-0045 §10.1.2: a new room is locked until its owner accepts the defaults.
+      if (/code=.201./.test(own.xml)) iq("set", `<query xmlns="${MUC}#owner"><x xmlns="jabber:x:data" type="submit"/></query>`, room);
+      rooms.add(room);
+      return Promise.resolve(room);
+    }
+
+    function invite(room, bot) {
+      ping();
+      const skip = unread.length;
+      send(`<message to="${escape(room)}"><x xmlns="${MUC}#user"><invite to="${escape(bot)}"/></x></message>`);
+      expect(`presence of ${bot}`, room, (stanza) => stanza.name === "presence" && !stanza.type, { skip, wait: ANSWER_WAIT_MS });
+      return Promise.resolve();
+    }
+
+    function answer(from, skip) {
+      const isAnswer = (stanza) => stanza.body !== null && (stanza.active || (rooms.has(from) && stanza.from === from));
+      return Promise.resolve(expect("answer", from, isAnswer, { skip, wait: ANSWER_WAIT_MS }));
+    }
+
+    function ask(to, body) {
+      ping();
+      message(to, body);
+      return answer(to, unread.length);
+    }
+
     send("<presence/>");
-    // The response shows that the server has processed the presence.
-    iq("get", '<ping xmlns="urn:xmpp:ping"/>', "localhost");
-    return Promise.resolve({ address: jid.split("/")[0], jid, send, message, iq, next });
+    ping();
+    return Promise.resolve({ address: jid.split("/")[0], jid, send, message, iq, next, join, invite, ask, answer: (from) => answer(from, 0) });
+  }
+
+  function stubResponse({ status = 200, headers, delay = 0, error, json, text = JSON.stringify(json) ?? "", stream = [text], ...others }) {
+    const [other] = Object.keys(others);
+    if (other) throw new TypeError(`unknown field of a response "${other}": use status, headers, delay, json, text, stream, error`);
+    const fields = Object.entries({ ...(json !== undefined && { "content-type": "application/json" }), ...headers });
+    return { status, headers: Object.fromEntries(fields.map(([name, value]) => [name.toLowerCase(), String(value)])), delay, error, stream };
+  }
+
+  function stub(prefix, first = {}, ...later) {
+    const number = request("stub", { prefix, responses: [first, ...later].map(stubResponse) });
+    function next() {
+      for (const deadline = now() + WAIT_MS; now() < deadline; request("sleep", { milliseconds: 10 })) {
+        const received = request("stubbed", { stub: number });
+        if (received) return Promise.resolve(Object.defineProperty(received, "json", { get: () => JSON.parse(received.body) }));
+      }
+      throw new Error(`the plug-in did not request ${prefix} within ${WAIT_MS / 1000} s`);
+    }
+    return { next };
+  }
+
+  function advance(milliseconds) {
+    if (!Number.isSafeInteger(milliseconds) || milliseconds < 0) throw new TypeError("advance() needs a whole number of milliseconds");
+    request("advance", { milliseconds });
+    offset += milliseconds;
+    return Promise.resolve();
   }
 
   function fetch(path, { json, body = json === undefined ? "" : JSON.stringify(json), method = body ? "POST" : "GET", headers } = {}) {
@@ -71,6 +140,8 @@
     user,
     register: (name) => Promise.resolve(request("register", { name })),
     sleep: (milliseconds) => Promise.resolve(request("sleep", { milliseconds })),
+    advance,
+    stub,
     fetch,
     api: new Proxy({}, { get: operation }),
     equal(actual, expected) {
@@ -95,6 +166,9 @@
       });
       return tests.map((test) => test.name);
     },
-    run: (index) => tests[index].run(t),
+    run(index) {
+      offset = 0;
+      return tests[index].run(t);
+    },
   };
 };

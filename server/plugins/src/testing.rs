@@ -9,6 +9,9 @@ use rquickjs::promise::MaybePromise;
 use rquickjs::{Coerced, Context, Ctx, Error, Function, Module, Object, Persistent, Value};
 use serde_json::json;
 
+use crate::fixture::SHIFT_DATE;
+use crate::runtime::library;
+
 /// The time for one test, and for loading the file.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 const MEMORY_LIMIT: usize = 256 << 20;
@@ -91,7 +94,9 @@ fn evaluate<'js>(
     let mut options = EvalOptions::default();
     options.filename = Some("<testing>".to_owned());
     let runner: Function<'js> = ctx.eval_with_options(include_str!("testing.js"), options)?;
-    let runner: Object<'js> = runner.call((Function::new(ctx.clone(), host)?,))?;
+    library::install(ctx)?;
+    let shift_date: Function<'js> = ctx.eval(SHIFT_DATE)?;
+    let runner: Object<'js> = runner.call((Function::new(ctx.clone(), host)?, shift_date))?;
     let (module, evaluated) = Module::declare(ctx.clone(), file, source)?.eval()?;
     evaluated.finish::<()>()?;
     let setup: Value<'js> = module.namespace()?.get("default")?;

@@ -1,6 +1,9 @@
 """The tools for the author of a plug-in: `althing plugin new` and `althing plugin test`."""
 
+import json
 import os
+import re
+import shutil
 import subprocess
 
 import pytest
@@ -15,7 +18,7 @@ EXAMPLES = ROOT / "tests/examples/plugins"
 def plugin(directory, *words, code=0):
     command = [os.path.abspath(binary()), "plugin", *words]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=4 * TIMEOUT_S)
-    assert done.returncode == code, done
+    assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
@@ -38,6 +41,118 @@ def test_the_declarations_accept_a_new_plugin_and_find_a_wrong_field(tmp_path):
     (tmp_path / "wrong.ts").write_text("""import type { Plugin } from "./althing.js";
         export default (plugin: Plugin) => plugin.api.getUser({ usr: "ann@localhost" });""")
     assert "'usr' does not exist" in check("wrong.ts").stdout
+
+
+# Prints an expression for each global in althing.d.ts and each of its members, and the names of all global values.
+LIST_DECLARATIONS = """
+const ts = require(process.argv[1]), program = ts.createProgram(["althing.d.ts"], { types: [] });
+const checker = program.getTypeChecker(), file = program.getSourceFile("althing.d.ts"), members = [];
+const globals = checker.getSymbolsInScope(file, ts.SymbolFlags.Value)
+  .filter((it) => checker.resolveName(it.name, undefined, ts.SymbolFlags.Value, false));
+const own = (symbols) =>
+  symbols.filter((it) => it.valueDeclaration?.getSourceFile() === file && !it.name.startsWith("__@"));
+for (const symbol of own(globals).filter((it) => it.name !== "self")) {
+  const add = (owner, type) => members.push(...own(type.getProperties()).map((it) => [owner, it.name]));
+  add(symbol.name, checker.getTypeOfSymbol(symbol));
+  if (symbol.flags & ts.SymbolFlags.Class) add(`new ${symbol.name}`, checker.getDeclaredTypeOfSymbol(symbol));
+}
+const errors = ts.getPreEmitDiagnostics(program).map((it) => it.messageText);
+console.log(JSON.stringify({ errors, members, globals: globals.map((it) => it.name) }));
+"""
+COMPARE_GLOBALS = """export const manifest = { api: 1 };
+export default (plugin) => plugin.route("POST", "/", async ({ json: { members, globals } }) => {
+  const key = await crypto.subtle.importKey("raw", new Uint8Array(1), { name: "HMAC", hash: "SHA-1" }, false, ["sign"]);
+  const special = { CryptoKey: key, AbortSignal: AbortSignal.abort() };
+  for (const name of ["TextDecoder", "Headers", "ReadableStream"]) special[name] = new globalThis[name]();
+  const find = ([first, name]) =>
+    (name ? (special[name] ?? new globalThis[name]("https://example.org/")) : globalThis[first]);
+  const missing = globals.filter((name) => !(name in globalThis));
+  missing.push(...members.filter(([owner, name]) => !(name in find(owner.split(" ")))));
+  const undeclared = Object.getOwnPropertyNames(globalThis).filter((name) => !globals.includes(name)).sort();
+  return { json: { missing, undeclared } };
+});"""
+
+
+@pytest.mark.skipif(not TSC.exists(), reason="needs the TypeScript compiler, which `make test-web` installs")
+def test_the_declared_globals_are_those_that_exist(tmp_path):
+    plugin(tmp_path, "new", "notes")
+    listed = subprocess.check_output(["node", "-e", LIST_DECLARATIONS, TSC.parents[1] / "typescript"], cwd=tmp_path)
+    declared = json.loads(listed)
+    assert declared["errors"] == [] and ["new Response", "json"] in declared["members"]
+    (tmp_path / "notes.js").write_text(COMPARE_GLOBALS)
+    # TypeScript always declares Intl. The undeclared names are newer than ES2023, or the engine's own.
+    newer = ["AsyncDisposableStack", "DisposableStack", "Float16Array", "InternalError", "Iterator", "SuppressedError"]
+    expected = {"missing": ["Intl"], "undeclared": newer}
+    (tmp_path / "notes.test.js").write_text(f"""export default (test) => test("globals", async (t) =>
+        t.equal(await (await t.fetch("/", {{ json: {json.dumps(declared)} }})).json(), {json.dumps(expected)}));""")
+    plugin(tmp_path, "test", "notes.js")
+
+
+def test_the_manuals_bot_and_command_pass_their_test(tmp_path):
+    for block in re.findall(r"```js\n(.*?)```", (ROOT / "docs/developers/bots.md").read_text(), re.DOTALL):
+        (tmp_path / block.splitlines()[0].removeprefix("// ")).write_text(block)
+    assert "1 passed, 0 failed" in plugin(tmp_path, "test", "helper.js")
+
+
+@pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")
+@pytest.mark.slow
+def test_the_manuals_recipe_checks_and_bundles_typescript(tmp_path):
+    section = (
+        (ROOT / "docs/developers/plugins.md").read_text().split("## TypeScript and npm packages")[1].split("##")[0]
+    )
+    recipe = re.findall(r"^    (.+)", section, re.MULTILINE)
+    (tmp_path / "package.json").write_text("{}")
+    (tmp_path / "bot.ts").write_text("""import * as z from "zod";
+        import type { Plugin } from "./althing.js";
+        export const manifest = { api: 1 };
+        export default (plugin: Plugin) => plugin.bot({ user: "bot@localhost" }, async (message, chat) => {
+          await new Promise((resolve) => setTimeout(resolve, 1));
+          await chat.reply(new URL(z.url().parse(message.body)).host);
+        });""")
+    (tmp_path / "bot.test.js").write_text("""export default (test) => test("host", async (t) =>
+        t.equal((await (await t.user("ann")).ask("bot@localhost", "https://example.org/a")).body, "example.org"));""")
+
+    def run(command):
+        command = re.sub("^althing", os.path.abspath(binary()), command)
+        return subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, text=True, timeout=300)
+
+    for command in recipe:
+        assert (done := run(command)).returncode == 0, done
+    assert "1 passed, 0 failed" in plugin(tmp_path, "test", "bot.js")
+    (tmp_path / "bot.ts").write_text("""import type {} from "./althing.js";
+        new Blob(); crypto.subtle.encrypt; new Intl.NumberFormat().format(1);""")
+    errors = run(next(command for command in recipe if " tsc " in command)).stdout
+    assert [name for name in ("'Blob'", "'encrypt'", "'NoIntl'") if name not in errors] == [], errors
+
+
+def test_a_test_controls_timeouts_and_sees_requests_and_warnings(tmp_path):
+    (tmp_path / "notes.js").write_text("""export const manifest = { api: 1, http: ["https://api.example.org"] };
+        export default (plugin) => {
+          plugin.before("message", () => void plugin.refuse("forgotten"));
+          plugin.bot({ user: "bot@localhost" }, async ({ body }, chat) => {
+            const options = { json: { body }, signal: AbortSignal.timeout(60_000) };
+            const response = plugin.fetch(`https://api.example.org/${body}`, options);
+            await chat.reply(await response.then((it) => it.text()).catch((error) => error.message));
+          });
+        };""")
+    (tmp_path / "notes.test.js").write_text("""export default (test) => test("time", async (t) => {
+        const [ann, bot] = [await t.user("ann"), "bot@localhost"];
+        const slow = { delay: 40_000, stream: ["la", 10_000, "te"] };
+        const api = t.stub("https://api.example.org/a", slow, { delay: 90_000 });
+        await ann.message(bot, "a");
+        const request = await api.next();
+        t.equal([request.method, request.headers["content-type"]], ["POST", "application/json"]);
+        t.equal(request.json, { body: "a" });
+        await t.advance(40_000);
+        await t.advance(10_000);
+        t.equal((await ann.answer(bot)).body, "late");
+        await ann.message(bot, "a");
+        await api.next();
+        await t.advance(60_000);
+        t.ok(/timed out|timeout/i.test((await ann.answer(bot)).body));
+        t.ok((await ann.ask(bot, "b")).body.includes("no stub for https://api.example.org/b"));
+    });""")
+    assert "but did not return it" in plugin(tmp_path, "test", "notes.js")
 
 
 @pytest.mark.parametrize("test", sorted(path.name for path in EXAMPLES.glob("*.test.js")))

@@ -1,4 +1,11 @@
 // The interface of Althing's plug-ins and their tests. Update this file with `althing reference plugin-types > althing.d.ts`.
+/// <reference no-default-lib="true" />
+/// <reference lib="es2023" />
+/// <reference lib="esnext.array" />
+/// <reference lib="esnext.collection" />
+/// <reference lib="esnext.object" />
+/// <reference lib="esnext.promise" />
+/// <reference lib="esnext.string" />
 
 /** The export `manifest`. */
 export interface Manifest {
@@ -6,11 +13,11 @@ export interface Manifest {
   description?: string;
   /** The scopes that `plugin.api` needs. */
   scopes?: string[];
-  /** The origins that `plugin.fetch` may reach, such as "https://app.example.org". */
+  /** The origins that `fetch` may reach, such as "https://app.example.org". */
   http?: string[];
   /** What happens to a stanza or an action whose hook has failed. The default is "refuse". */
   outage?: "pass" | "refuse";
-  /** A setting without a default is required. With `http`, it is a URL whose origin `plugin.fetch` may reach. */
+  /** A setting without a default is required. With `http`, it is a URL whose origin `fetch` may reach. */
   settings?: Record<string, { description?: string; default?: string; secret?: boolean; http?: boolean }>;
 }
 
@@ -34,6 +41,11 @@ export interface Plugin {
   handle(name: "iq", options: Interest<"iq"> & { namespace: string; anyone?: boolean }, handler: Handler<Stanza, Element | Verdict>): void;
   /** Handles committed events of a type or a prefix such as "room": in order, at least once, and on one node. */
   on<Name extends EventName>(type: Name, handler: (event: EventOf<Name>) => unknown): void;
+  /** Creates the account `user`, and handles its messages and mentions: at least once, and each conversation in order. */
+  bot(options: { user: string; name?: string }, handler: (message: BotMessage, chat: Chat) => void | Promise<void>): void;
+  /** Handles "/name text" in local rooms, at most once. A refusal is a private reply. */
+  command(name: string, handler: Handler<Command, Verdict>): void;
+  command(name: string, options: { description?: string }, handler: Handler<Command, Verdict>): void;
   /** Runs a job on one node, at an interval such as "30s", "5m", "1h" or "7d". */
   every(interval: string, handler: () => unknown): void;
   /** Serves a path such as "/notes/:id" below /plugins/NAME. It is public unless it names a scope. */
@@ -52,11 +64,43 @@ export interface Plugin {
   /** A failed call throws an `Error` whose property `type` names the error type of the API, and whose `temporary` is true if a retry may succeed. */
   readonly api: Api;
   readonly store: Store;
-  /** Sends a request to an origin of the manifest. */
+  /** Sends a request to an origin of the manifest, and buffers the response. With a `signal`, it streams like the global `fetch`. */
+  fetch(url: string, options: FetchOptions & { timeout?: number; signal: AbortSignal }): Promise<Response>;
   fetch(url: string, options?: FetchOptions & { timeout?: number }): Promise<FetchResponse>;
   /** What an address is on this server, whether or not it exists. `rooms` is the room service of its `domain`. */
   locate(address: string): Promise<{ kind: "user" | "domain" | "room" | "service" | "component" | "remote"; domain: string | null; rooms: string | null }>;
   xml(name: string, attrs?: Element["attrs"] | null, ...children: Child[]): Element;
+}
+
+export interface BotMessage {
+  /** Unique, and the same when the handler runs again. */
+  readonly id: string;
+  /** The author's bare JID, also in a room. */
+  readonly sender: string;
+  /** In a room, without the bot's name at its start. */
+  readonly body: string;
+  readonly room: string | undefined;
+}
+
+export interface Chat {
+  /** Up to 100 messages, by default 20. The oldest is first, and the current one is last. */
+  history(count?: number): Promise<{ sender: string; body: string }[]>;
+  /** Sends a message, or streams one from its pieces. */
+  reply(text: string | AsyncIterable<string>): Promise<void>;
+  /** Aborted by an update, a failover or the time limit. */
+  readonly signal: AbortSignal;
+}
+
+export interface Command {
+  /** The bare JID, which the room may hide from other occupants. */
+  readonly sender: string;
+  readonly nick: string;
+  readonly role: "moderator" | "participant";
+  readonly room: string;
+  /** What follows the name, trimmed. */
+  readonly text: string;
+  /** Posts as the room. A private reply reaches only the sender. */
+  reply(text: string, options?: { private?: boolean }): Promise<void>;
 }
 
 /** A notification for one device. */
@@ -223,8 +267,12 @@ export interface TestContext {
   user(name: string): Promise<TestClient>;
   /** Registers NAME@localhost in band, as a new user would. Returns the result or error. */
   register(name: string): Promise<ReceivedStanza>;
-  /** Waits for up to 30 seconds, for example until a timer has run. */
+  /** Waits for up to 30 seconds of real time. */
   sleep(milliseconds: number): Promise<void>;
+  /** Moves `Date` forward for the plug-in and the test, fires pending timeouts, and runs each due `every` job once. The server's clock does not change. */
+  advance(milliseconds: number): Promise<void>;
+  /** Responds to requests for URLs with this prefix. The last response repeats, and later stubs take precedence. Requests without a stub then fail. */
+  stub(prefix: string, ...responses: StubResponse[]): Stub;
   /** All operations, with the rights of the operator. */
   readonly api: Api;
   /** Requests a route of the plug-in, such as "/count". */
@@ -234,14 +282,40 @@ export interface TestContext {
   ok(value: unknown, message?: string): void;
 }
 
+export interface StubResponse {
+  status?: number;
+  headers?: Record<string, string>;
+  /** Milliseconds before the response. */
+  delay?: number;
+  json?: unknown;
+  text?: string;
+  /** Pieces of the body, pauses in milliseconds, or a broken connection. */
+  stream?: (string | number | { error: string })[];
+  /** Fails the request with a network error. */
+  error?: string;
+}
+
+export interface Stub {
+  /** Takes the oldest unread request. Fails after 5 seconds without one. */
+  next(): Promise<{ method: string; url: string; headers: Record<string, string>; body: string; readonly json: any }>;
+}
+
 export interface TestClient {
   /** The address of the account, such as "ann@localhost". */
   readonly address: string;
   /** The address with the resource. */
   readonly jid: string;
   send(xml: string): Promise<void>;
-  /** Sends a chat message. */
+  /** Sends a message to a user, or to a joined room. */
   message(to: string, body: string): Promise<void>;
+  /** Joins or creates a room with the user's name as nickname, and returns its address. */
+  join(room: string): Promise<string>;
+  /** Invites a bot to a joined room, and waits until it has joined. */
+  invite(room: string, bot: string): Promise<void>;
+  /** Takes the oldest final reply of a bot, or message of the room itself, such as a command's reply. Fails after 15 seconds without one. */
+  answer(from: string): Promise<ReceivedStanza>;
+  /** Sends a message or a command, and returns the first `answer` after it. */
+  ask(to: string, body: string): Promise<ReceivedStanza>;
   /** Sends a request, and returns its result or error. */
   iq(type: "get" | "set", payload: string, to?: string): Promise<ReceivedStanza>;
   /** Takes the oldest stanza whose XML contains the text, or that passes the function. Fails after 5 seconds without one. */
@@ -254,5 +328,7 @@ export interface ReceivedStanza {
   id: string | null;
   from: string | null;
   body: string | null;
+  /** Whether only the sender of a command gets it. */
+  private: boolean;
   xml: string;
 }

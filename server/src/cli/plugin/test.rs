@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, ensure};
 use althing_plugins::testing::Suite;
 
 use super::test_server::TestServer;
-use super::{Origin, Settings, printable, read_source};
+use super::{Origin, Settings, log_line, printable, read_source};
 use crate::cli::console::print_line;
 
 /// The tests and the server take turns on this thread: the server's main task runs while a test waits for it.
@@ -41,11 +41,13 @@ pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCo
         let server = current.take().context("the server has vanished")?;
         let log = system.block_on(Box::pin(server.stop()))?;
         print_line(format_args!("{:6} {test}", if result.is_ok() { "ok" } else { "FAILED" }))?;
-        if let Err(error) = result {
-            failed += 1;
-            for line in error.lines().map(printable).chain(log) {
-                print_line(format_args!("       {line}"))?;
-            }
+        failed += usize::from(result.is_err());
+        // Warnings can reveal a mistake that the test does not check.
+        let log = log.iter().filter(|line| line.warning || result.is_err()).map(log_line);
+        for line in
+            result.as_ref().err().into_iter().flat_map(|error| error.lines()).map(printable).chain(log)
+        {
+            print_line(format_args!("       {line}"))?;
         }
     }
     print_line(format_args!("{} passed, {failed} failed", suite.names().len() - failed))?;

@@ -1,6 +1,7 @@
 //! The temporary server of one plug-in test, and what the test can ask of it.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -14,17 +15,18 @@ use tokio::time::timeout;
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::operations::entries;
-use althing_admin::operations::plugins::{GetPluginLog, PutPlugin};
+use althing_admin::operations::plugins::{GetPluginLog, PluginLogLine, PutPlugin};
 use althing_base::config::Config;
 use althing_check::{Client, Target, escaped};
 use althing_node::Node;
 use althing_plugins::api::{camel_case, unknown};
+use althing_plugins::fixture::{Fixture, Stub};
 use althing_proto::ns;
 use althing_proto::sasl::Secret;
 use althing_proto::xml::reader::XmlEvent;
 use althing_proto::xml::writer;
 
-use super::{log_line, summarize};
+use super::summarize;
 use crate::cli::connection::input;
 use crate::cli::console::print_line;
 
@@ -40,6 +42,9 @@ enum TestRequest {
     User { name: String },
     Register { name: String },
     Sleep { milliseconds: u64 },
+    Advance { milliseconds: u64 },
+    Stub(Stub),
+    Stubbed { stub: usize },
     Send { client: usize, xml: String },
     Receive { client: usize, milliseconds: u64 },
     Api { method: String, input: Value },
@@ -50,6 +55,7 @@ enum TestRequest {
 /// A node on loopback with one plug-in.
 pub(super) struct TestServer {
     node: Node,
+    fixture: Arc<Fixture>,
     plugin: String,
     c2s: SocketAddr,
     web: SocketAddr,
@@ -75,7 +81,15 @@ impl TestServer {
         // The environment may describe a real server.
         let config = Config::load_with(&file, std::iter::empty::<(String, String)>())?;
         let node = Box::pin(Node::start(config)).await.context("the temporary server did not start")?;
-        let server = TestServer { node, plugin: plugin.to_owned(), c2s, web, clients: Vec::new(), directory };
+        let server = TestServer {
+            fixture: Fixture::create(node.context()),
+            node,
+            plugin: plugin.to_owned(),
+            c2s,
+            web,
+            clients: Vec::new(),
+            directory,
+        };
         let installed = async { summarize(&server.admin().await?.run::<PutPlugin>(input).await?) }.await;
         if let Err(error) = installed {
             drop(Box::pin(server.stop()).await);
@@ -85,13 +99,13 @@ impl TestServer {
     }
 
     /// Stops the node, deletes its data, and returns the log of the plug-in.
-    pub(super) async fn stop(mut self) -> anyhow::Result<Vec<String>> {
+    pub(super) async fn stop(mut self) -> anyhow::Result<Vec<PluginLogLine>> {
         let input = to_value(input!(GetPluginLog { name: self.plugin.clone() }))?;
         // A test may have removed the plug-in.
         let log = self.admin().await?.run::<GetPluginLog>(input).await;
         self.clients.clear();
         Box::pin(self.node.stop("the test has ended")).await?;
-        Ok(log.iter().flat_map(|log| &log.lines).map(log_line).collect())
+        Ok(log.into_iter().flat_map(|log| log.lines).collect())
     }
 
     async fn admin(&self) -> anyhow::Result<AdminClient> {
@@ -131,6 +145,12 @@ impl TestServer {
                 tokio::time::sleep(Duration::from_millis(milliseconds)).await;
                 Ok(Value::Null)
             }
+            TestRequest::Advance { milliseconds } => {
+                self.fixture.advance(self.node.context(), Duration::from_millis(milliseconds)).await?;
+                Ok(Value::Null)
+            }
+            TestRequest::Stub(stub) => Ok(self.fixture.add_stub(stub).into()),
+            TestRequest::Stubbed { stub } => Ok(self.fixture.take_request(stub).into()),
             TestRequest::Send { client, xml } => self.client(client)?.send(&xml).await.map(|()| Value::Null),
             TestRequest::Receive { client, milliseconds } => {
                 let event = timeout(Duration::from_millis(milliseconds), self.client(client)?.event()).await;
@@ -191,6 +211,8 @@ fn describe(event: XmlEvent) -> anyhow::Result<Value> {
         "id": stanza.attr("id"),
         "from": stanza.attr("from"),
         "body": stanza.get_child("body", ns::CLIENT).map(|body| body.text()),
+        "active": stanza.has_child("active", ns::CHAT_STATES),
+        "private": stanza.has_child("private", "urn:althing:commands:0"),
         "xml": writer::to_string(&stanza, ns::CLIENT),
     }))
 }

@@ -16,8 +16,9 @@ const CONTENT: &str = "type?: string; body?: string | null; json?: any; xml?: st
 pub(in crate::cli) fn declarations() -> String {
     let document = openapi::document();
     let mut out = format!(
-        "{}\n/** The `data` of each event type. */\nexport interface Events {{\n",
-        include_str!("interface.d.ts")
+        "{}\n{}\n/** The `data` of each event type. */\nexport interface Events {{\n",
+        include_str!("interface.d.ts"),
+        include_str!("globals.d.ts")
     );
     for kind in EventKind::ALL {
         let _ = writeln!(out, "  \"{}\": {{ {} }};", kind.name(), event_fields(kind.name()));

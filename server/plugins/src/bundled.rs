@@ -8,5 +8,15 @@ macro_rules! bundled {
 
 /// Their names and sources.
 #[doc(hidden)]
-pub const ALL: &[(&str, &str)] =
-    bundled!("apns", "approval", "default-rooms", "fcm", "quarantine", "scim", "slack-webhook", "welcome");
+pub const ALL: &[(&str, &str)] = bundled!(
+    "apns",
+    "approval",
+    "assistant",
+    "default-rooms",
+    "fcm",
+    "github",
+    "quarantine",
+    "scim",
+    "slack-webhook",
+    "welcome"
+);

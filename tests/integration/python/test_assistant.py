@@ -1,0 +1,223 @@
+"""The bundled plug-in `assistant`, against a stand-in for a model server."""
+
+import contextlib
+import http.server
+import json
+import queue
+import shutil
+import subprocess
+import threading
+import time
+
+import pytest
+
+from harness.api import API, Api
+from harness.client import Client
+from harness.endpoint import DOMAIN
+from harness.node import ROOT, SECRET, Node, binary
+from harness.wait import TIMEOUT_S, until
+
+BOT = f"assistant@{DOMAIN}"
+ACTIVE = "{http://jabber.org/protocol/chatstates}active"
+DONE = b"data: [DONE]\n\n"
+# Steps of a response: close the connection without the last chunk, or stay silent until the client closes it.
+BREAK, STALL = object(), object()
+
+
+def event(value):
+    return f"data: {json.dumps(value, ensure_ascii=False)}\n\n".encode()
+
+
+def delta(content, reason=None, **more):
+    return event({"choices": [{"index": 0, "delta": {"content": content, **more}, "finish_reason": reason}]})
+
+
+def answer(text):
+    return [delta(text), delta(None, "stop"), DONE]
+
+
+class ModelServer(http.server.ThreadingHTTPServer):
+    """Takes each response from `responses`: a list of chunks, steps and events to wait for, or an error status."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Completions)
+        self.url = f"http://127.0.0.1:{self.server_port}/v1/"
+        self.responses, self.requests = queue.SimpleQueue(), []
+
+    def expect(self, *responses):
+        for response in responses:
+            self.responses.put(response)
+
+
+class Completions(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *_):
+        pass
+
+    def do_POST(self):
+        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        seen = {"path": self.path, "authorization": self.headers["Authorization"], "time": time.monotonic()}
+        self.server.requests.append(request | seen)
+        steps, self.close_connection = self.server.responses.get(timeout=TIMEOUT_S), True
+        self.send_response(steps if isinstance(steps, int) else 200)
+        if isinstance(steps, int):
+            self.send_header("Retry-After", "2" if steps == 429 else "0")
+            steps = [b'{"error": {"message": "Not now"}}']
+        self.send_header("Transfer-Encoding", "chunked")
+        self.send_header("Connection", "close")
+        self.end_headers()
+        with contextlib.suppress(ConnectionError):
+            for step in [*steps, b""]:
+                if step is STALL:
+                    self.rfile.read(1)
+                if step in (STALL, BREAK):
+                    return
+                if isinstance(step, threading.Event):
+                    step.wait(TIMEOUT_S)
+                else:
+                    self.wfile.write(b"%x\r\n%s\r\n" % (len(step), step))
+
+
+@pytest.fixture
+def model():
+    with ModelServer() as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(tmp_path, API) as started:
+        yield started
+
+
+def install(node, model, **settings):
+    settings = {"user": BOT, "url": model.url, "model": "small", **settings}
+    Api(node).put("/v1/plugins/assistant", {"bundled": "assistant", "settings": settings, "secrets": {"key": "sesame"}})
+
+
+def online(node, name):
+    client = Client(node).open().log_in(node.add_user(name))
+    client.send("<presence/>")
+    return client
+
+
+def final(client):
+    while (message := client.wait_for("{*}body")).find(ACTIVE) is None:
+        pass
+    return message.findtext("{*}body")
+
+
+def ask(client, text):
+    client.chat(BOT, text)
+    return final(client)
+
+
+def test_it_streams_and_remembers_the_conversation(node, model):
+    install(node, model, prompt="Be brief.")
+    ann, seen = online(node, "ann"), threading.Event()
+    model.expect([delta("Reykja"), seen, *answer("vík")], answer("Oslo"))
+    ann.chat(BOT, "Iceland?")
+    assert ann.wait_for("{*}body").findtext("{*}body") == "Reykja"
+    seen.set()
+    assert final(ann) == "Reykjavík"
+    assert ask(ann, "Norway?") == "Oslo"
+    request = model.requests[-1]
+    assert (request["path"], request["authorization"]) == ("/v1/chat/completions", "Bearer sesame")
+    assert (request["model"], request["stream"]) == ("small", True)
+    turns = [(turn["role"], turn["content"]) for turn in request["messages"]]
+    assert turns == [("system", "Be brief."), ("user", "Iceland?"), ("assistant", "Reykjavík"), ("user", "Norway?")]
+
+    # A shortened history still begins with the user, as strict chat templates require.
+    model.expect(answer("Long"), answer("Short"))
+    assert (ask(ann, "x" * 9000), ask(ann, "And?")) == ("Long", "Short")
+    assert model.requests[-1]["messages"][1:] == [{"role": "user", "content": "And?"}]
+
+
+def test_it_reads_the_streams_of_different_servers(node, model):
+    install(node, model)
+    ann = online(node, "ann")
+    text = "Þing 🌋 <b>\u2028&"
+    streams = {
+        "comments and empty events": [b": OPENROUTER PROCESSING\n\n", b"data:\n\n", *answer(text)],
+        "no choices": [event({"choices": []}), event({"choices": None}), event({"usage": {}}), *answer(text)],
+        "reasoning": [delta(None, role="assistant"), delta("", reasoning_content="Hm"), *answer(text)],
+        "an empty finish reason": [delta(text[:2], ""), *answer(text[2:])],
+        "no end after the finish reason": [delta(text, "stop"), STALL],
+        "no finish reason and no last line break": [delta(text), DONE.strip()],
+        "CRLF and no space": [b"".join(answer(text)).replace(b"\n", b"\r\n").replace(b"data: ", b"data:")],
+        "single bytes": [bytes([byte]) for byte in b"".join(answer(text))],
+    }
+    for name, stream in streams.items():
+        model.expect(stream)
+        assert ask(ann, name) == text, name
+    model.expect([delta("Once upon", "length"), DONE])
+    assert ask(ann, "A story") == "Once upon […]"
+    assert len(model.requests) == len(streams) + 1
+
+
+@pytest.mark.gate
+def test_an_incomplete_answer_is_retried_and_counts_once(node, model):
+    install(node, model, per_hour="1")
+    failures = {
+        "fetch:": [delta("Half"), BREAK],
+        "before the answer was complete": [delta("Half")],
+        "overloaded": [delta("Half"), event({"choices": [], "error": {"message": "overloaded"}}), DONE],
+        "context size": [b'error: {"message": "context size"}\n\n', DONE],
+        "empty": answer(""),
+        "429": 429,
+    }
+    responses = list(failures.values())
+    for first, second in zip(responses[::2], responses[1::2], strict=True):
+        model.expect(first, second, answer("Whole"))
+        assert ask(online(node, f"user{len(model.requests)}"), "Hello") == "Whole"
+    # Retry-After, and the bot's own second delay.
+    assert model.requests[-1]["time"] - model.requests[-2]["time"] >= 4
+    log = node.run("plugin", "logs", "assistant")
+    assert [text for text in failures if text not in log] == [], log
+
+
+@pytest.mark.gate
+def test_a_server_that_keeps_failing_gets_three_attempts(node, model):
+    install(node, model)
+    ann = online(node, "ann")
+    model.expect(500, 500, 500, answer("Back"))
+    assert ask(ann, "Hello").startswith("Sorry")
+    assert ask(ann, "Again") == "Back"
+    until(lambda: "Not now" in node.run("plugin", "logs", "assistant"), "the log has the server's error")
+
+
+def test_only_local_users_and_allowed_domains_reach_the_model(node, model):
+    install(node, model)
+    gateway = Client(node, "component", f"gateway.{DOMAIN}").handshake(SECRET)
+    question = f"<message type='chat' from='eve@gateway.{DOMAIN}' to='{BOT}'><body>Hi</body></message>"
+    gateway.send(question)
+    assert "only answer users of this server" in final(gateway)
+    assert model.requests == []
+    install(node, model, allow=f"other.test, gateway.{DOMAIN}")
+    model.expect(answer("Hello"))
+    gateway.send(question)
+    assert final(gateway) == "Hello"
+
+
+def test_a_stall_ends_and_each_user_has_a_limit_that_expires(tmp_path, model):
+    model.expect([delta("Half"), STALL], answer("Other"), answer("Whole"), answer("Later"))
+    shutil.copy(ROOT / "server/plugins/bundled/assistant.js", tmp_path)
+    (tmp_path / "assistant.test.js").write_text("""export default (test) => test("time", async (t) => {
+        const [ann, ben, bot] = [await t.user("ann"), await t.user("ben"), "assistant@localhost"];
+        await ann.message(bot, "One");
+        await ann.next("Half");
+        t.equal((await ben.ask(bot, "One")).body, "Other");
+        await t.advance(120_000);
+        t.equal((await ann.answer(bot)).body, "Whole");
+        t.ok((await ann.ask(bot, "Two")).body.includes("limit of 1"));
+        await t.advance(3_600_000);
+        t.equal((await ann.ask(bot, "Three")).body, "Later");
+    });""")
+    settings = ["user=assistant@localhost", f"url={model.url}", "model=small", "per_hour=1"]
+    command = [binary(), "plugin", "test", "assistant.js", *(f"--set={setting}" for setting in settings)]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=4 * TIMEOUT_S)
+    assert done.returncode == 0 and "has stalled" in done.stdout, done
+    assert [request["authorization"] for request in model.requests] == [None] * 4

@@ -134,6 +134,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(AccountRates::default());
     state.add(Bans::default());
     state.add(BlockLists::default());
+    state.add(crate::routing::bots::Bots::default());
     state.add(LastLogins::default());
     state.add(MemberLists::default());
     state.add(AnonymousLogins::default());

@@ -92,6 +92,7 @@ impl TaskGroup {
         self.with_domains("presence_events", events::presence::run);
         self.with_domains("webhooks", webhooks::supervise);
         self.with_domains("plugin_duties", althing_plugins::run_duties);
+        self.with_domains("plugin_bots", althing_plugins::run_bots);
         self.restarting("plugin_values", althing_plugins::purge_values);
         self.with_domains("outboxes", senders::supervise);
         self.restarting("s2s_checks", checks::run);

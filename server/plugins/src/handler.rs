@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use althing_modules::push::WEB_PUSH;
+use althing_modules::rooms::commands::is_command_name;
+use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
@@ -23,6 +25,9 @@ const STANZAS: [(&str, &[&str]); 3] = [
 const UNAVAILABLE: &str = "unavailable";
 /// IQs that carry passwords, or that an administrator needs.
 const PROTECTED: [&str; 4] = [ns::REGISTER, ns::COMMANDS, ns::BIND, ns::SESSION];
+const MAX_DESCRIPTION_CHARS: usize = 200;
+/// Maximum length of a bot's display name, which leaves space for a number in its nickname.
+const MAX_BOT_NAME_BYTES: usize = 100;
 const METHODS: [&str; 6] = ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /// An action that `before` can veto.
@@ -66,6 +71,10 @@ pub(crate) enum Handler {
     Route { method: String, path: String, scope: Option<String> },
     /// `pushService`, with its name.
     Push(String),
+    /// `bot`, with its display name.
+    Bot { user: BareJid, name: Option<String> },
+    /// `command`.
+    Command { name: String, description: String },
 }
 
 /// The stanzas that a handler wants.
@@ -192,6 +201,39 @@ impl Handler {
                     _ => Ok(Handler::Push(name.to_owned())),
                 }
             }
+            "command" => {
+                call.accept(&["description"])?;
+                let description = call.text("description")?.unwrap_or_default();
+                if !is_command_name(name) {
+                    return Err(format!(
+                        "{name:?} is not a command name: use up to 32 lower-case letters, digits, \"-\" and \"_\", but not \"me\""
+                    ));
+                }
+                let is_invalid = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
+                if description.chars().count() > MAX_DESCRIPTION_CHARS || description.contains(is_invalid) {
+                    return Err(format!(
+                        "description must be one line of up to {MAX_DESCRIPTION_CHARS} characters"
+                    ));
+                }
+                Ok(Handler::Command { name: name.to_owned(), description })
+            }
+            "bot" => {
+                call.accept(&["name"])?;
+                let user = BareJid::new(name).ok().filter(|user| user.node().is_some());
+                let user =
+                    user.ok_or_else(|| format!("{name:?} is not an address such as \"helper@example.org\""))?;
+                let is_valid = |name: &String| {
+                    (1..=MAX_BOT_NAME_BYTES).contains(&name.len())
+                        && name.trim() == name
+                        && !name.contains(char::is_control)
+                };
+                match call.text("name")? {
+                    Some(name) if !is_valid(&name) => Err(format!(
+                        "name must be one line of up to {MAX_BOT_NAME_BYTES} bytes, without spaces around it"
+                    )),
+                    name => Ok(Handler::Bot { user, name }),
+                }
+            }
             other => Err(format!("plugin.{other}() does not exist")),
         }
     }
@@ -206,6 +248,8 @@ impl Handler {
             Handler::Timer { .. } => "every",
             Handler::Route { .. } => "route",
             Handler::Push(_) => "push",
+            Handler::Bot { .. } => "bot",
+            Handler::Command { .. } => "command",
         }
     }
 
@@ -233,6 +277,8 @@ impl fmt::Display for Handler {
             Handler::Timer { seconds } => write!(f, "every {seconds}s"),
             Handler::Route { method, path, .. } => write!(f, "route {method} {path}"),
             Handler::Push(name) => write!(f, "pushService {name}"),
+            Handler::Bot { user, .. } => write!(f, "bot {user}"),
+            Handler::Command { name, .. } => write!(f, "command /{name}"),
         }
     }
 }

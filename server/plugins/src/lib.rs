@@ -13,15 +13,22 @@
 //! | `routes.rs` | `route`: HTTP requests |
 //! | `push.rs` | `pushService`: notifications for devices |
 //! | `duties.rs` | `on` and `every`, which run on one node |
+//! | `bots/` | `bot`: accounts that hold conversations |
+//! | `commands.rs` | `command`: slash commands in rooms |
 //! | `inspection.rs` | the checks before an installation |
+//! | `testing.rs`, `fixture.rs` | `althing plugin test`: the test file, and the plug-in's time and stubs |
 //! | `diagnostics.rs` | logs, failures and health conditions |
 
 #[doc(hidden)]
 pub mod api;
+mod bots;
 #[doc(hidden)]
 pub mod bundled;
+mod commands;
 mod diagnostics;
 mod duties;
+#[doc(hidden)]
+pub mod fixture;
 mod handler;
 mod hooks;
 mod host;
@@ -40,7 +47,8 @@ pub mod testing;
 
 #[doc(hidden)]
 pub use {
-    diagnostics::LogLine,
+    bots::{BotChange, BotError, run_bots},
+    diagnostics::{LogLine, missing_secrets_fix},
     duties::{move_cursor, purge_values, read_cursor, run_duties},
     inspection::{Candidate, inspect},
     manifest::{Description, Outage},

@@ -48,6 +48,7 @@ pub(crate) struct Plugins {
     /// Held during a read, so that an older list never replaces a newer one.
     reading: tokio::sync::Mutex<()>,
     pub(crate) bodies: BodyBudget,
+    pub(crate) fixture: std::sync::OnceLock<Arc<crate::fixture::Fixture>>,
 }
 
 impl Default for Plugins {
@@ -57,6 +58,7 @@ impl Default for Plugins {
             are_known: watch::Sender::new(true),
             reading: Default::default(),
             bodies: BodyBudget::default(),
+            fixture: Default::default(),
         }
     }
 }
@@ -68,6 +70,11 @@ pub(crate) struct PluginSet(pub(crate) Vec<Arc<Plugin>>);
 impl PluginSet {
     pub(crate) fn active(&self) -> impl Iterator<Item = &Arc<Plugin>> {
         self.0.iter().filter(|plugin| plugin.is_active())
+    }
+
+    /// Also those that cannot run, for example without their secrets. Their hooks and routes fail, instead of vanishing.
+    pub(crate) fn enabled(&self) -> impl Iterator<Item = &Arc<Plugin>> {
+        self.0.iter().filter(|plugin| plugin.head.is_enabled)
     }
 
     pub(crate) fn find_active(&self, id: u64) -> Option<Arc<Plugin>> {
@@ -102,6 +109,7 @@ pub(crate) async fn known_soon(node: &NodeContext) -> Option<Arc<PluginSet>> {
 pub fn expect_read(node: &NodeContext) {
     node.state::<Plugins>().are_known.send_replace(false);
     engine_hooks::replace(node, Some(Arc::new(Unknown)));
+    althing_engine::routing::bots::expect_replacement(node);
 }
 
 /// Whether the node has read its plug-ins.
@@ -118,7 +126,13 @@ pub fn are_known(node: &NodeContext) -> bool {
 #[doc(hidden)]
 pub async fn reload(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     let _reading = node.state::<Plugins>().reading.lock().await;
-    let (heads, before) = (node.storage.ask(ListPlugins).await?, installed(node));
+    let heads = node.storage.ask(ListPlugins).await;
+    if heads == Err(StorageError::Restoring) {
+        // The first client after the restore must wait for the hooks of the backup.
+        expect_read(node);
+        return Ok(());
+    }
+    let (heads, before) = (heads?, installed(node));
     if are_known(node) && heads.iter().eq(before.0.iter().map(|plugin| &plugin.head)) {
         return Ok(());
     }
@@ -149,8 +163,9 @@ fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
     let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
     // Also for disabled plug-ins, which can be enabled again.
     reserve_for_plugins(node, plugins.0.iter().flat_map(|plugin| plugin.addresses.clone()).collect());
+    crate::bots::put_in_force(node, &plugins);
     let before = state.installed.send_replace(Arc::clone(&plugins));
-    let has_hooks = plugins.active().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));
+    let has_hooks = plugins.enabled().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));
     engine_hooks::replace(node, has_hooks.then(|| Arc::clone(&plugins) as Arc<dyn Hooks>));
     push::provide_services(node, Arc::clone(&plugins) as Arc<dyn PluginServices>);
     if before.namespaces() != plugins.namespaces() {

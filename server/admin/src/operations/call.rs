@@ -51,6 +51,16 @@ impl Call<'_> {
         Ok(user)
     }
 
+    /// Refuses to give the account of a bot a credential.
+    pub(super) fn need_person(&self, user: &BareJid) -> Result<(), Error> {
+        match althing_engine::routing::bots::is_bot(self.node, user) {
+            true => {
+                Err(Error::conflict(format!("{user} is the bot of a plug-in, so nobody can log in to it")))
+            }
+            false => Ok(()),
+        }
+    }
+
     /// Protects an account whose role comes from its groups at the provider, which only the store knows.
     pub(super) async fn protect_group_role(&self, user: &BareJid) -> Result<(), Error> {
         if self.may_act_on_role_holders() || self.node.config().role_groups(user.domain().as_str()).is_empty()

@@ -10,6 +10,7 @@
 //! | `isolation.rs` | stops stanzas at the boundary of an isolated domain |
 //! | `messages/` | stores a message, and notifies the sessions |
 //! | `new_accounts.rs` | holds a message back until its recipient has an account |
+//! | `bots.rs` | the accounts whose inbox a plug-in reads |
 //! | `block_lists.rs` | the senders that real-time block lists name |
 //! | `presence/` | broadcasts and probes |
 //! | `nodes/` | takes stanzas to other nodes, in order |
@@ -22,6 +23,8 @@
 pub(crate) mod admission;
 pub mod background;
 pub mod block_lists;
+#[doc(hidden)]
+pub mod bots;
 pub mod bounce;
 pub mod components;
 pub mod deliver;

@@ -22,6 +22,7 @@ use super::outbox::Outbox;
 use super::{ending, eviction, recheck};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
+use crate::routing::bots;
 use crate::routing::filters::plugins::{self, Action, Decision};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
 
@@ -79,10 +80,16 @@ pub async fn bind_with(
     }
     // Before other sessions make room for this one.
     let login = Action::Login { jid: jid.clone(), address: connection.map(|connection| connection.address) };
-    if let Decision::Refuse(error) = Box::pin(plugins::decide(node, login)).await {
+    let is_bot_session = connection.is_none() && bots::is_bot(node, user);
+    if !is_bot_session && let Decision::Refuse(error) = Box::pin(plugins::decide(node, login)).await {
         info!(%jid, reason = error.text.as_deref(), "resource not bound: refused by a plug-in");
         let is_temporary = error.condition == StanzaCondition::ResourceConstraint;
         return Err(if is_temporary { BindError::ResourceConstraint } else { BindError::NotAllowed });
+    }
+    // Not earlier: a starting node knows its bots only once the plug-ins have decided.
+    if !is_bot_session && bots::is_bot(node, user) {
+        info!(%jid, "resource not bound: the account belongs to a bot");
+        return Err(BindError::NotAllowed);
     }
     let ends_another = node.routes.locate(&jid).is_some() || eviction::excess_sessions(node, user, &jid) > 0;
     // If the store fails, the session's own check decides.

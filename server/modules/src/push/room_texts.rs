@@ -120,7 +120,7 @@ impl Setting {
 }
 
 /// PURE: XEP-0492 §3: whether a text has the nickname as a word, refers to the user (XEP-0372), or replies to it (XEP-0461).
-fn is_mention(text: &Stanza, account: &BareJid, nick: &str) -> bool {
+pub(crate) fn is_mention(text: &Stanza, account: &BareJid, nick: &str) -> bool {
     let is_user = |address: &str| {
         Jid::new(address).is_ok_and(|jid| {
             let is_occupant = jid.resource().is_some_and(|own| own.as_str() == nick)

@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 
 use althing_base::config::{Config, FilterAction};
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::bots::is_bot;
 use althing_proto::jid::{self, BareJid};
 
 /// The addresses in the settings of the installed plug-ins.
@@ -29,6 +30,7 @@ pub fn is_reserved_address(node: &NodeContext, address: &BareJid) -> bool {
         || node.config().has_console_role(address)
         || configured_addresses(&node.config()).any(|configured| configured == *address)
         || node.state::<PluginAddresses>().0.load().contains(address)
+        || is_bot(node, address)
 }
 
 /// The addresses in the configuration, apart from administrators. A new key that grants something to an address belongs here.

@@ -23,27 +23,30 @@ use althing_cluster::wire;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
+use althing_engine::routing::bots;
 use althing_engine::routing::components::to_component;
+use althing_engine::routing::messages::notifications::notify_sessions;
 use althing_engine::routing::presence::broadcast;
 use althing_engine::routing::rooms::ClientRates;
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::requests::{
-    ATTEMPT_TIMEOUT, Batch, PostRefusal, RateLead, Refusals, Request,
+    ATTEMPT_TIMEOUT, AddedRequest, Batch, PostRefusal, RateLead, Refusals, Request,
 };
 use althing_engine::routing::servers::sending;
 use althing_engine::routing::{drive, spawn_effects};
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use althing_storage::{GetAccountIds, GetRoomHead, GetSend, MAX_PAGE, RoomRequestId, SendKey, StorageError};
 
+use super::commands::CommandSource;
 use super::foreign::Delivery;
 use super::operator::{Change, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
-use super::room::{Facts, Found, Incoming, Read, Room, Sender, Step, retracted_id};
+use super::room::{Facts, Found, Incoming, Read, Room, Sender, Step, needs_commands, retracted_id};
 use super::stored::{self, Interruption};
 use super::text_searches::{self, Finished, TextSearches};
-use super::{followers, mentions, private_copies, purge, search};
+use super::{bot_copies, followers, mentions, private_copies, purge, search};
 use crate::inbox::activity;
 use crate::reserved::is_reserved_address;
 
@@ -341,6 +344,7 @@ impl Actor<'_> {
             uptime: self.node.state::<ClientRates>().now(),
             random: self.node.random(),
             blocked: self.node.blocked(),
+            bots: bots::all(self.node),
             is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
             is_node_half_full: self.node.metrics.rooms.occupied.get()
                 >= config.rooms.per_node.div_ceil(2) as i64,
@@ -467,6 +471,9 @@ impl Actor<'_> {
                     found: Found::default(),
                 };
                 incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
+                if needs_commands(stanza) {
+                    incoming.found.commands = self.node.state::<CommandSource>().0(self.node, self.jid).await;
+                }
                 room.receive(&incoming);
                 return Ok(room.rate_lead(&incoming).map(|lead| RateLead(lead).encode()));
             }
@@ -483,8 +490,14 @@ impl Actor<'_> {
                 }
                 room.record_attendance(jid, *session, *attendance)
             }
-            Request::Operator(_) if is_repeated => {}
             Request::Operator(change) => {
+                if let Some(request) = AddedRequest::decode(change) {
+                    let refusal = self.handle_added(room, id, &request, is_repeated);
+                    return Ok(refusal.map(|error| PostRefusal::Error(error).encode()));
+                }
+                if is_repeated {
+                    return Ok(None);
+                }
                 let Ok(change) = wire::decode(change) else {
                     return Ok(Some(
                         "the room's node runs a release that does not support this change".to_owned(),
@@ -514,6 +527,26 @@ impl Actor<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Handles a request that is newer than release 0.6.0. Returns its refusal, if any.
+    fn handle_added(
+        &self,
+        room: &mut Room,
+        request: RoomRequestId,
+        added: &AddedRequest,
+        is_repeated: bool,
+    ) -> Option<StanzaError> {
+        let (AddedRequest::CheckSender { message, .. } | AddedRequest::Reply { message, .. }) = added;
+        let (stanza, bytes, found) = (message.stanza()?, message.xml().len(), Found::default());
+        let mut sender = self.sender(room, stanza.from()?, None);
+        sender.is_operator |= sender.user == *self.jid;
+        let incoming = Incoming { stanza, sender, bytes, request, fingerprint: None, is_repeated, found };
+        match added {
+            AddedRequest::CheckSender { is_post, .. } => room.check_sender(&incoming, *is_post).err(),
+            AddedRequest::Reply { .. } if is_repeated => None,
+            AddedRequest::Reply { only_to, .. } => room.reply_to_command(&incoming, only_to.as_ref()).err(),
+        }
     }
 
     /// Handles the stanza of an application, unless its request has a record.
@@ -586,7 +619,8 @@ impl Actor<'_> {
     ) -> Result<(), Interruption> {
         let node = self.node;
         private_copies::store(node, self.jid, room).await?;
-        let Step { commit, tombstone, publication, routed, reads, messages, mentions, texts } =
+        let for_bots = bot_copies::store(node, room.take_bot_copies()).await?;
+        let Step { commands, commit, tombstone, publication, routed, reads, messages, mentions, texts } =
             room.finish_step()?;
         let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
@@ -601,6 +635,8 @@ impl Actor<'_> {
             publisher.announce_again(node, &publication);
         }
         publisher.publish(node, publication);
+        for_bots.iter().for_each(|entry| drop(notify_sessions(node, entry)));
+        commands.into_iter().for_each(|(command, call)| (command.start)(call));
         followers::notify(node, self.jid, texts, followers::needs_index(node, room));
         self.route(copies(&foreign).into_iter().chain(routed)).await;
         if foreign.iter().any(|delivery| delivery.is_oversized) {

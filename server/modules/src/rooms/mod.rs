@@ -9,10 +9,12 @@
 //! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
 //! | `text_searches.rs` | runs full-text searches outside the task of their room |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
+//! | `bot_copies.rs` | stores the messages that address a bot in its inbox |
 //! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
 //! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
 //! | `other_servers.rs` | commits those stanzas to the outboxes, and tells rooms of lost servers |
 //! | `mentions.rs` | notifies absent members that a message mentions |
+//! | `commands.rs` | the slash commands that plug-ins provide |
 //! | `followers.rs` | notifies the absent members of a members-only room of its texts |
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
@@ -23,6 +25,9 @@
 //! | `export.rs` | PURE: the settings of a room for an export |
 
 mod actor;
+mod bot_copies;
+#[doc(hidden)]
+pub mod commands;
 pub mod erasure;
 pub mod export;
 mod followers;
@@ -142,6 +147,7 @@ impl Module for Rooms {
         state.add(mentions::NotifiedUsers::default());
         state.add(followers::Rounds::default());
         state.add(LocalRooms(submit));
+        state.add(commands::CommandSource::default());
         state.add(RoomReachability(other_servers::report_reachability));
         Ok(())
     }

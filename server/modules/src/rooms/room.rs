@@ -9,6 +9,7 @@
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
 //! | `posts.rs` | messages of applications, whose senders need not be in the room |
+//! | `commands.rs` | slash commands and their replies |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
 //! | `purge.rs` | the moderation of several messages by an operator |
 //! | `erasure.rs` | the removal of one user from all rows |
@@ -30,6 +31,8 @@
 
 mod applications;
 mod authors;
+mod bots;
+mod commands;
 mod conversations;
 mod erasure;
 mod event_log;
@@ -63,6 +66,7 @@ use althing_base::rules::shared_stanza::SharedStanza;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::wire;
 use althing_engine::routing::block_lists::Blocked;
+use althing_engine::routing::bots::BotSet;
 use althing_engine::routing::rooms::rates::{Cost, Rates};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
@@ -73,10 +77,13 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 
+use super::commands::{Command, CommandCall, Commands};
 use super::stored::Interruption;
 use crate::push::Text;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
+pub(super) use bots::BotCopy;
+pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
 pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
@@ -119,6 +126,7 @@ pub(super) struct Facts {
     pub(super) uptime: Timestamp,
     pub(super) config: Arc<Config>,
     pub(super) blocked: Arc<Blocked>,
+    pub(super) bots: Arc<BotSet>,
     /// The secret for a new room; `None` if the system provides no random numbers.
     pub(super) random: Option<[u8; 32]>,
     /// Whether `rooms.per_node` is reached.
@@ -170,6 +178,8 @@ pub(super) struct Found {
     pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
     /// The disconnected clients that give way to its sender, who is joining at a limit.
     pub(super) evicted: Vec<Jid>,
+    /// The room's commands, if the stanza [needs them](needs_commands).
+    pub(super) commands: Commands,
 }
 
 impl Incoming<'_> {
@@ -207,6 +217,8 @@ pub(super) struct Step {
     pub(super) mentions: Vec<Mention>,
     /// The messages that alert followers.
     pub(super) texts: Vec<Text>,
+    /// The commands to start.
+    pub(super) commands: Vec<(Command, CommandCall)>,
 }
 
 /// The results of the current step so far.
@@ -218,6 +230,7 @@ struct Draft {
     /// Whether the events are stored even if no other row changes.
     has_private_messages: bool,
     private_copies: Vec<PrivateCopy>,
+    bot_copies: Vec<BotCopy>,
     changed_members: BTreeSet<BareJid>,
     changed_occupants: BTreeSet<String>,
     events: Vec<Event>,
@@ -231,6 +244,7 @@ struct Draft {
     /// The nickname of each new or changed follower; `None` for one who has left.
     followers: BTreeMap<BareJid, Option<String>>,
     texts: Vec<Text>,
+    commands: Vec<(Command, CommandCall)>,
     /// Whether each of these members is now unlisted.
     unlisted: BTreeMap<BareJid, bool>,
     outbox_load: OutboxLoad,
@@ -420,6 +434,23 @@ impl Room {
         }
     }
 
+    /// Makes the checks of a message that concern its sender, without handling it.
+    pub(super) fn check_sender(&self, incoming: &Incoming<'_>, is_post: bool) -> Handled {
+        let Incoming { stanza, sender, .. } = incoming;
+        if !self.exists_for(sender) {
+            return Err(self.absence());
+        }
+        match (stanza.kind(), incoming.nick()) {
+            _ if is_post => self.check_speaker(stanza.element(), self.author(sender)?.1),
+            (_, Some(nick)) => self.private_parties(incoming, nick).map(drop),
+            (Kind::Message(MessageType::Groupchat), None) => {
+                self.check_speaker(stanza.element(), self.sending_occupant(sender)?.role)
+            }
+            _ if stanza.element().has_child("x", ns::DATA_FORMS) => Ok(()),
+            _ => self.check_invitation_sender(incoming),
+        }
+    }
+
     fn refuse(&mut self, request: &Stanza, error: StanzaError) {
         let Some(answer) = request.error(error) else { return };
         let mut element = answer.element().clone();
@@ -523,7 +554,7 @@ impl Room {
             || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
             || draft.followers.len() >= STEP_ROWS
             || draft.reads.len() >= STEP_READS
-            || draft.mentions.len() >= STEP_MENTIONS
+            || draft.mentions.len() + draft.bot_copies.len() >= STEP_MENTIONS
             || draft.outbox_load.is_full()
     }
 
@@ -598,6 +629,7 @@ impl Room {
             messages: draft.messages,
             mentions: draft.mentions,
             texts: draft.texts,
+            commands: draft.commands,
         })
     }
 

@@ -8,6 +8,7 @@ use tracing::info;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::life_cycle::announce;
 use althing_engine::auth::sources::{Entry, OTHER_ENTRY_CURE, Source, StepResult, user_attributes};
+use althing_engine::routing::bots::is_bot;
 use althing_proto::jid::BareJid;
 use althing_storage::{
     CopiedProfile, EntryLink, GetAccountStatus, LifeCycle, LinkAccount, ListAccounts, ListDisabled,
@@ -131,7 +132,7 @@ impl Round<'_> {
     }
 
     fn is_managed(&self, user: &BareJid) -> bool {
-        self.node.config().sources.manages(user) && !is_anonymous(user)
+        self.node.config().sources.manages(user) && !is_anonymous(user) && !is_bot(self.node, user)
     }
 
     async fn read_accounts(&self) -> Result<Stored, SyncError> {

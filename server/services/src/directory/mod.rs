@@ -30,12 +30,15 @@ use althing_base::config::{LdapSource, LdapSync};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_engine::routing::bots;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     ChangeDirectory, DirectoryChange, DirectoryState, GetDirectoryState, StorageError, SyncCounts,
 };
 
 use crate::conditions::{self, Condition, Severity, Topic};
+#[doc(hidden)]
+pub use profiles::copy_name;
 use round::Round;
 
 /// Interval at which a node reads the state of the directories.
@@ -44,6 +47,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Delay after a failure of the store, which may have lost the report of a round.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How often a starting node checks whether it has read its plug-ins.
+const BOTS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Tells this node of a request that it has stored itself, before it would read it.
 #[derive(Default)]
@@ -84,6 +89,10 @@ pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
 /// Waits for the interval itself, because a request cuts it short.
 async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     let _requested = timeout(READ_INTERVAL, node.state::<NewRequests>().0.notified()).await;
+    // A bot has no entry, and would be taken for a leaver.
+    while !bots::are_known(node) {
+        sleep(BOTS_CHECK_INTERVAL).await;
+    }
     let (config, mut result) = (Arc::clone(&node.config()), Ok(Next::Interval));
     for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
         if let Err(error) = Box::pin(make_due_round(node, source, settings)).await {

@@ -98,11 +98,10 @@ async fn copy_texts(
 }
 
 /// Copies only a display name.
-pub(crate) async fn copy_name(
-    node: &Arc<NodeContext>,
-    user: &BareJid,
-    name: &str,
-) -> Result<(), PublishError> {
+///
+/// # Errors
+/// [`PublishError`].
+pub async fn copy_name(node: &Arc<NodeContext>, user: &BareJid, name: &str) -> Result<(), PublishError> {
     let write = |vcard: &mut Element| {
         fields::FULL_NAME.write(vcard, name);
         fields::NICKNAME.write(vcard, name);

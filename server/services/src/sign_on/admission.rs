@@ -12,6 +12,7 @@ use althing_engine::auth::sign_on::{refuses_passwords, remove_password, state_of
 use althing_engine::auth::sources::oidc::{Verified, account_named};
 use althing_engine::auth::sources::{Step, StepResult, source_of};
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::bots::is_bot;
 use althing_modules::reserved::is_reserved_address;
 use althing_modules::{AccountLimitError, AccountPermit, permit_account};
 use althing_proto::jid::BareJid;
@@ -75,7 +76,7 @@ pub fn is_claimable(node: &NodeContext, user: &BareJid) -> bool {
 }
 
 fn is_bindable(node: &NodeContext, user: &BareJid) -> bool {
-    node.config().oidc_of(user).is_some() && !is_anonymous(user)
+    node.config().oidc_of(user).is_some() && !is_anonymous(user) && !is_bot(node, user)
 }
 
 fn source_for(node: &NodeContext, domain: &str) -> Result<OidcSource, Step> {
@@ -89,7 +90,8 @@ fn source_for(node: &NodeContext, domain: &str) -> Result<OidcSource, Step> {
 /// Reads an account, and refuses one that no login at the provider may enter.
 async fn read_access(node: &NodeContext, user: &BareJid) -> Result<Option<Box<Access>>, Obstacle> {
     if !is_bindable(node, user) {
-        let cure = "The name is in sources.local_accounts, or reserved for anonymous logins.";
+        let cure =
+            "The name is in sources.local_accounts, belongs to a bot, or is reserved for anonymous logins.";
         return Err(refused(user, "cannot use single sign-on", cure));
     }
     let access = node.storage.ask(GetAccess { user: user.clone() }).await?;

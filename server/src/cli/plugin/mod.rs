@@ -160,6 +160,9 @@ pub(super) struct Changes {
     /// Apply the plug-in to all domains again
     #[arg(long, conflicts_with = "domains")]
     all_domains: bool,
+    /// Hand this existing account to a bot of the plug-in; nobody can log in to it any more
+    #[arg(long, value_name = "USER")]
+    adopt: Vec<String>,
 }
 
 impl Changes {
@@ -171,6 +174,7 @@ impl Changes {
             ensure!(!is_set, "the setting {key} is both set and unset");
             input.settings.insert(key.clone(), None);
         }
+        input.adopt.clone_from(&self.adopt);
         input.reset_settings = self.reset_settings;
         input.domains = (self.all_domains || !self.domains.is_empty()).then(|| self.domains.clone());
         Ok(input)
@@ -317,7 +321,7 @@ pub(super) fn summarize(status: &PluginStatus) -> anyhow::Result<String> {
 fn print_list(common: &CommonOptions) -> anyhow::Result<()> {
     let plugins = common.open()?.list(&ListPlugins::default())?;
     let row = |plugin: PluginStatus| {
-        let mut state = Vec::from_iter((!plugin.enabled).then(|| "disabled".to_owned()));
+        let mut state = Vec::from_iter((!plugin.enabled && !plugin.refusing).then(|| "disabled".to_owned()));
         state.extend(plugin.nodes.iter().filter_map(problem_of));
         if !plugin.events_off.is_empty() {
             state.push(format!("turned off: {}", plugin.events_off.join(",")));

@@ -1,7 +1,7 @@
 //! Disables, enables, rolls back and removes a plug-in.
 
 use althing_engine::auth::key_sessions;
-use althing_plugins::reload_everywhere;
+use althing_plugins::{BotChange, reload_everywhere};
 use althing_storage::PluginHead;
 
 use super::{Content, PluginStatus, commit, find, subscribe};
@@ -114,7 +114,7 @@ impl Operation for RollBackPlugin {
 
 /// Remove a plug-in
 ///
-/// Its settings are deleted immediately, and its stored values within minutes. Its event types stay enabled.
+/// Its settings are deleted immediately, and its stored values within minutes. The accounts of its bots are disabled. Its event types stay enabled.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -130,7 +130,10 @@ impl Operation for RemovePlugin {
         Spec::delete("remove_plugin", "/v1/plugins/{name}", Scope::All).example(r#"{"name": "welcome"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let name = find(call, &self.name).await?.name;
+        let head = find(call, &self.name).await?;
+        // First, because the request cannot be retried once the plug-in is gone.
+        Box::pin(BotChange::removal(call.node, &head).apply()).await?;
+        let name = head.name;
         let result = call.node.storage.run(althing_storage::RemovePlugin { name }).await;
         // Also if the result is unknown.
         Box::pin(reload_everywhere(call.node)).await;

@@ -9,7 +9,8 @@ mod skip;
 use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
 use althing_plugins::api::{KEY_PREFIX, unknown};
-use althing_plugins::{Description, move_cursor, read_cursor, reload_everywhere};
+use althing_plugins::{BotChange, BotError, Description, move_cursor, read_cursor, reload_everywhere};
+use althing_proto::jid::BareJid;
 use althing_services::events;
 use althing_storage::{
     ApiKey, EventKinds, GetPluginVersion, ListPlugins as ListHeads, PluginHead, PluginSecrets, PluginVersion,
@@ -42,6 +43,8 @@ struct Content {
     version: PluginVersion,
     secrets: PluginSecrets,
     description: Description,
+    /// The existing accounts that the request hands to its bots.
+    adopted: Vec<BareJid>,
 }
 
 impl Content {
@@ -54,12 +57,37 @@ impl Content {
                 format!("the plug-in {} is unreadable ({error}): remove it, and add it again", head.name),
             )
         })?;
-        Ok(Content { version, secrets, description })
+        Ok(Content { version, secrets, description, adopted: Vec::new() })
+    }
+
+    async fn check_bots<'a>(
+        &'a self,
+        call: &'a Call<'_>,
+        head: &'a PluginHead,
+    ) -> Result<BotChange<'a>, Error> {
+        Ok(Box::pin(BotChange::check(
+            call.node,
+            head,
+            &self.description,
+            &self.version.domains,
+            &self.adopted,
+        ))
+        .await?)
     }
 
     /// The secret settings that a backup has omitted.
     fn missing_secrets(&self) -> Vec<String> {
         self.version.secret_names.iter().filter(|name| !self.secrets.0.contains_key(*name)).cloned().collect()
+    }
+}
+
+impl From<BotError> for Error {
+    fn from(error: BotError) -> Self {
+        match error {
+            BotError::Invalid(_) => Error::invalid(error),
+            BotError::Conflict(_) => Error::conflict(error),
+            BotError::Storage(error) => error.into(),
+        }
     }
 }
 
@@ -113,6 +141,9 @@ async fn commit(
     content: &Content,
 ) -> Result<PluginStatus, Error> {
     let head = PluginHead { revision: u64::from_be_bytes(random(call)?), ..head };
+    // Nothing may keep an operator from disabling a plug-in.
+    let is_disabling = !head.is_enabled && before.is_some_and(|before| before.version == head.version);
+    let bots = if is_disabling { None } else { Some(content.check_bots(call, &head).await?) };
     let key = Box::new(ApiKey {
         id: head.id,
         name: format!("{KEY_PREFIX}{}", head.name),
@@ -140,6 +171,9 @@ async fn commit(
     }
     if !head.is_enabled {
         Box::pin(key_sessions::end_everywhere(call.node)).await;
+    }
+    if let Some(bots) = bots {
+        Box::pin(bots.apply()).await?;
     }
     list::status(call, head).await
 }

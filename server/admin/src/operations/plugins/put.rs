@@ -22,7 +22,7 @@ use crate::operations::values::check_name;
 pub struct PutPlugin {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.
     pub name: String,
-    /// The JavaScript module, of up to 256 KiB.
+    /// The JavaScript module, of up to 1 MiB.
     pub source: Option<String>,
     /// The name of a bundled plug-in, instead of `source`.
     pub bundled: Option<String>,
@@ -37,6 +37,10 @@ pub struct PutPlugin {
     pub reset_settings: bool,
     /// The domains that the plug-in is limited to. An empty list means all.
     pub domains: Option<Vec<String>>,
+    /// Existing accounts to hand to the plug-in's bots. They lose their password, sessions and undelivered messages, and the plug-in
+    /// can read their archives.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopt: Vec<String>,
 }
 
 impl Operation for PutPlugin {
@@ -83,6 +87,7 @@ impl Operation for PutPlugin {
         if (PluginVersion { installed, ..content.version.clone() }) == current.version
             && content.secrets == current.secrets
         {
+            Box::pin(content.check_bots(call, before).await?.apply()).await?;
             return list::status(call, before.clone()).await;
         }
         let version = before.version.max(before.previous.unwrap_or(0)) + 1;
@@ -134,10 +139,9 @@ impl PutPlugin {
         settings.retain(|name, _| !secrets.contains_key(name));
         let mut missing = kept.map(Content::missing_secrets).unwrap_or_default();
         missing.retain(|name| !secrets.contains_key(name) && !self.settings.contains_key(name));
-        if let Some(name) = missing.first() {
-            return Err(Error::invalid(format!(
-                "backups omit the secret setting {name}: add --secret {name}=VALUE"
-            )));
+        if !missing.is_empty() {
+            let options = String::from_iter(missing.iter().map(|name| format!(" --secret {name}=VALUE")));
+            return Err(Error::invalid(format!("backups omit secret settings: add{options}")));
         }
         let domains = match &self.domains {
             Some(domains) => domains
@@ -174,6 +178,7 @@ impl PutPlugin {
             domains,
             installed: call.node.now(),
         };
-        Ok(Content { version, secrets: PluginSecrets(secrets), description })
+        let adopted = self.adopt.iter().map(|user| call.account(user)).collect::<Result<_, Error>>()?;
+        Ok(Content { version, secrets: PluginSecrets(secrets), description, adopted })
     }
 }

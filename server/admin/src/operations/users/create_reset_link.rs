@@ -57,6 +57,7 @@ impl Operation for CreateResetLink {
         if !(1..=MAX_VALID_S).contains(&valid_s) {
             return Err(Error::invalid("a link can be valid for 1s to 7d"));
         }
+        call.need_person(&user)?;
         if source_of(node, &user).is_some() || node.config().oidc_of(&user).is_some() {
             return Err(CreateError::HasSource.into());
         }

@@ -76,6 +76,7 @@ impl Operation for CreateLoginToken {
             return Err(Error::unavailable("chat tokens are available once all nodes run this release"));
         }
         let rights = Rights { access, key: call.caller.key() };
+        call.need_person(&user)?;
         call.provide(&user).await?;
         let standing = call.node.storage.ask(GetAccess { user: user.clone() }).await?;
         let standing = standing.ok_or_else(|| no_account(&user))?;

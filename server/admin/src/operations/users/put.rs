@@ -75,6 +75,9 @@ impl Operation for PutUser {
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
         let (user, password) =
             (call.account_to_change(&self.user).await?, self.password.map(|Password(secret)| secret));
+        if password.is_some() {
+            call.need_person(&user)?;
+        }
         let has_lookups = source_of(call.node, &user).map(|source| source.has_lookups());
         if password.is_some() && (has_lookups.is_some() || auth::sign_on::refuses_passwords(call.node, &user))
         {

@@ -144,7 +144,7 @@ impl AccountSources {
 pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
     node.state::<AccountSources>()
         .find(user.domain().as_str())
-        .filter(|_| node.config().sources.manages(user))
+        .filter(|_| node.config().sources.manages(user) && !crate::routing::bots::is_bot(node, user))
 }
 
 /// The OpenID provider of `domain`, if it has one.

@@ -52,7 +52,7 @@ use crate::routing::origin::Origin;
 use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
-use crate::routing::{bounce, drive, failover};
+use crate::routing::{bots, bounce, drive, failover};
 use crate::session::handle::EndReason;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
@@ -354,12 +354,19 @@ impl PreparedMessage {
     /// The inbox shares for this sender. The users behind a bridge are rarely in a roster, but the operator has chosen to run it,
     /// so they are not limited as strangers. What they store beyond the strangers' share does not count against contacts.
     fn shares(&self, node: &NodeContext) -> InboxShares {
+        if self.is_for_bot(node) {
+            return bots::SHARES;
+        }
         let config = node.config();
         let domain = self.stanza.from().map(|from| from.domain().as_str());
         match config.components.external.iter().any(|component| Some(component.domain.as_str()) == domain) {
             true => InboxShares { strangers: 100, ..config.offline.shares() },
             false => config.offline.shares(),
         }
+    }
+
+    fn is_for_bot(&self, node: &NodeContext) -> bool {
+        self.account.as_ref().is_some_and(|account| bots::is_bot(node, account))
     }
 
     fn needs_durable_commit(&self, node: &NodeContext) -> bool {
@@ -381,7 +388,7 @@ impl PreparedMessage {
         ack_guard: Option<AckGuard>,
         origin: Origin<'_>,
     ) {
-        let recipients = recipients(node, receivers);
+        let recipients = if self.is_for_bot(node) { Vec::new() } else { recipients(node, receivers) };
         let message = self.message(node, &recipients);
         if message.owners.is_empty() && self.outbox.is_none() && self.key().is_none() {
             return self.answer_submitter(Ok(Vec::new()));
@@ -513,11 +520,14 @@ impl PreparedMessage {
             });
         }
         if let Some(account) = &self.account {
-            let inbox = self.policy.is_pending.then(|| InboxDelivery {
-                sessions: recipients.to_vec(),
-                expires: config.offline.expires(self.stamp),
-                quota: config.offline.quota(),
-                each_device: config.offline.per_device,
+            let inbox = self.policy.is_pending.then(|| match self.is_for_bot(node) {
+                true => bots::inbox_delivery(self.stamp),
+                false => InboxDelivery {
+                    sessions: recipients.to_vec(),
+                    expires: config.offline.expires(self.stamp),
+                    quota: config.offline.quota(),
+                    each_device: config.offline.per_device,
+                },
             });
             let peer = self.stanza.from().cloned().unwrap_or_else(|| Jid::from(account.clone()));
             if archived || inbox.is_some() {
@@ -743,7 +753,7 @@ pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::St
     let config = node.config();
     let policy = policy_of(stanza);
     delivery_rules::StoragePolicy {
-        is_pending: policy.is_pending && config.offline.enabled,
+        is_pending: policy.is_pending && waiting_messages::can_wait(node, stanza),
         archive: policy.archive && config.has_archive_for(stanza.from(), stanza.to()),
     }
 }

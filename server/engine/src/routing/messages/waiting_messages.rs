@@ -25,7 +25,7 @@ use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::routing::nodes::account_events;
 use crate::routing::receivers::{self, Placement};
-use crate::routing::{Next, bounce, drive};
+use crate::routing::{Next, bots, bounce, drive};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.
@@ -118,7 +118,12 @@ pub(crate) async fn release_when_possible(node: Arc<NodeContext>, account: BareJ
 /// Whether a message is stored if no session is available.
 #[must_use]
 pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
-    node.config().offline.enabled && delivery_rules::policy_of(stanza).is_pending
+    can_wait(node, stanza) && delivery_rules::policy_of(stanza).is_pending
+}
+
+/// Whether the recipient has an inbox. A bot always has one.
+pub(super) fn can_wait(node: &NodeContext, stanza: &Stanza) -> bool {
+    node.config().offline.enabled || stanza.to().is_some_and(|to| bots::is_bot(node, to))
 }
 
 /// The delivery rule for a stanza if no session of the account is available.

@@ -26,7 +26,7 @@ use crate::core::message_entry::{self, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
 use crate::routing::messages::{inbox, notifications, stored_messages};
-use crate::routing::{failover, slow};
+use crate::routing::{bots, failover, slow};
 use crate::session::delivery::{
     Action, DELAY_AFTER, Delivery, IncomingStanza, Queued, Read, ReadResult, Response, Surroundings,
 };
@@ -197,6 +197,9 @@ impl Session {
 
     /// Handles the notification of a message.
     pub(super) fn on_message(&mut self, entry: Arc<Entry>) {
+        if bots::wake(&self.node, &entry.account) {
+            return;
+        }
         if self.check_over() {
             return self.leave_message(entry);
         }

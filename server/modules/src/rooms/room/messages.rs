@@ -19,6 +19,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{AccountId, ArchivedMessage, RoomChange, RoomMessage};
 
+use super::commands::COMMANDS;
 use super::occupants::Occupant;
 use super::retraction::claims_moderation;
 use super::{
@@ -109,7 +110,7 @@ impl Room {
             "x" if child.has_ns(LEGACY_DELAY) => false,
             // §7.2.13: clients take this for the room's statement of the real sender.
             "addresses" if child.children().any(|address| address.attr("type") == Some("ofrom")) => false,
-            _ => !child.has_ns(ns::MUC_USER) && !child.has_ns(ns::OCCUPANT_ID),
+            _ => ![ns::MUC_USER, ns::OCCUPANT_ID, COMMANDS].iter().any(|it| child.has_ns(*it)),
         });
         element.append_child(self.occupant_id(&incoming.sender.user));
         Ok(element)
@@ -121,12 +122,23 @@ impl Room {
             return Ok(());
         }
         let occupant = self.sending_occupant(&incoming.sender)?;
-        let (address, role) = (occupant.address.clone(), occupant.role);
+        let (address, role) = (Jid::from(occupant.address.clone()), occupant.role);
         // First, since a message that is refused can have caused a search as well.
         self.limit_rate(incoming)?;
-        self.send_to_all(incoming, address.into(), role)?;
+        if !self.receive_command(incoming, &address, role)? {
+            self.send_to_all(incoming, address, role)?;
+        }
         self.record_fingerprint(incoming);
         Ok(())
+    }
+
+    /// Whether a sender with this role may send the message to all occupants.
+    pub(super) fn check_speaker(&self, message: &Element, role: Role) -> Handled {
+        require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
+        let is_allowed = role == Role::Moderator
+            || self.settings.options.participants_change_subject
+            || new_subject(message).is_none();
+        require(is_allowed, StanzaCondition::Forbidden, "only moderators can change the subject")
     }
 
     /// Sends a message to all occupants, if a sender with this address and role in the room may. Returns its id.
@@ -137,14 +149,12 @@ impl Room {
         role: Role,
     ) -> Handled<StanzaId> {
         let sender = &incoming.sender;
-        require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
+        self.check_speaker(incoming.stanza.element(), role)?;
         let element = self.reflected_message(incoming)?;
         self.limit_copies(incoming)?;
         self.check_disk()?;
         let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
-            let is_allowed = role == Role::Moderator || self.settings.options.participants_change_subject;
-            require(is_allowed, StanzaCondition::Forbidden, "only moderators can change the subject")?;
             let (text, user) = (subject.text(), sender.user.clone());
             limit_size("the subject", text.len(), MAX_SUBJECT_BYTES)?;
             let is_plain = !element.has_child("retract", ns::RETRACTION);
@@ -165,7 +175,9 @@ impl Room {
         if element.has_child("body", ns::CLIENT) || new_subject(&element).is_some() {
             self.show_speaker(&address);
         }
+        let copies = self.copies_for_bots(incoming, &address, &element);
         let id = self.publish_message(address, Some(sender), element);
+        self.record_bot_copies(copies, id);
         if has_lost_subject {
             self.broadcast(self.subject_message());
         }

@@ -19,7 +19,7 @@ use super::remote::MAX_FEDERATED_BYTES;
 use super::{Handled, Incoming, MAX_ANSWER_BYTES, Room, bad_request, limit_size, require};
 
 /// The events for all clients of the receiver are stored if they have at most this many bytes. More would not fit into a commit.
-const MAX_STORED_BYTES: usize = MAX_LARGE_MESSAGE_BYTES;
+pub(super) const MAX_STORED_BYTES: usize = MAX_LARGE_MESSAGE_BYTES;
 
 /// A private message for the account of its receiver. It is stored before the step is committed.
 pub(crate) struct PrivateCopy {
@@ -43,17 +43,30 @@ impl Room {
         require(is_allowed, StanzaCondition::Forbidden, "you cannot send private messages in this room")
     }
 
-    pub(super) fn forward_private_message(&mut self, incoming: &Incoming<'_>, nick: &str) -> Handled {
-        let kind = incoming.stanza.kind();
-        if kind == Kind::Message(MessageType::Groupchat) {
+    /// The author and the recipient of a private message, if it is permitted.
+    pub(super) fn private_parties(
+        &self,
+        incoming: &Incoming<'_>,
+        nick: &str,
+    ) -> Handled<(&Occupant, &Occupant)> {
+        if incoming.stanza.kind() == Kind::Message(MessageType::Groupchat) {
             return Err(bad_request("a private message cannot have the type groupchat"));
-        }
-        if self.is_sent_again(incoming) {
-            return Ok(());
         }
         let author = self.sending_occupant(&incoming.sender)?;
         self.check_private_sender(author)?;
-        let receiver = self.occupant_named(nick)?;
+        Ok((author, self.occupant_named(nick)?))
+    }
+
+    pub(super) fn forward_private_message(&mut self, incoming: &Incoming<'_>, nick: &str) -> Handled {
+        if self.is_sent_again(incoming) {
+            return Ok(());
+        }
+        let (kind, (author, receiver)) = (incoming.stanza.kind(), self.private_parties(incoming, nick)?);
+        require(
+            !self.facts.bots.contains(&receiver.user),
+            StanzaCondition::NotAcceptable,
+            "a bot gets no private messages in a room: mention it, or chat with it directly",
+        )?;
         let (account, clients) = (receiver.user.clone(), Vec::from_iter(receiver.clients().cloned()));
         let mut element = self.reflected_message(incoming)?;
         // Each client has its own event, and all of them have to fit into a task for another node.
@@ -112,7 +125,7 @@ impl Room {
     }
 
     /// The id of a private message. It stays the same if the step is repeated, so the account stores the message once.
-    fn private_id(&self, Incoming { request, .. }: &Incoming<'_>) -> StanzaId {
+    pub(super) fn private_id(&self, Incoming { request, .. }: &Incoming<'_>) -> StanzaId {
         let place = [request.node.get(), request.started.as_millis(), request.number].map(u64::to_be_bytes);
         StanzaId::derived(&self.settings.secret, &[b"private", place.as_flattened()])
     }

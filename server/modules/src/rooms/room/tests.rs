@@ -43,6 +43,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         config,
         random: Some([1; 32]),
         blocked: node.blocked(),
+        bots: Arc::default(),
         is_node_full: false,
         is_node_half_full: false,
         is_disk_full: false,

@@ -1,0 +1,254 @@
+//! The account of a bot. The plug-in records the account's time of creation, so it owns that account, also after a restore, but not
+//! a later one with the same address.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tracing::info;
+
+use althing_cluster::feature::Feature;
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::{self, life_cycle, sign_on};
+use althing_engine::core::context::NodeContext;
+use althing_modules::pubsub::profile::PublishError;
+use althing_modules::{AccountLimitError, permit_account};
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::Credentials;
+use althing_proto::time::Timestamp;
+use althing_services::directory::copy_name;
+use althing_storage::{
+    Account, CreateAccount, GetAccountStatus, GetPluginValue, LifeCycle, PluginHead, SetCredentials,
+    StorageError, SwapPluginValue, ValueOwner,
+};
+
+use super::{Declaration, declarations};
+use crate::handler::Handler;
+use crate::manifest::Description;
+use crate::registry;
+
+/// The state of the account at a bot's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    Missing,
+    /// The plug-in does not own the account, which was created at this time.
+    Foreign(Timestamp),
+    Disabled,
+    Active,
+}
+
+fn record_key(user: &BareJid) -> String {
+    format!("bot {user}")
+}
+
+fn record_of(created: Timestamp) -> Bytes {
+    created.as_millis().to_string().into()
+}
+
+pub(super) async fn standing(
+    node: &NodeContext,
+    plugin: u64,
+    user: &BareJid,
+) -> Result<Standing, StorageError> {
+    let record = GetPluginValue { owner: ValueOwner { plugin, user: None }, key: record_key(user) };
+    Ok(match node.storage.ask((GetAccountStatus { user: user.clone() }, record)).await? {
+        (None, _) => Standing::Missing,
+        (Some(status), record) if record != Some(record_of(status.account.created)) => {
+            Standing::Foreign(status.account.created)
+        }
+        (Some(status), _) if status.disabled.is_some() => Standing::Disabled,
+        (Some(_), _) => Standing::Active,
+    })
+}
+
+/// Why the bots of a plug-in cannot be set up.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum BotError {
+    /// The plug-in or the request is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The state of the server does not permit it.
+    #[error("{0}")]
+    Conflict(String),
+    /// The store has failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// The effect of an operator's change of a plug-in on the accounts of its bots.
+#[doc(hidden)]
+pub struct BotChange<'a> {
+    node: &'a Arc<NodeContext>,
+    head: &'a PluginHead,
+    before: Vec<BareJid>,
+    after: Vec<Declaration<'a>>,
+    adopted: &'a [BareJid],
+}
+
+impl<'a> BotChange<'a> {
+    /// The removal of a plug-in.
+    #[must_use]
+    pub fn removal(node: &'a Arc<NodeContext>, head: &'a PluginHead) -> Self {
+        let installed = registry::installed(node);
+        let current = installed.0.iter().filter(|plugin| plugin.head.id == head.id);
+        let before = current.flat_map(|plugin| declarations(&plugin.description)).map(|bot| bot.user.clone());
+        BotChange { node, head, before: before.collect(), after: Vec::new(), adopted: &[] }
+    }
+
+    /// Checks a version before it is stored. The plug-in is limited to `domains`, and gets the existing accounts in `adopted`.
+    ///
+    /// # Errors
+    /// [`BotError`].
+    pub async fn check(
+        node: &'a Arc<NodeContext>,
+        head: &'a PluginHead,
+        description: &'a Description,
+        domains: &[String],
+        adopted: &'a [BareJid],
+    ) -> Result<Self, BotError> {
+        // An older node could not read the description, and would run none of the plug-in's hooks.
+        let is_new = |handler: &Handler| matches!(handler, Handler::Bot { .. } | Handler::Command { .. });
+        if description.handlers.iter().any(is_new) && !node.storage.engine.supports(Feature::Bots) {
+            let text =
+                "a node of the cluster runs a release without bots and commands: upgrade all nodes first";
+            return Err(BotError::Conflict(text.to_owned()));
+        }
+        let change =
+            BotChange { after: declarations(description).collect(), adopted, ..Self::removal(node, head) };
+        if let Some(user) = adopted.iter().find(|user| !change.keeps(user)) {
+            return Err(BotError::Invalid(format!(
+                "{user} cannot be adopted, because the plug-in has no such bot"
+            )));
+        }
+        for Declaration { user, .. } in &change.after {
+            change.check_address(user, domains)?;
+            match standing(node, head.id, user).await? {
+                Standing::Missing => drop(permit_account(node, user).await.map_err(limit_error)?),
+                Standing::Foreign(_) => change.check_adoption(user).await?,
+                Standing::Disabled | Standing::Active => {}
+            }
+        }
+        Ok(change)
+    }
+
+    fn keeps(&self, user: &BareJid) -> bool {
+        self.after.iter().any(|bot| bot.user == user)
+    }
+
+    fn check_address(&self, user: &BareJid, domains: &[String]) -> Result<(), BotError> {
+        let (node, domain) = (self.node, user.domain().as_str());
+        let problem = if !node.serves(domain) {
+            "is not in a domain of this server"
+        } else if !domains.is_empty() && !domains.iter().any(|own| own == domain) {
+            "is not in one of the plug-in's domains"
+        } else if is_anonymous(user) {
+            "has a name that is reserved for anonymous logins"
+        } else if node.is_any_admin(user) || node.config().has_console_role(user) {
+            "has the address of an administrator"
+        } else if self.after.iter().filter(|bot| bot.user == user).count() > 1 {
+            "is registered twice"
+        } else {
+            let installed = registry::installed(node);
+            let mut others = installed.0.iter().filter(|other| other.head.id != self.head.id);
+            let rival = others.find(|other| declarations(&other.description).any(|bot| bot.user == user));
+            return rival.map_or(Ok(()), |rival| {
+                let name = &rival.head.name;
+                Err(BotError::Conflict(format!(
+                    "the plug-in {name} already runs the bot {user}: remove it first"
+                )))
+            });
+        };
+        Err(BotError::Invalid(format!("the bot {user} {problem}")))
+    }
+
+    async fn check_adoption(&self, user: &BareJid) -> Result<(), BotError> {
+        if sign_on::state_of(self.node, user).await?.is_some() {
+            let text = format!(
+                "{user} belongs to a person through single sign-on: choose another address for the bot"
+            );
+            return Err(BotError::Conflict(text));
+        }
+        if self.adopted.contains(user) { Ok(()) } else { Err(needs_adoption(user)) }
+    }
+
+    /// Changes the accounts, once all nodes have loaded the change. After an error, the operator's request can be retried.
+    ///
+    /// # Errors
+    /// [`BotError`].
+    pub async fn apply(self) -> Result<(), BotError> {
+        let node = self.node;
+        // The data stays. A directory could otherwise let a person with this name in, who would read the bot's conversations.
+        for user in self.before.iter().filter(|user| !self.keeps(user)) {
+            if standing(node, self.head.id, user).await? == Standing::Active {
+                auth::disable_account(node, user).await?;
+                info!(jid = %user, plugin = self.head.name, "account disabled, because its bot was removed");
+            }
+        }
+        for Declaration { user, name, .. } in &self.after {
+            match standing(node, self.head.id, user).await? {
+                Standing::Missing => self.create(user).await?,
+                Standing::Foreign(created) if self.adopted.contains(user) => {
+                    self.adopt(user, created).await?
+                }
+                Standing::Foreign(_) => return Err(needs_adoption(user)),
+                // An update does not undo an operator's decision to disable the account.
+                Standing::Disabled if !self.before.contains(user) => {
+                    auth::enable_account(node, user).await?;
+                }
+                Standing::Disabled | Standing::Active => {}
+            }
+            let Some(name) = name else { continue };
+            copy_name(node, user, name).await.map_err(|error| match error {
+                PublishError::Storage(error) => error.into(),
+                error => {
+                    BotError::Conflict(format!("the name of the bot {user} cannot be published: {error}"))
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn record(&self, user: &BareJid, created: Timestamp) -> Result<(), StorageError> {
+        let (owner, value) = (ValueOwner { plugin: self.head.id, user: None }, Some(record_of(created)));
+        let change = SwapPluginValue { owner, key: record_key(user), expected: None, value, quota: u64::MAX };
+        self.node.storage.run(change).await.map(drop)
+    }
+
+    async fn create(&self, user: &BareJid) -> Result<(), BotError> {
+        let (node, created) = (self.node, self.node.now());
+        let _permit = permit_account(node, user).await.map_err(limit_error)?;
+        // First, so that a crash leaves no account without an owner.
+        self.record(user, created).await?;
+        let account = Account { credentials: Credentials::default(), created };
+        if !node.storage.run(CreateAccount { user: user.clone(), account }).await? {
+            return Err(needs_adoption(user));
+        }
+        info!(jid = %user, plugin = self.head.name, "account created for a bot");
+        Ok(())
+    }
+
+    async fn adopt(&self, user: &BareJid, created: Timestamp) -> Result<(), StorageError> {
+        let node = self.node;
+        node.storage.run(SetCredentials { user: user.clone(), credentials: Credentials::default() }).await?;
+        life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await?;
+        // These messages were for the previous holder, and may have been answered long ago.
+        node.storage.purge_inbox(user, None, Vec::new()).await?;
+        auth::enable_account(node, user).await?;
+        self.record(user, created).await?;
+        info!(jid = %user, plugin = self.head.name, "account adopted by a bot");
+        Ok(())
+    }
+}
+
+fn needs_adoption(user: &BareJid) -> BotError {
+    BotError::Conflict(format!(
+        "the account {user} exists: choose another address for the bot, or hand the account and its messages to the plug-in with --adopt {user}"
+    ))
+}
+
+fn limit_error(error: AccountLimitError) -> BotError {
+    match error {
+        AccountLimitError::Storage(error) => error.into(),
+        error => BotError::Conflict(format!("the bot needs an account, but {error}")),
+    }
+}

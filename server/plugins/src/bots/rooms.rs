@@ -1,0 +1,269 @@
+//! The rooms of a bot. An invitation is stored in its account, so that each new session enters the room again.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::rights::JOIN_ONLY;
+use althing_engine::routing::rooms::is_room;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::muc::Status;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaCondition};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, StorageError};
+
+use super::Bot;
+use super::session::Profile;
+
+/// The namespace of the private rows: a [`Membership`] in JSON for each room.
+const ROOMS: &str = "urn:althing:bot:rooms";
+/// Maximum number of a bot's rooms that one user or one remote server has invited it to. Administrators are exempt.
+const MAX_ROOMS_PER_INVITER: usize = 20;
+
+#[derive(Serialize, Deserialize)]
+struct Membership {
+    /// A local account, or a remote domain.
+    inviter: String,
+    password: Option<String>,
+}
+
+struct Invitation {
+    room: BareJid,
+    inviter: Jid,
+    password: Option<String>,
+    /// Whether it comes from the room, which has checked the inviter.
+    is_mediated: bool,
+}
+
+impl Invitation {
+    /// PURE: reads a mediated invitation (XEP-0045 §7.8.2) or a direct one (XEP-0249).
+    fn parse(stanza: &Stanza, is_from_room: bool) -> Option<Self> {
+        let is_message = matches!(stanza.kind(), Kind::Message(MessageType::Normal | MessageType::Chat));
+        let (from, message) = (stanza.from().filter(|_| is_message)?, stanza.element());
+        let mediated = message.get_child("x", ns::MUC_USER);
+        if let Some((x, invite)) = mediated.and_then(|x| Some((x, x.get_child("invite", ns::MUC_USER)?))) {
+            let inviter =
+                invite.attr("from").filter(|_| is_from_room).and_then(|inviter| Jid::new(inviter).ok());
+            let password = x.get_child("password", ns::MUC_USER).map(Element::text);
+            let inviter = inviter.unwrap_or_else(|| from.clone());
+            return Some(Invitation { room: from.to_bare(), inviter, password, is_mediated: is_from_room });
+        }
+        let direct = message.get_child("x", ns::DIRECT_INVITATION)?;
+        let (room, password) =
+            (BareJid::new(direct.attr("jid")?).ok()?, direct.attr("password").map(str::to_owned));
+        Some(Invitation { room, inviter: from.clone(), password, is_mediated: false })
+    }
+}
+
+async fn memberships(
+    node: &NodeContext,
+    bot: &BareJid,
+) -> Result<BTreeMap<BareJid, Membership>, StorageError> {
+    let mut rooms = BTreeMap::new();
+    for (key, value) in node.storage.list(ListPrivate::of(bot, ROOMS, usize::MAX)).await? {
+        match (BareJid::new(&key), serde_json::from_slice(&value)) {
+            (Ok(room), Ok(membership)) => drop(rooms.insert(room, membership)),
+            _ => warn!(jid = %bot, to = key, "a bot's stored invitation is corrupt: invite the bot again"),
+        }
+    }
+    Ok(rooms)
+}
+
+/// Accepts or declines an invitation. Returns `false` if the message is not one.
+pub(super) async fn accept_invitation(
+    node: &NodeContext,
+    bot: &Bot,
+    stanza: &Stanza,
+) -> Result<bool, StorageError> {
+    let is_from_room = stanza.from().is_some_and(|from| from.is_bare() && is_room(node, from));
+    let Some(Invitation { room, inviter, password, is_mediated }) = Invitation::parse(stanza, is_from_room)
+    else {
+        return Ok(false);
+    };
+    let decline = |reason: &str| {
+        bot.plugin
+            .diagnostics
+            .log(true, &format!("{} has declined an invitation to {room}: {reason}", bot.user));
+        Ok(true)
+    };
+    if room.node().is_none() || !is_room(node, &room) || !bot.plugin.covers(&node.config(), &room) {
+        return decline("it is not a room of this server in one of the plug-in's domains");
+    }
+    // A remote server can make up any number of users.
+    let is_admin = node.is_admin_of(&inviter.to_bare(), room.domain().as_str());
+    let inviter =
+        if node.is_remote(&inviter) { inviter.domain().to_string() } else { inviter.to_bare().to_string() };
+    let rooms = memberships(node, &bot.user).await?;
+    if rooms.contains_key(&room) {
+        // Anybody can send a direct invitation, and its wrong password would lock the bot out.
+        if !is_mediated {
+            return Ok(true);
+        }
+    } else if rooms.len() >= node.config().rooms.joined_per_session {
+        return decline("it has reached rooms.joined_per_session");
+    } else if !is_admin && rooms.values().filter(|it| it.inviter == inviter).count() >= MAX_ROOMS_PER_INVITER
+    {
+        return decline(&format!("{inviter} has already invited it to {MAX_ROOMS_PER_INVITER} rooms"));
+    }
+    let value = serde_json::to_vec(&Membership { inviter, password }).unwrap_or_default();
+    let row =
+        PutPrivate { user: bot.user.clone(), namespace: ROOMS.to_owned(), key: room.to_string(), value };
+    match node.storage.run(row).await {
+        Err(StorageError::TooLarge { .. }) => return decline("the password is too long"),
+        result => result?,
+    }
+    bot.invited.notify_one();
+    Ok(true)
+}
+
+/// The nickname that the bot asks for first.
+pub(super) fn nick(bot: &Bot) -> &str {
+    bot.name.as_deref().unwrap_or_else(|| local_part(&bot.user))
+}
+
+fn local_part(user: &BareJid) -> &str {
+    user.node().map_or("", |name| name.as_str())
+}
+
+fn has_status(presence: &Stanza, status: Status) -> bool {
+    let (x, code) = (presence.element().get_child("x", ns::MUC_USER), (status as u16).to_string());
+    x.into_iter()
+        .flat_map(Element::children)
+        .any(|child| child.name() == "status" && child.attr("code") == Some(&code))
+}
+
+/// Whether a stanza from a room is the recipient's own presence, or the refusal of it.
+pub(super) fn is_about_self(stanza: &Stanza) -> bool {
+    match stanza.kind() {
+        Kind::Presence(PresenceType::Error) => true,
+        Kind::Presence(_) => has_status(stanza, Status::OwnPresence),
+        _ => false,
+    }
+}
+
+/// The bot's place in one room.
+#[derive(Default)]
+struct Seat {
+    password: Option<String>,
+    is_taken: bool,
+    /// How many nicknames belonged to others.
+    conflicts: u32,
+    /// Whether the room has refused the display name as a nickname.
+    is_name_refused: bool,
+}
+
+/// The rooms of one session.
+pub(super) struct Occupancy<'a> {
+    node: &'a NodeContext,
+    bot: &'a Profile,
+    seats: BTreeMap<BareJid, Seat>,
+    /// Whether the store may have more rooms.
+    is_outdated: bool,
+}
+
+impl<'a> Occupancy<'a> {
+    pub(super) fn new(node: &'a NodeContext, bot: &'a Profile) -> Self {
+        Occupancy { node, bot, seats: BTreeMap::new(), is_outdated: true }
+    }
+
+    /// The requests to enter the rooms that the bot is missing from.
+    pub(super) async fn joins(&mut self, was_invited: bool) -> Vec<Element> {
+        self.is_outdated |= was_invited;
+        if self.is_outdated {
+            match memberships(self.node, &self.bot.user).await {
+                Ok(rooms) => {
+                    for (room, Membership { password, .. }) in rooms {
+                        self.seats.entry(room).or_default().password = password;
+                    }
+                    self.is_outdated = false;
+                }
+                Err(error) => debug!(jid = %self.bot.user, %error, "cannot read a bot's rooms; retrying"),
+            }
+        }
+        self.seats
+            .iter()
+            .filter(|(_, seat)| !seat.is_taken)
+            .map(|(room, seat)| seat.join(self.bot, room))
+            .collect()
+    }
+
+    /// Handles presence that is [about the bot](is_about_self). Returns the next request, if it is due immediately.
+    pub(super) async fn update(&mut self, presence: &Stanza) -> Option<Element> {
+        let room = presence.from()?.to_bare();
+        let seat = self.seats.get_mut(&room)?;
+        seat.is_taken = presence.kind() == Kind::Presence(PresenceType::Available);
+        let is_destroyed = || {
+            presence
+                .element()
+                .get_child("x", ns::MUC_USER)
+                .is_some_and(|x| x.has_child("destroy", ns::MUC_USER))
+        };
+        let removals = [Status::Kicked, Status::Banned, Status::MembershipRevoked, Status::NowMembersOnly];
+        let reason = match presence.error_condition() {
+            Some(StanzaCondition::Conflict) => {
+                seat.conflicts += 1;
+                return Some(seat.join(self.bot, &room));
+            }
+            Some(StanzaCondition::JidMalformed) if !seat.is_name_refused => {
+                seat.is_name_refused = true;
+                return Some(seat.join(self.bot, &room));
+            }
+            Some(condition) if is_temporary(condition) => return None,
+            Some(condition) => format!("it was refused with {}", condition.name()),
+            // XEP-0045 §11.1: after a technical problem or a shutdown, the bot enters again.
+            None if seat.is_taken || has_status(presence, Status::Failure) => return None,
+            None if is_destroyed() => "the room was destroyed".to_owned(),
+            None if removals.into_iter().any(|status| has_status(presence, status)) => {
+                "it was removed".to_owned()
+            }
+            None => return None,
+        };
+        self.seats.remove(&room);
+        let user = &self.bot.user;
+        self.bot
+            .diagnostics
+            .log(false, &format!("{user} stays out of {room} until it is invited again: {reason}"));
+        let row = DeletePrivate { user: user.clone(), namespace: ROOMS.to_owned(), key: room.to_string() };
+        if let Err(error) = self.node.storage.run(row).await {
+            warn!(jid = %user, to = %room, %error, "cannot delete a bot's invitation: it may enter the room again");
+        }
+        None
+    }
+}
+
+/// Whether a refusal can pass without a new invitation: the room is full or moving, or a limit or an outage applies.
+fn is_temporary(condition: StanzaCondition) -> bool {
+    use StanzaCondition::{
+        InternalServerError, PolicyViolation, RemoteServerTimeout, ResourceConstraint, ServiceUnavailable,
+    };
+
+    matches!(
+        condition,
+        InternalServerError | PolicyViolation | RemoteServerTimeout | ResourceConstraint | ServiceUnavailable
+    )
+}
+
+impl Seat {
+    /// XEP-0045 §7.2.1. The bot wants no history, and must not create a room that has disappeared.
+    fn join(&self, bot: &Profile, room: &BareJid) -> Element {
+        let name =
+            bot.name.as_deref().filter(|name| !self.is_name_refused && room.with_resource_str(name).is_ok());
+        let name = name.unwrap_or_else(|| local_part(&bot.user));
+        let to = match self.conflicts {
+            0 => format!("{room}/{name}"),
+            conflicts => format!("{room}/{name} ({})", conflicts + 1),
+        };
+        let history = Element::builder("history", ns::MUC).set(name!("maxstanzas"), "0");
+        let password =
+            self.password.as_deref().map(|password| Element::builder("password", ns::MUC).append(password));
+        Element::builder("presence", ns::CLIENT)
+            .set(name!("to"), to)
+            .append(Element::builder("x", ns::MUC).append(history).append_all(password))
+            .append(Element::bare("join-only", JOIN_ONLY))
+            .build()
+    }
+}

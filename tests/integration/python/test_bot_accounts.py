@@ -1,0 +1,418 @@
+"""The account of a bot: its life cycle, its presence, its rooms, and what reaches its inbox."""
+
+import json
+import secrets
+import signal
+
+import pytest
+
+from harness.api import API, Api
+from harness.client import Client
+from harness.directory_story import PASSWORD, configuration, populate, sync
+from harness.endpoint import Account
+from harness.health import until_condition
+from harness.ldap import MockDirectory
+from harness.node import Cluster, Node
+from harness.oidc import Browser, Provider
+from harness.postgres import both_stores, store_config
+from harness.released import ReleasedNode, needs_release
+from harness.sources import attempt
+from harness.wait import until
+from harness.xmpp import PING, chat, outcome
+
+MUC = "http://jabber.org/protocol/muc"
+# A bot's inbox depends on none of these.
+CONFIG = f"""{API}
+    offline.enabled = false
+    offline.messages = 10
+    registration.enabled = true
+"""
+HANDLER = """async (message, chat) => {
+    if (message.body === "wait") await new Promise((resolve) => chat.signal.addEventListener("abort", resolve));
+    await chat.reply(`VERSION ${message.body.split(" ").at(-1)}`);
+}"""
+
+
+def source(*bots, version="re"):
+    calls = [f"plugin.bot({json.dumps(bot)}, {HANDLER.replace('VERSION', version)});" for bot in bots]
+    return "export const manifest = { api: 1 };\nexport default function (plugin) {\n" + "\n".join(calls) + "\n}\n"
+
+
+class User(Client):
+    def __init__(self, node, account=None):
+        super().__init__(node)
+        self.account = account or node.add_user()
+        self.bare = self.account.jid
+        self.open().log_in(self.account).send("<presence/>")
+        self.ask("get", PING)
+
+    def expect(self, kind, sender, type=None):
+        """The next such stanza from this address."""
+        while True:
+            stanza = self.receive()
+            if (stanza.tag.split("}")[1], stanza.get("from"), stanza.get("type")) == (kind, sender, type):
+                return stanza
+
+    def answer(self, bot, text):
+        self.chat(bot, text)
+        return self.text(bot.split("/")[0])
+
+    def text(self, sender):
+        """The next body from this address."""
+        while (message := self.wait_for("{jabber:client}body")).get("from") != sender or message.get("type") == "error":
+            pass
+        return message.findtext("{*}body")
+
+    def join(self, room, nick, password=""):
+        self.send(f"<presence to='{room}/{nick}'><x xmlns='{MUC}'><password>{password}</password></x></presence>")
+        self.wait_for("{jabber:client}subject")
+
+    def create(self, **options):
+        room = f"room{secrets.token_hex(4)}@conference.localhost"
+        self.join(room, "owner")
+        fields = [f"<field var='muc#roomconfig_{key}'><value>{value}</value></field>" for key, value in options.items()]
+        form = f"<x xmlns='jabber:x:data' type='submit'>{''.join(fields)}</x>"
+        assert outcome(self.ask("set", f"<query xmlns='{MUC}#owner'>{form}</query>", room)) == "result"
+        return room
+
+    def invite(self, room, bot, nick="Helper"):
+        self.send(f"<message to='{room}'><x xmlns='{MUC}#user'><invite to='{bot}'/></x></message>")
+        if nick:
+            self.expect("presence", f"{room}/{nick}")
+
+    def invite_directly(self, room, bot, more=""):
+        self.send(f"<message to='{bot}'><x xmlns='jabber:x:conference' jid='{room}' {more}/></message>")
+
+    def say(self, room, text, more=""):
+        self.send(
+            f"<message to='{room}' type='groupchat' id='{secrets.token_hex(4)}'><body>{text}</body>{more}</message>"
+        )
+
+    def subscribe(self, bot):
+        self.send(f"<presence to='{bot}' type='subscribe'/>")
+        self.expect("presence", f"{bot}/bot")
+
+
+class Server:
+    def __init__(self, node):
+        self.node, self.api = node, Api(node)
+        self.bot = f"helper{secrets.token_hex(4)}@localhost"
+
+    def put(self, *bots, name="test", version="re", **fields):
+        return self.api.request("PUT", f"/v1/plugins/{name}", {"source": source(*bots, version=version)} | fields)
+
+    def install(self, *others, **fields):
+        response = self.put({"user": self.bot, "name": "Helper"}, *others, **fields)
+        assert response.status == 200, response
+
+    def until_logged(self, text):
+        until(lambda: any(text in line["text"] for line in self.api.get("/v1/plugins/test/log")["lines"]), text)
+
+    def is_disabled(self):
+        return bool(self.api.get(f"/v1/users/{self.bot}")["disabled"])
+
+    def occupants(self, room):
+        return {occupant["nick"] for occupant in self.api.items(f"/v1/rooms/{room}/occupants")}
+
+
+@pytest.fixture(scope="module", params=both_stores())
+def node(request, tmp_path_factory):
+    with store_config(request.param) as store, Node(tmp_path_factory.mktemp("bots"), CONFIG + store) as started:
+        yield started
+
+
+@pytest.fixture
+def server(node):
+    server = Server(node)
+    yield server
+    for plugin in server.api.items("/v1/plugins"):
+        server.api.delete(f"/v1/plugins/{plugin['name']}")
+
+
+def test_a_bot_is_online_under_its_name_and_stays_so_during_an_update(server):
+    server.install()
+    ann, bot = User(server.node), server.bot
+    ann.subscribe(bot)
+    assert ann.ask("get", "<vCard xmlns='vcard-temp'/>", bot).findtext(".//{*}FN") == "Helper"
+    info = ann.ask("get", "<query xmlns='http://jabber.org/protocol/disco#info'/>", f"{bot}/bot")
+    assert info.find(".//{*}identity").get("type") == "bot"
+    assert outcome(ann.ask("get", "<query xmlns='urn:example:other'/>", f"{bot}/bot")) == "service-unavailable"
+    assert [ann.answer(to, to) for to in (bot, f"{bot}/bot")] == [f"re {bot}", f"re {bot}/bot"]
+    ann.send(chat(bot, "secret", "<no-store xmlns='urn:xmpp:hints'/>"))
+    assert outcome(ann.wait_for("{jabber:client}error")) == "not-acceptable"
+    sessions = server.api.items("/v1/sessions", user=bot)
+    server.install(version="new")
+    assert ann.answer(bot, "again") == "new again"
+    assert [it["since"] for it in server.api.items("/v1/sessions", user=bot)] == [sessions[0]["since"]]
+
+
+def test_nobody_logs_in_to_a_bot_or_registers_its_address(server):
+    server.install()
+    user, account = f"/v1/users/{server.bot}", Account(server.bot.split("@")[0], "a long password")
+    for method, path, body in [
+        ("PUT", user, {"password": account.password}),
+        ("POST", f"{user}/tokens", {}),
+        ("POST", f"{user}/reset-link", {}),
+    ]:
+        assert server.api.request(method, path, body).error == "conflict", path
+    server.api.delete(user)
+    assert "no account" in until_condition(server.node, "plugin", "warning")["summary"]
+    assert Client(server.node).open().register(account) != "result"
+    server.node.run("plugin", "enable", "test")
+    assert User(server.node).answer(server.bot, "back") == "re back"
+    until_condition(server.node, "plugin", None)
+
+
+@pytest.mark.gate
+def test_a_directory_neither_disables_a_bot_nor_lets_a_namesake_in(tmp_path):
+    directory = MockDirectory()
+    populate(directory)
+    with Node(tmp_path, API + configuration(directory)) as node:
+        server = Server(node)
+        server.install()
+        assert sync(node)["left"] == 0
+        directory.add_user(server.bot.split("@")[0], PASSWORD)
+        sync(node)
+        assert attempt(node, server.bot, PASSWORD) == "not-authorized"
+        assert User(node, Account("ann", PASSWORD)).answer(server.bot, "hello") == "re hello"
+    directory.shutdown()
+
+
+@pytest.mark.gate
+def test_single_sign_on_gives_nobody_a_bot_and_no_bot_a_person(tmp_path):
+    with Provider() as provider, Node(tmp_path, f"{API}\nweb.chat = true\n{provider.config()}") as node:
+        server, person = Server(node), provider.add()
+        server.install()
+        Browser(node, provider).log_in(provider.add(server.bot.split("@")[0]))
+        node.until_logged("cannot use single sign-on")
+        until(lambda: server.api.items("/v1/sessions", user=server.bot), "the bot is online")
+        Browser(node, provider).log_in(person)
+        assert "single sign-on" in str(server.put({"user": person.jid}, adopt=[person.jid]))
+
+
+def test_an_installation_checks_the_address(server):
+    server.install()
+    for bots, fields, problem in [
+        ([{"user": "localhost"}], {}, "not an address"),
+        ([{"user": "a@example.net"}], {}, "not in a domain of this server"),
+        ([{"user": "a@localhost", "name": "two\nlines"}], {}, "one line"),
+        ([{"user": "a@localhost"}] * 2, {}, "twice"),
+        ([{"user": server.bot}], {"adopt": [server.bot]}, "already runs"),
+        ([], {"adopt": ["a@localhost"]}, "no such bot"),
+    ]:
+        assert problem in str(server.put(*bots, name="other", **fields))
+    assert len(server.api.items("/v1/plugins")) == 1
+
+
+def test_only_the_operator_hands_over_an_account(server, tmp_path):
+    owner, ann = User(server.node), User(server.node)
+    server.bot = owner.bare
+    (tmp_path / "test.js").write_text(source({"user": owner.bare}))
+    assert f"--adopt {owner.bare}" in server.node.run("plugin", "add", tmp_path / "test.js", fails=True)
+    owner.sync()
+    server.node.run("plugin", "add", tmp_path / "test.js", "--adopt", owner.bare)
+    owner.stream_error()
+    assert Client(server.node).open().send_password(owner.account).result() == "not-authorized"
+    assert ann.answer(owner.bare, "hello") == "re hello"
+
+
+def test_the_account_follows_its_plugin(server):
+    server.install()
+    ann, bot = User(server.node), server.bot
+    ann.subscribe(bot)
+    server.node.run("plugin", "disable", "test")
+    ann.expect("presence", f"{bot}/bot", "unavailable")
+    ben = User(server.node)
+    ben.send(f"<presence to='{bot}' type='subscribe'/>")
+    ann.chat(bot, "queued")
+    server.node.run("plugin", "enable", "test")
+    ben.expect("presence", f"{bot}/bot")
+    assert ann.text(bot) == "re queued"
+
+    server.node.run("user", "disable", bot)
+    assert "althing user enable" in until_condition(server.node, "plugin", "notice")["fix"]
+    server.install(version="new")
+    assert server.is_disabled()
+    server.node.run("user", "enable", bot)
+    assert ann.answer(bot, "enabled") == "new enabled"
+
+    assert server.put().status == 200
+    assert server.is_disabled()
+    server.node.run("plugin", "rollback", "test")
+    assert ann.answer(bot, "rolled-back") == "new rolled-back"
+
+    server.node.run("plugin", "remove", "test")
+    assert server.is_disabled()
+    assert server.put({"user": bot}).error == "conflict"
+    server.install(adopt=[bot])
+    assert ann.answer(bot, "adopted") == "re adopted"
+
+
+def test_one_user_cannot_fill_the_inbox(server):
+    server.install()
+    ann, ben = User(server.node), User(server.node)
+    room = ann.create()
+    ann.invite(room, server.bot)
+    ben.join(room, "ben")
+    ann.chat(server.bot, *["wait"] * 60)
+    assert outcome(ann.wait_for("{jabber:client}error")) == "resource-constraint"
+    ann.say(room, "Helper: beyond-the-share")
+    assert ben.text(f"{room}/owner") == "Helper: beyond-the-share"
+    assert ben.answer(server.bot, "direct") == "re direct"
+    ben.say(room, "Helper: public")
+    assert ben.text(f"{room}/Helper") == "re public"
+
+
+def test_a_bot_gets_only_new_mentions_and_replies_of_people(server):
+    other = f"other{server.bot}"
+    server.install({"user": other, "name": "Second"})
+    ann = User(server.node)
+    room = ann.create(membersonly=1)
+    helper = f"{room}/Helper"
+    ann.say(room, "Helper: history")
+    ann.invite(room, server.bot)
+    ann.invite(room, other, "Second")
+    ann.say(room, "Helpers are not meant")
+    ann.say(room, "Helper: corrected", "<replace xmlns='urn:xmpp:message-correct:0' id='earlier'/>")
+    ann.say(room, "@helper one")
+    while (reply := ann.wait_for("{jabber:client}body")).get("from") != helper:
+        pass
+    assert reply.findtext("{*}body") == "re one"
+    replied = reply.find("{urn:xmpp:sid:0}stanza-id").get("id")
+    for text, more in [
+        ("two", f"<reply xmlns='urn:xmpp:reply:0' to='{helper}' id='unknown'/>"),
+        ("three", f"<reply xmlns='urn:xmpp:reply:0' id='{replied}'/>"),
+        ("four", f"<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:{server.bot}'/>"),
+    ]:
+        ann.say(room, text, more)
+        assert ann.text(helper) == f"re {text}"
+    # Each bot now says the name of the other one, which must not begin a loop.
+    ann.say(room, "Second Helper")
+    assert ann.text(helper) == "re Helper"
+    ann.say(room, "Helper Second")
+    assert ann.text(helper) == "re Second"
+    ann.say(room, "Helper: last")
+    assert ann.text(helper) == "re last"
+    ann.chat(helper, "whisper")
+    assert outcome(ann.wait_for("{jabber:client}error")) == "not-acceptable"
+
+
+def test_a_bot_finds_a_nickname_and_stays_out_after_a_kick(server):
+    server.install()
+    ann, ben = User(server.node), User(server.node)
+    room = ann.create(passwordprotectedroom=1, roomsecret="sesame")
+    ben.join(room, "Helper", "sesame")
+    ann.invite(room, server.bot, "Helper (2)")
+    ann.say(room, "Helper (2): hello")
+    assert ann.text(f"{room}/Helper (2)") == "re hello"
+
+    ben.invite_directly(room, server.bot, "password='wrong'")
+    assert ben.answer(server.bot, "handled") == "re handled"
+    server.api.delete(f"/v1/users/{server.bot}/sessions")
+    ann.expect("presence", f"{room}/Helper (2)", "unavailable")
+    ann.expect("presence", f"{room}/Helper (2)")
+
+    kick = f"<query xmlns='{MUC}#admin'><item nick='Helper (2)' role='none'/></query>"
+    assert outcome(ann.ask("set", kick, room)) == "result"
+    server.until_logged(f"stays out of {room}")
+    server.node.run("plugin", "disable", "test")
+    until(lambda: not server.api.items("/v1/sessions", user=server.bot), "the bot is offline")
+    server.node.run("plugin", "enable", "test")
+    ann.invite(ann.create(), server.bot)
+    assert server.occupants(room) == {"owner", "Helper"}
+    ann.invite(room, server.bot, "Helper (2)")
+
+
+def test_invitations_of_strangers_are_limited(server):
+    server.install()
+    ann, ben = User(server.node), User(server.node)
+    closed = ann.create(membersonly=1)
+    for room, reason in [
+        ("absent@conference.localhost", "not-allowed"),
+        (closed, "registration-required"),
+        ("lobby@rooms.example.net", "not a room of this server"),
+    ]:
+        ben.invite_directly(room, server.bot)
+        server.until_logged(reason)
+    assert server.api.request("GET", "/v1/rooms/absent@conference.localhost").error == "not-found"
+    for _ in range(20):
+        ben.invite(ben.create(), server.bot)
+    ben.invite(ben.create(), server.bot, None)
+    server.until_logged("already invited it to 20 rooms")
+    ann.invite(closed, server.bot)
+
+
+@pytest.mark.gate
+def test_a_restore_brings_back_the_account_its_rooms_and_its_queue(tmp_path):
+    config = CONFIG.replace("offline.enabled = false", "")
+    with Node(tmp_path / "old", config) as node:
+        old = Server(node)
+        old.install()
+        ann = User(node)
+        room = ann.create(persistentroom=1)
+        ann.invite(room, old.bot)
+        node.run("plugin", "disable", "test")
+        ann.chat(old.bot, "queued")
+        until(lambda: old.api.items(f"/v1/users/{ann.bare}/messages"), "the question is stored")
+        node.run("backup", tmp_path / "backup")
+    with Node(tmp_path / "new", config) as node:
+        node.run("restore", tmp_path / "backup")
+        new, ann = Server(node), User(node, ann.account)
+        node.run("plugin", "enable", "test")
+        assert ann.text(old.bot) == "re queued"
+        until(lambda: "Helper" in new.occupants(room), "the bot is in its room")
+
+        new.api.delete(f"/v1/users/{old.bot}")
+        until_condition(node, "plugin", "warning")
+        node.run("restore", "--user", old.bot, tmp_path / "backup")
+        until_condition(node, "plugin", None)
+        ann.chat(old.bot, "undeleted")
+        until(lambda: ann.text(old.bot) == "re undeleted")
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("store", both_stores())
+def test_another_node_takes_over_the_bot_and_its_rooms(tmp_path, store):
+    with store_config(store) as settings, Cluster(tmp_path, CONFIG + settings) as cluster:
+        server = Server(cluster.nodes[0])
+        server.install()
+
+        def host():
+            [session] = until(lambda: Api(cluster.nodes[0]).items("/v1/sessions", user=server.bot), "the bot is online")
+            return next(node for node in cluster.nodes if node.settings["node"]["name"] == session["node"])
+
+        first = host()
+        ann = User(next(node for node in reversed(cluster.nodes) if node is not first))
+        room = ann.create()
+        ann.invite(room, server.bot)
+        for sign in (signal.SIGKILL, signal.SIGTERM):
+            assert host() is first
+            first.end(sign)
+            ann.chat(server.bot, "meanwhile")
+            assert ann.text(server.bot) == "re meanwhile"
+            until(lambda: is_answered(ann, room), "the bot is back in the room")
+            cluster.start()
+            until(lambda: host() is first, "the first node hosts the bot again")
+            until(lambda: is_answered(ann, room), "the bot is back in the room")
+
+
+def is_answered(user, room):
+    word = secrets.token_hex(4)
+    user.say(room, f"Helper: {word}")
+    return any(it.findtext("{*}body") == f"re {word}" for it in iter(lambda: user.poll(1), None))
+
+
+@needs_release
+def test_bots_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
+    if ReleasedNode.version() >= (0, 7):
+        pytest.skip("this release has bots")
+    with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:
+        server = Server(cluster.nodes[0])
+        for node in cluster.nodes:
+            assert node is server.node or "upgrade all nodes first" in str(server.put({"user": server.bot}))
+            node.change_release(is_upgraded=True)
+            cluster.start()
+        for node in cluster.nodes:
+            node.until_switched()
+        server.install()
+        assert [User(node).answer(server.bot, "hello") for node in cluster.nodes] == ["re hello"] * 3

@@ -13,8 +13,8 @@ from harness.api import API, Api
 from harness.client import Client
 from harness.endpoint import Account
 from harness.health import until_condition
-from harness.node import Cluster, Node
-from harness.postgres import both_stores, store_config
+from harness.node import Cluster, Node, free_address
+from harness.postgres import Postgres, both_stores, is_installed, store_config
 from harness.push_services import PushServices
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, PING, chat, name, outcome
@@ -45,7 +45,11 @@ export default function (plugin) {
       for (const [index, word] of ["one", " two"].entries()) { yield word; await gate(key + index); }
       yield " VERSION";
     })()),
-    broken: (key, chat) => chat.reply((async function* () { yield "half"; await gate(key); throw new Error("broken off"); })()),
+    broken: (key, chat) => chat.reply((async function* () {
+      yield "half";
+      await gate(key);
+      throw new Error("broken off");
+    })()),
     async flaky(_, chat, message) {
       const run = await runs(message);
       chat.reply("same");
@@ -53,7 +57,8 @@ export default function (plugin) {
       if (run < 2) throw new Error("flaky");
     },
     long: (_, chat) => chat.reply("<word> ".repeat(3000) + "😀".repeat(9000) + "\\0"),
-    endless: (_, chat) => chat.reply((async function* () { for (;;) yield "x".repeat(16001); })()).catch((error) => console.log(error.message)),
+    endless: (_, chat) => chat.reply((async function* () { for (;;) yield "x".repeat(16001); })())
+      .catch((error) => console.log(error.message)),
     empty: (_, chat) => chat.reply(" "),
     returns: () => "forgotten",
     async slow(text, chat) {
@@ -75,7 +80,7 @@ class User(Client):
     """A client that shows the bot's messages as Conversations does: only the last one can be corrected."""
 
     def __init__(self, node, account=None, bot=BOT):
-        super().__init__(node)
+        super().__init__(node, domain=account and account.domain)
         self.account, self.bot = account or node.add_user(), bot
         self.shown, self.last_id, self.is_final = [], None, True
         self.open().log_in(self.account).send("<presence/>")
@@ -334,6 +339,66 @@ def test_a_user_who_leaves_or_blocks_the_bot_causes_no_failure(server, key):
         server.open(key + suffix)
     assert User(server.node, ann.account).reply() == "one two three"
     server.node.until_metric('althing_bot_backlog_messages{plugin="bot"}', lambda count: count == 0)
+
+
+def test_a_retracted_question_is_skipped_and_a_refused_reply_is_told(server, key):
+    hook = 'plugin.before("message", (it) => it.body === "forbidden" ? plugin.refuse() : undefined);'
+    source = f"export const manifest = {{ api: 1 }}; export default (plugin) => {{ {hook} }};"
+    server.api.put("/v1/plugins/censor", {"source": source})
+    ann = User(server.node)
+    ann.say(f"wait {key}")
+    ann.send(f"<message to='{BOT}' type='chat' id='a'><body>echo mistake</body></message>")
+    server.node.until_metric('althing_bot_backlog_messages{plugin="bot"}', lambda count: count == 2)
+    ann.send(f"<message to='{BOT}' type='chat' id='b'><retract xmlns='urn:xmpp:message-retract:1' id='a'/></message>")
+    ann.say("echo forbidden", "echo last")
+    server.node.until_metric('althing_bot_backlog_messages{plugin="bot"}', lambda count: count == 4)
+    server.open(key)
+    ann.until_shown("last")
+    server.api.delete("/v1/plugins/censor")
+    assert ann.shown == [f"passed {key}", SORRY, "last"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
+def test_outages_of_the_database_are_no_failures(tmp_path, key):
+    with Postgres(free_address(), "fsync = off") as database:
+        database.sql("CREATE DATABASE chat")
+        with Node(tmp_path, API + f'storage = {{ backend = "postgres", url = "{database.url("chat")}" }}') as node:
+            server, ann = Server(node), User(node)
+            ann.say(f"stream {key}")
+            ann.until_shown("one")
+            for outages in 1, 2, 3:
+                database.stop("immediate")
+                until(lambda count=outages: node.log.count("will run again") >= count, "the run ends", 4 * TIMEOUT_S)
+                database.start()
+                while ann.from_bot().find(f"{STATES}composing") is None:
+                    pass
+            server.open(f"{key}0")
+            server.open(f"{key}1")
+            assert (ann.reply(), ann.shown) == ("one two three", ["one two three"])
+
+
+@pytest.mark.gate
+def test_a_remote_user_gets_the_indicator_and_the_final_text(tmp_path, key):
+    near, far = Node(tmp_path / "near", API), Node(tmp_path / "far", "components.external = []", "far.test")
+    for own, other in (near, far), (far, near):
+        own.configure(f"""
+            [federation]
+            enabled = true
+            listen = ["{{address}}:5269"]
+            listen_tls = []
+            ca = "{other.authority}"
+            hosts = ["{other.domain}={other.address}:5269"]
+        """)
+    with near, far:
+        server, eve = Server(near), User(far, far.add_user(Account("eve@far.test", "a long password")))
+        eve.say(f"stream {key}")
+        assert eve.from_bot().find(f"{STATES}composing") is not None
+        server.open(f"{key}0")
+        assert eve.poll(1.5) is None
+        server.open(f"{key}1")
+        assert (eve.reply(), eve.archived()) == ("one two three", ["one two three"])
+        assert eve.history(2) == [(BOT, "one two three"), ("eve@far.test", "history 2")]
 
 
 @pytest.mark.gate

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::Module;
 use althing_engine::core::pipeline::{View, Wanted};
@@ -18,7 +19,9 @@ use crate::registry;
 use crate::requests::MODULE;
 use crate::runtime::{Program, Runtime};
 
-const MAX_SOURCE_BYTES: usize = 256 << 10;
+const MAX_SOURCE_BYTES: usize = 1 << 20;
+/// The same without [`Feature::LargePlugins`].
+const OLD_MAX_SOURCE_BYTES: usize = 256 << 10;
 /// Most of an operation's 30 s, so that the CPU limit decides about a plug-in even on a busy node.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -50,6 +53,12 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
             MAX_SOURCE_BYTES >> 10
         ));
     }
+    if source.len() > OLD_MAX_SOURCE_BYTES && !node.storage.engine.supports(Feature::LargePlugins) {
+        return Err(format!(
+            "a plug-in can have at most {} KiB of source until all nodes are upgraded",
+            OLD_MAX_SOURCE_BYTES >> 10
+        ));
+    }
     let (catalog, diagnostics) = ((node.state::<Api>().catalog)(), Arc::new(Diagnostics::new(name)));
     diagnostics.begin_version(secrets.values());
     let settings = settings.clone().into_iter().chain(secrets.clone()).collect();
@@ -60,6 +69,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         domains: domains.to_vec(),
         catalog,
         expected: None,
+        fixture: None,
     };
     let runtime = Runtime::start(
         program,
@@ -74,6 +84,18 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         match handler {
             Handler::Request { interest, .. } => {
                 check_namespace(node, name, domains, interest.namespace.as_deref().unwrap_or_default())?
+            }
+            Handler::Command { name: command, .. } => {
+                let is_same =
+                    |other: &Handler| matches!(other, Handler::Command { name, .. } if name == command);
+                if description.handlers.iter().filter(|other| is_same(other)).count() > 1 {
+                    return Err(format!("the command /{command} is registered twice"));
+                }
+                if let Some(other) = find_rival(node, name, domains, is_same) {
+                    return Err(format!(
+                        "the plug-in {other} already has the command /{command}: choose another name"
+                    ));
+                }
             }
             Handler::Push(service) => {
                 if let Some(other) = find_rival(node, name, domains, |other| other == handler) {

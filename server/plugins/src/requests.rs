@@ -12,9 +12,11 @@ use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{Feature, Module, Spec, Stage};
 use althing_engine::core::pipeline::{At, Effects, Outcome, Packet, Pass, View};
 use althing_engine::routing::filters::Entrance;
+use althing_modules::rooms::commands::CommandSource;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 
+use crate::commands;
 use crate::handler::Handler;
 use crate::plugin::{Invocation, Plugin};
 use crate::registry::{self, Plugins};
@@ -39,6 +41,7 @@ impl Module for Requests {
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(Plugins::default());
+        state.add(CommandSource(commands::of_room));
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The verdict of the operator's filters (`routing/filters/`) on one stanza, which may not be known yet.
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
@@ -40,12 +41,14 @@ impl Screening {
     pub const PASS: Screening = Screening::Done(FilterVerdict::Pass);
 
     /// Runs `verdict` until it has to wait, and the rest in a task. So the stanzas of a sender are screened side by side.
-    pub(crate) fn start(mut verdict: BoxFuture<'static, FilterVerdict>) -> Self {
+    /// `turn` is dropped when the stanza is the next one, which is when its verdict is first [asked for](Self::pending).
+    pub(crate) fn start(mut verdict: BoxFuture<'static, FilterVerdict>, turn: oneshot::Sender<()>) -> Self {
         if let Some(verdict) = (&mut verdict).now_or_never() {
             return Screening::Done(verdict);
         }
         let task = AbortOnDrop(tokio::spawn(verdict));
         let result = async move {
+            drop(turn);
             let mut task = task;
             (&mut task.0).await.unwrap_or_else(|_| failed())
         };

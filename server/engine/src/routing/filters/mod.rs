@@ -21,6 +21,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use serde::Serialize;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -32,6 +33,7 @@ use althing_cluster::incidents::Incident;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 
+use super::rooms::sender_check;
 use super::servers::strangers;
 use crate::core::context::NodeContext;
 use crate::core::module::RuleReport;
@@ -173,13 +175,24 @@ pub(crate) fn has_rules(node: &NodeContext) -> bool {
 
 /// Begins to apply the rules, and then the hooks of plug-ins, to a stanza whose `from` is checked.
 pub(crate) fn screen(node: &Arc<NodeContext>, stanza: &Stanza, entrance: Entrance) -> Screening {
+    screen_permitted(node, stanza, entrance, false)
+}
+
+/// As [`screen`]. Before the hooks of a message to a room, the room is asked about the sender, unless that `is_permitted`.
+pub(crate) fn screen_permitted(
+    node: &Arc<NodeContext>,
+    stanza: &Stanza,
+    entrance: Entrance,
+    is_permitted: bool,
+) -> Screening {
     let hooks = plugins::interested_in(node, stanza.element());
     let receivers = if has_rules(node) { message::receivers(&node.config(), stanza) } else { Vec::new() };
     if receivers.is_empty() && hooks.is_none() {
         return Screening::PASS;
     }
     let (node, rules, stanza) = (Arc::clone(node), node.state::<ActiveRules>().0.load_full(), stanza.clone());
-    Screening::start(Box::pin(async move {
+    let (turn, has_turn) = oneshot::channel();
+    let verdict = Box::pin(async move {
         let verdict = match receivers.is_empty() {
             true => FilterVerdict::Pass,
             false => judge(&rules, stanza.clone(), &receivers, entrance, &node).await,
@@ -189,11 +202,18 @@ pub(crate) fn screen(node: &Arc<NodeContext>, stanza: &Stanza, entrance: Entranc
             (Some(hooks), FilterVerdict::Rewrite(rewritten)) => (hooks, rewritten.clone()),
             _ => return verdict,
         };
+        if !is_permitted
+            && let Some(room) = sender_check::room_of(&node, &stanza)
+            && let Some(error) = Box::pin(sender_check::final_refusal(&node, &room, &stanza, has_turn)).await
+        {
+            return FilterVerdict::Refuse(error);
+        }
         match hooks.screen(node, stanza, entrance).await {
             FilterVerdict::Pass => verdict,
             other => other,
         }
-    }))
+    });
+    Screening::start(verdict, turn)
 }
 
 /// Performs a verdict on `stanza`. Returns the stanza that continues; or else the error for its sender, if it gets one.

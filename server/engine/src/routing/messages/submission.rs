@@ -231,7 +231,14 @@ fn is_marker_for_notice(node: &NodeContext, stanza: &Stanza, to: &Jid) -> bool {
 
 /// Returns the message as the operator's filters let it pass. The application is also told if it is dropped.
 async fn pass_filters(node: &Arc<NodeContext>, submission: &Submission) -> Result<Stanza, SendError> {
-    let screening = filters::screen(node, &submission.stanza, Entrance::Application(submission.application));
+    let Submission { stanza, application, .. } = submission;
+    if filters::plugins::interested_in(node, stanza.element()).is_some()
+        && let Some(room) = rooms::sender_check::room_of(node, stanza)
+        && let Some(error) = rooms::sender_check::refusal(node, &room, stanza, true).await
+    {
+        return Err(SendError::Refused(error));
+    }
+    let screening = filters::screen_permitted(node, stanza, Entrance::Application(*application), true);
     if let Some(verdict) = screening.pending() {
         verdict.await;
     }

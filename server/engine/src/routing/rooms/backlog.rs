@@ -112,6 +112,11 @@ pub(crate) fn submit(
     Ok(())
 }
 
+/// Whether stanzas of `user` are buffered for `room`.
+pub(super) fn has_stanzas(node: &NodeContext, user: BareJid, room: BareJid) -> bool {
+    node.state::<Backlog>().0.lock().first(&Sender { user, room }).is_some()
+}
+
 /// Sends all buffered stanzas because the node is stopping, and waits until their rooms have handled them.
 pub async fn flush_all(node: &Arc<NodeContext>) {
     let mut rooms = HashSet::new();

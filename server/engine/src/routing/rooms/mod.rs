@@ -5,12 +5,14 @@
 //! | `requests.rs` | takes stanzas to the node of their room, in order, until the room has handled them |
 //! | `rates.rs` | PURE: how fast a user can send to a room |
 //! | `backlog.rs` | buffers the stanzas of components and remote servers that exceed this rate |
+//! | `sender_check.rs` | asks a room about the sender of a message, before plug-ins see it |
 //! | `listeners.rs` | passes the events of a room to the sessions of this node |
 
 pub mod backlog;
 pub mod listeners;
 pub mod rates;
 pub mod requests;
+pub(crate) mod sender_check;
 
 use std::hash::BuildHasher;
 use std::time::Duration;

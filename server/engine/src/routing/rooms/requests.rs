@@ -95,6 +95,56 @@ pub enum Request {
     Caused(String, Box<Request>),
 }
 
+/// A request that is newer than release 0.6.0. [`Request`] is frozen, so it travels as a [`Request::Operator`] that older nodes
+/// refuse. Fields never change, and new cases are added at the end.
+#[derive(Debug, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum AddedRequest {
+    /// Asks whether the room permits the sender to send such a message. It changes nothing.
+    CheckSender {
+        /// The message, without its content.
+        message: SharedStanza,
+        /// Whether it would be a [`Request::Post`].
+        is_post: bool,
+    },
+    /// The reply to a slash command.
+    Reply {
+        /// A message of the room.
+        message: SharedStanza,
+        /// The client that has sent the command, if the reply is private.
+        only_to: Option<Jid>,
+    },
+}
+
+impl AddedRequest {
+    /// The first byte of the encoding. No change by an operator has this number.
+    const TAG: u8 = 250;
+
+    /// `None` if the content of a [`Request::Operator`] is something else.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        wire::decode(bytes.strip_prefix(&[Self::TAG])?).ok()
+    }
+}
+
+/// Sends an added request to `room`, and returns its refusal, if any.
+///
+/// # Errors
+/// The reason why the room has not handled it.
+#[doc(hidden)]
+pub async fn ask_added(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    request: &AddedRequest,
+) -> Result<Option<StanzaError>, String> {
+    let bytes = wire::encode(&(AddedRequest::TAG, request)).map_err(|error| error.to_string())?;
+    let Err(reason) = ask(node, room, Request::Operator(bytes.into())).await else { return Ok(None) };
+    match PostRefusal::decode(&reason) {
+        Some(PostRefusal::Error(error)) => Ok(Some(error)),
+        Some(PostRefusal::Repeated) | None => Err(reason),
+    }
+}
+
 /// Why a room has not sent the message of a [`Request::Post`].
 #[derive(Debug)]
 pub enum PostRefusal {

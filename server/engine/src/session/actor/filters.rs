@@ -12,6 +12,7 @@ use super::Session;
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
 use crate::routing::filters::{self, Entrance, plugins};
+use crate::routing::rooms::sender_check;
 use crate::session::handle::Work;
 
 /// While a stanza waits for its verdict, this many elements of the client are screened side by side.
@@ -41,6 +42,7 @@ impl Session {
         // An invalid stanza is refused when it has its turn.
         let Ok(stanza) = Stanza::received(element.clone(), self.state.jid()) else { return Screening::PASS };
         let stanza = stanza.without_forgeries(|domain| self.node.serves(domain));
-        filters::screen(&self.node, &stanza, Entrance::Client)
+        let is_permitted = sender_check::is_permitted(&self.state, &stanza);
+        filters::screen_permitted(&self.node, &stanza, Entrance::Client, is_permitted)
     }
 }

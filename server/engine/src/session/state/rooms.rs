@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use althing_base::rules::room_events;
 use althing_base::rules::room_events::{Attendance, Occupancy, Publication};
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::muc;
+use althing_proto::muc::{self, Role};
+use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use super::SessionState;
@@ -20,27 +21,48 @@ use crate::core::pipeline::is_of_account;
 /// The state of a session in rooms.
 #[derive(Debug, Default)]
 pub(super) struct Rooms {
-    joined: HashMap<BareJid, Occupancy>,
+    joined: HashMap<BareJid, Joined>,
     /// The number of the session's stanzas that rooms have not handled yet. Created for the first one.
     unhandled: OnceLock<watch::Sender<usize>>,
 }
 
+#[derive(Debug)]
+struct Joined {
+    state: Occupancy,
+    /// Whether the last own presence has shown voice. That is unknown after a resumption.
+    has_voice: bool,
+}
+
+/// Whether the presence of an occupant has a role with voice (XEP-0045 §5.1).
+fn shows_voice(presence: &Stanza) -> bool {
+    let item =
+        presence.element().get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
+    item.and_then(|item| Role::from_name(item.attr("role")?)) >= Some(Role::Participant)
+}
+
 impl SessionState {
+    /// Whether the session is known to have voice in `room`.
+    pub(crate) fn has_voice(&self, room: &BareJid) -> bool {
+        self.rooms.joined.get(room).is_some_and(|joined| joined.has_voice)
+    }
+
     /// The state of the session in `room`, if it is an occupant.
     #[must_use]
     pub fn occupancy(&self, room: &BareJid) -> Option<&Occupancy> {
-        self.rooms.joined.get(room)
+        self.rooms.joined.get(room).map(|joined| &joined.state)
     }
 
     /// Its states in all rooms, for a resumption.
     #[must_use]
     pub fn occupancies(&self) -> Vec<Occupancy> {
-        self.rooms.joined.values().cloned().collect()
+        self.rooms.joined.values().map(|joined| joined.state.clone()).collect()
     }
 
     /// Restores these states after a resumption.
     pub fn restore_occupancies(&mut self, occupancies: Vec<Occupancy>) {
-        let by_room = |state: Occupancy| (state.identity.address.to_bare(), state.moved());
+        let by_room = |state: Occupancy| {
+            (state.identity.address.to_bare(), Joined { state: state.moved(), has_voice: false })
+        };
         self.rooms.joined = occupancies.into_iter().map(by_room).collect();
     }
 
@@ -86,9 +108,9 @@ impl SessionState {
 
     /// Applies events of a room. Returns the stanzas for the client.
     pub fn apply_room_events(&mut self, publication: &Publication) -> Vec<Stanza> {
-        let (room, mut state) = match self.rooms.joined.remove_entry(&publication.room) {
-            Some((room, state)) => (room, Some(state)),
-            None => (publication.room.clone(), None),
+        let (room, mut state, mut has_voice) = match self.rooms.joined.remove_entry(&publication.room) {
+            Some((room, Joined { state, has_voice })) => (room, Some(state), has_voice),
+            None => (publication.room.clone(), None, false),
         };
         let stanzas = room_events::apply(&mut state, &self.jid, publication);
         if publication.events.iter().any(|event| event.receiver() == Some(&self.jid)) {
@@ -101,16 +123,20 @@ impl SessionState {
                 }
             }
             if let Some(state) = &state {
-                self.directed.insert(state.identity.address.clone().into());
+                let address = Jid::from(state.identity.address.clone());
+                let is_own =
+                    |it: &&Stanza| matches!(it.kind(), Kind::Presence(_)) && it.from() == Some(&address);
+                has_voice = stanzas.iter().rfind(is_own).map_or(has_voice, shows_voice);
+                self.directed.insert(address);
             }
         }
-        self.rooms.joined.extend(state.map(|state| (room, state)));
+        self.rooms.joined.extend(state.map(|state| (room, Joined { state, has_voice })));
         stanzas
     }
 
     /// Forgets a room whose events the session has missed for good. Returns the presence that informs the client.
     pub fn abandon_room(&mut self, room: &BareJid) -> Option<Stanza> {
-        let address = self.rooms.joined.remove(room)?.identity.address;
+        let address = self.rooms.joined.remove(room)?.state.identity.address;
         self.directed.remove(&address);
         Some(muc::not_in_room(&address).with_to(self.jid.clone()))
     }

@@ -12,12 +12,14 @@ use super::lifecycle::join_uri;
 use super::rights::{AffiliationChange, MAX_ITEMS, reason_in};
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require, text_element};
 
+const NEEDS_GROUPCHAT: &str = "a message to all occupants needs the type groupchat";
+
 /// The invitations and refusals in a message, each with its receiver.
 fn requests_in(message: &Stanza) -> Handled<Vec<(&Element, Jid)>> {
     let children = message.element().get_child("x", ns::MUC_USER).into_iter().flat_map(Element::children);
     let requests: Vec<_> = children.filter(|child| matches!(child.name(), "invite" | "decline")).collect();
     if requests.is_empty() {
-        return Err(bad_request("a message to all occupants needs the type groupchat"));
+        return Err(bad_request(NEEDS_GROUPCHAT));
     }
     require(requests.len() <= MAX_ITEMS, StanzaCondition::PolicyViolation, "too many invitations at once")?;
     let with_receiver = |request| {
@@ -46,8 +48,7 @@ impl Room {
         // First, since each request can have caused a search, even if it is refused.
         self.limit_rate(incoming)?;
         limit_size("a message in a room", incoming.bytes, MAX_MESSAGE_BYTES)?;
-        let is_banned = self.authority(&incoming.sender) == Affiliation::Outcast;
-        require(!is_banned, StanzaCondition::Forbidden, "you are banned from this room")?;
+        self.check_invitation_sender(incoming)?;
         let mut missing = Vec::new();
         for (request, to) in requests {
             let reason = reason_in(request)?;
@@ -57,7 +58,6 @@ impl Room {
                 .append_all(request.get_child("continue", ns::MUC_USER).cloned())
                 .build();
             if request.name() == "invite" {
-                self.check_inviter(&incoming.sender)?;
                 match incoming.found.invitees.get(&to).cloned().unwrap_or(Err(StanzaCondition::ItemNotFound))
                 {
                     Ok(to) => {
@@ -87,6 +87,16 @@ impl Room {
             Some(to),
             element,
         ));
+    }
+
+    /// Whether the sender of a message may send its invitations and refusals.
+    pub(super) fn check_invitation_sender(&self, Incoming { stanza, sender, .. }: &Incoming<'_>) -> Handled {
+        let requests = stanza.element().get_child("x", ns::MUC_USER);
+        let has = |name| requests.is_some_and(|x| x.children().any(|child| child.name() == name));
+        require(has("invite") || has("decline"), StanzaCondition::BadRequest, NEEDS_GROUPCHAT)?;
+        let is_banned = self.authority(sender) == Affiliation::Outcast;
+        require(!is_banned, StanzaCondition::Forbidden, "you are banned from this room")?;
+        if has("invite") { self.check_inviter(sender) } else { Ok(()) }
     }
 
     fn check_inviter(&self, sender: &Sender) -> Handled {

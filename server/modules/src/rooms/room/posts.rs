@@ -40,7 +40,7 @@ impl Room {
     }
 
     /// The address and the role that a sender has in the room, or would get.
-    fn author(&self, Sender { user, .. }: &Sender) -> Handled<(Jid, Role)> {
+    pub(super) fn author(&self, Sender { user, .. }: &Sender) -> Handled<(Jid, Role)> {
         if *user == self.jid {
             return Ok((self.jid.clone().into(), Role::Moderator));
         }

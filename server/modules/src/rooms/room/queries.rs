@@ -11,6 +11,7 @@ use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 use althing_storage::{ConversationMessage, RoomChange};
 
+use super::commands::is_list_request;
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
@@ -94,6 +95,8 @@ impl Room {
         let is_get = stanza.kind() == Kind::Iq(IqType::Get);
         if let Some(wanted) = self.wanted_from_store(sender, payload, is_get)? {
             self.draft.reads.push(Read { request: (*stanza).clone(), wanted });
+        } else if is_get && is_list_request(payload) {
+            self.answer(incoming.stanza, stanza.result(Some(self.list_commands(incoming)?)));
         } else if is_get {
             self.answer(incoming.stanza, stanza.result(self.answer_query(sender, payload)?));
         } else if !incoming.is_repeated {

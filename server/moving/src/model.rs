@@ -212,6 +212,10 @@ pub trait Sink {
     #[doc(hidden)]
     fn bind(&mut self, _bindings: Bindings) {}
 
+    /// Takes a value that the plug-in with this name has stored for the current account. `json` is valid JSON.
+    #[doc(hidden)]
+    fn plugin_value(&mut self, _origin: &Origin, _plugin: &str, _key: &str, _json: String) {}
+
     /// Reports `count` pieces of valid data that have no place in this server, and that users may miss. `reason` is the same for all
     /// data of its kind, such as "hats are not imported", because the report counts by it.
     fn skipped(&mut self, origin: &Origin, count: u64, reason: &str);

@@ -32,15 +32,16 @@ use althing_proto::xml::{Element, name, own, writer};
 use althing_services::backup::partial::PartialFile;
 use althing_storage::{
     AccountStatus, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus, GetArchivePreferences,
-    GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPrivate,
-    ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE,
-    NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, UploadId, WhichList,
+    GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPluginValues,
+    ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster,
+    LoadUngroupedRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, UploadId,
+    ValueOwner, WhichList,
 };
 
 use crate::messages::{is_id_by, remove_children};
 use crate::observer::Progress;
 use crate::server::Action;
-use crate::store::Store;
+use crate::store::{PLUGIN_KEY_PREFIX, Store};
 use personal::UploadedFile;
 
 const PIE: &str = "urn:xmpp:pie:0";
@@ -435,7 +436,33 @@ impl<'a, 'o> Export<'a, 'o> {
         self.privacy_lists(user)?;
         let nodes = self.store.list(ListPubsubNodes::of(user))?;
         self.nodes(user, &nodes)?;
+        for plugin in self.store.plugins()?.to_vec() {
+            self.plugin_values(&plugin.name, ValueOwner { plugin: plugin.id, user: Some(user.clone()) })?;
+        }
         Ok(Stage::Waiting { after: None })
+    }
+
+    /// The values that a plug-in has stored for a user, as JSON. Base64 carries what XML cannot.
+    fn plugin_values(&mut self, plugin: &str, owner: ValueOwner) -> anyhow::Result<()> {
+        let mut list = ListPluginValues { owner, prefix: PLUGIN_KEY_PREFIX.to_owned(), after: None };
+        loop {
+            let page = self.store.ask(list.clone())?;
+            for (key, json) in &page.rows {
+                let texts = [key.strip_prefix(PLUGIN_KEY_PREFIX).unwrap_or(key), str::from_utf8(json)?];
+                let is_plain = !texts.concat().contains(|c| matches!(c, ..' ' | '\u{fffe}' | '\u{ffff}'));
+                let [key, json] =
+                    texts.map(|text| if is_plain { text.to_owned() } else { STANDARD.encode(text) });
+                let element = Element::builder("plugin-value", EXTENSION)
+                    .set(name!("plugin"), plugin)
+                    .set(name!("key"), key)
+                    .attr(name!("encoding").to_owned(), (!is_plain).then_some("base64"));
+                self.out.element(&element.append(json).build())?;
+            }
+            list.after = page.rows.last().filter(|_| page.more).map(|(key, _)| key.clone());
+            if list.after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Adds the facts that tell the user from other holders of the name. Older releases ignore them inside `<account/>`.

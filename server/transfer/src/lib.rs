@@ -4,7 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `loader.rs` | decides which accounts and rooms are imported, and sends their data in batches |
-//! | `loader/` | the same for domains, account identities, rooms, subscriptions, shared groups, uploaded files and backups |
+//! | `loader/` | the same for domains, account identities, rooms, subscriptions, shared groups, uploaded files, values of plug-ins and backups |
 //! | `earlier.rs` | PURE: finds what the source has changed since an earlier import |
 //! | `account.rs` | PURE: checks the records of an account, and converts them for the store |
 //! | `room.rs` | PURE: the same for a room |

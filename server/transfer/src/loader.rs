@@ -7,6 +7,7 @@ mod domains;
 mod files;
 mod groups;
 mod identity;
+mod plugin_values;
 mod restoration;
 mod rooms;
 
@@ -839,6 +840,12 @@ impl Sink for Loader<'_> {
     fn bind(&mut self, bindings: Bindings) {
         if let Some(owner) = &mut self.owner {
             owner.bindings = Some(Box::new(bindings));
+        }
+    }
+
+    fn plugin_value(&mut self, origin: &Origin, plugin: &str, key: &str, json: String) {
+        if self.failure.is_none() {
+            self.failure = self.add_plugin_value(origin, plugin, key, json).err();
         }
     }
 

@@ -45,6 +45,7 @@ pub(super) enum Kind {
     PubsubItems,
     GroupMembers,
     Files,
+    PluginValues,
 }
 
 impl Kind {
@@ -106,6 +107,7 @@ impl Kind {
             Kind::PubsubItems => "pubsub items",
             Kind::GroupMembers => "members of groups",
             Kind::Files => "uploaded files",
+            Kind::PluginValues => "values of plug-ins",
         }
     }
 }

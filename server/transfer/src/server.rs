@@ -34,6 +34,11 @@ pub trait Server {
         Ok(true)
     }
 
+    /// Whether all nodes know plug-ins.
+    fn has_plugins(&mut self) -> anyhow::Result<bool> {
+        Ok(true)
+    }
+
     /// The values that a domain has instead of the server's settings.
     fn own_settings(&mut self, _domain: &str) -> anyhow::Result<OwnSettings> {
         bail!(ONLY_QUERIES)
@@ -100,6 +105,10 @@ impl Server for LocalStore {
 
     fn has_bindings(&mut self) -> anyhow::Result<bool> {
         Ok(self.storage.engine.supports(Feature::SignOn))
+    }
+
+    fn has_plugins(&mut self) -> anyhow::Result<bool> {
+        Ok(self.storage.engine.supports(Feature::Plugins))
     }
 
     fn ask(&mut self, query: Query) -> anyhow::Result<Answer> {

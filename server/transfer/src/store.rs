@@ -15,8 +15,8 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     AccountId, Asked, Bindings, DiskFile, ExtendedImport, FindPerson, GetAccess, GetBindings, IN_BUCKET,
-    Imported, IsGroupVisible, ListDeletions, ListUploadsOf, Paged, Provisioning, ReadRoomRows, RoomPart,
-    UpdateImport, Upload, UploadId,
+    Imported, IsGroupVisible, ListDeletions, ListPlugins, ListUploadsOf, Paged, PluginHead, Provisioning,
+    ReadRoomRows, RoomPart, UpdateImport, Upload, UploadId,
 };
 
 use crate::observer::{Observer, Progress};
@@ -28,6 +28,9 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// This is shorter than the time after which a node closes an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The stored keys of `plugin.store` begin with this.
+pub(super) const PLUGIN_KEY_PREFIX: &str = "v";
 
 /// Distinguishes the successive holders of an address.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +49,8 @@ pub struct Store {
     kept_alive_at: Instant,
     /// The result of [`Server::has_bindings`], once it is needed.
     has_bindings: Option<bool>,
+    /// The plug-ins whose values are transferred. If it is not set, all are read when they are needed.
+    pub(super) plugins: Option<Vec<PluginHead>>,
 }
 
 impl Store {
@@ -57,6 +62,7 @@ impl Store {
             observer,
             kept_alive_at: Instant::now(),
             has_bindings: None,
+            plugins: None,
         })
     }
 
@@ -108,6 +114,13 @@ impl Store {
         let is_supported = self.has_bindings.map_or_else(|| self.server.has_bindings(), Ok)?;
         self.has_bindings = Some(is_supported);
         is_supported.then(|| self.ask(GetBindings { user: user.clone() })).transpose()
+    }
+
+    pub(super) fn plugins(&mut self) -> anyhow::Result<&[PluginHead]> {
+        if self.plugins.is_none() && self.server.has_plugins()? {
+            self.plugins = Some(self.ask(ListPlugins)?);
+        }
+        Ok(self.plugins.get_or_insert_default())
     }
 
     /// Whether non-members see a group. Visible groups have the same protocol version as bindings.

@@ -162,8 +162,16 @@ def test_users_download_their_data(node, browser, count):
     api, friend = Api(node), node.add_user()
     for text in texts:
         api.post("/v1/messages", {"from": account.jid, "to": friend.jid, "body": text})
+    module = """export const manifest = { api: 1 };
+        export default (plugin) => plugin.before("login", ({ user }) => plugin.store.user(user).set("code", 7));"""
+    api.put("/v1/plugins/codes", {"source": module})
+    Client(node).open().log_in(account).close()
+    api.post("/v1/plugins/codes/disable")
+    assert "plugin-value" in node.run("export", "--user", account.jid, "-")
     log_in(browser, account)
     page = post(browser, "/account/export")
+    api.delete("/v1/plugins/codes")
+    assert "plugin-value" not in page.text
     assert page.headers["Content-Disposition"].startswith("attachment") and "scram" not in page.text
     assert [body.text for body in ElementTree.fromstring(page.text).findall(".//{*}body")] == texts
     assert [post(browser, "/account/export").status for _ in range(3)] == [200, 200, 429]

@@ -38,6 +38,7 @@ pub(super) fn is_for_import(query: &Query) -> bool {
         || matches!(query.name(), "GetBindings" | "FindPerson" | "IsGroupVisible")
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
         || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
+        || matches!(query, Query::ListPlugins(_) | Query::GetPluginValue(_))
         || matches!(query, Query::GetAccess(_) | Query::GetErasure(_) | Query::GetRoomTombstone(_))
         || matches!(query, Query::ReadRoomRows(_) | Query::GetUploads(_) | Query::ListStoredDomains(_))
         || matches!(
@@ -101,6 +102,10 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
                 outcomes,
                 extended.import.updates.into_iter().map(|update| (update.owner, update.action)).collect(),
             )
+        }
+        Command::SwapPluginValue(change) if change.owner.user.is_some() => {
+            let outcome = if run(node, change).await? { Imported::Added } else { Imported::Known };
+            (vec![outcome], Vec::new())
         }
         _ => bail!("the change is not an import"),
     };

@@ -55,7 +55,7 @@ pub(super) async fn start(exchange: &mut Exchange) -> Answer {
         return Err(too_many("You have downloaded your data several times. Try again in an hour."));
     }
     // The first page is read before the response begins, so most failures get an error page.
-    let first = personal_page(&node, session.user.clone(), None).await.map_err(unavailable);
+    let first = personal_page(&node, session.user.clone(), None, false).await.map_err(unavailable);
     record_own_action(&node, &session.user, "export_user", first.as_ref().err()).await;
     let PersonalPage { xml, next } = first?;
     let download = Download { node, session, next, started: Instant::now(), _permit: permit };
@@ -72,6 +72,7 @@ async fn read_page(download: Download) -> Result<Option<(String, Download)>, Err
     if started.elapsed() > MAX_DURATION || !session.is_valid(node).await? {
         return Err(unavailable("an export took too long, or its user lost access"));
     }
-    let page = personal_page(node, session.user.clone(), Some(after.clone())).await.map_err(unavailable)?;
+    let page =
+        personal_page(node, session.user.clone(), Some(after.clone()), false).await.map_err(unavailable)?;
     Ok(Some((page.xml, Download { next: page.next, ..download })))
 }

@@ -101,6 +101,19 @@ pub(super) fn read_account(account: Outcome<Element>, out: &mut Output<'_>) -> O
     out.put_all(time(&account, "created")?.map(Record::Created))
 }
 
+pub(super) fn read_plugin_value(value: &Element, out: &mut Output<'_>) -> Outcome {
+    let decode = |text: String| match value.attr("encoding") {
+        None => Some(text),
+        Some(_) => String::from_utf8(STANDARD.decode(text).ok()?).ok(),
+    };
+    let key = decode(text(value, "key").unwrap_or_default()).ok_or_else(|| invalid(value, "key"))?;
+    let json =
+        decode(value.text()).filter(|json| serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok());
+    let json = json.ok_or("<plugin-value> does not contain JSON")?;
+    out.sink.plugin_value(&out.origin, &attribute(value, "plugin")?, &key, json);
+    Ok(())
+}
+
 pub(super) fn group(group: &Element) -> Outcome<Record> {
     Ok(Record::ExportedGroup {
         name: attribute(group, "name")?,

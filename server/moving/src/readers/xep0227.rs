@@ -424,6 +424,9 @@ impl Walk {
             (Level::User { .. }, "account", ALTHING) => {
                 return althing::read_account(document.complete().map_err(Failure::from), out);
             }
+            (Level::User { .. }, "plugin-value", ALTHING) => {
+                return althing::read_plugin_value(&document.complete()?, out);
+            }
             (Level::Server, "domain", ALTHING) => {
                 // Without its settings, an isolated domain could be imported into an open one.
                 let domain = document.complete().map_err(Failure::from).and_then(|it| althing::domain(&it));

@@ -39,6 +39,16 @@ fn operation<O: Operation>(input: Value) -> Request {
     Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) }
 }
 
+/// Whether all nodes know this type of query.
+fn knows(node: &mut Connection, query: Query) -> anyhow::Result<bool> {
+    // The settings are frozen, and released nodes report errors only as text. Any other error must stop an export.
+    const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
+    match Server::ask(node, query) {
+        Err(error) if TOO_OLD.iter().any(|text| format!("{error:#}").contains(text)) => Ok(false),
+        answer => answer.map(|_| true),
+    }
+}
+
 impl Server for Connection {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
         if let AccountSource::Store(accounts) = &self.access.source {
@@ -55,12 +65,11 @@ impl Server for Connection {
     }
 
     fn has_bindings(&mut self) -> anyhow::Result<bool> {
-        // The settings are frozen, and released nodes report errors only as text. Any other error must stop an export.
-        const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
-        match Server::ask(self, FindPerson { domain: String::new(), person: Person::default() }.into()) {
-            Err(error) if TOO_OLD.iter().any(|text| format!("{error:#}").contains(text)) => Ok(false),
-            answer => answer.map(|_| true),
-        }
+        knows(self, FindPerson { domain: String::new(), person: Person::default() }.into())
+    }
+
+    fn has_plugins(&mut self) -> anyhow::Result<bool> {
+        knows(self, storage::ListPlugins.into())
     }
 
     fn has_node(&self) -> bool {

@@ -68,24 +68,21 @@ impl Cursor {
 }
 
 /// Reads a page of a user's personal export from a running node. It fails with [`InvalidCursor`], with a [`StorageError`], or
-/// because stored data is damaged.
+/// because stored data is damaged. The values of plug-ins can include what a user must not know, such as a verification code.
 pub fn personal_page(
     node: &NodeContext,
     user: BareJid,
     after: Option<String>,
+    with_plugin_values: bool,
 ) -> BoxFuture<'_, anyhow::Result<PersonalPage>> {
     Box::pin(async move {
         let secret = *node.stream_secret.get().ok_or(StorageError::Busy)?;
         let (storage, runtime) = (node.storage.clone(), node.runtime.clone());
         let server = Box::new(LocalStore { storage, settings: ImportSettings::of_node(node), runtime });
         let task = node.runtime.spawn_blocking(move || {
-            write_page(
-                &mut Store::new(server, Observer::default())?,
-                &secret,
-                &user,
-                after.as_deref(),
-                PAGE_TIME,
-            )
+            let mut store = Store::new(server, Observer::default())?;
+            store.plugins = (!with_plugin_values).then(Vec::new);
+            write_page(&mut store, &secret, &user, after.as_deref(), PAGE_TIME)
         });
         task.await?
     })

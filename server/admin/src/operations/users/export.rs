@@ -10,6 +10,7 @@ use crate::operations::prelude::*;
 /// Returns one XEP-0227 document in pages: repeat the call with `after` until `next` is null, and concatenate the values of `xml`.
 /// It contains the account, its messages, the user's own messages in all rooms, and a list of the uploaded files, but no password
 /// hashes or tokens. The key also needs `users:read` and `users:login`, because clients keep secrets in private XML and PEP nodes.
+/// With the scope `all`, it also contains the values that plug-ins have stored for the user.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -42,7 +43,7 @@ impl Operation for ExportUser {
         call.protect_group_role(&user).await?;
         call.caller.need(Scope::UsersRead)?;
         call.caller.need(Scope::UsersLogin)?;
-        match personal_page(call.node, user, self.after).await {
+        match personal_page(call.node, user, self.after, call.caller.need(Scope::All).is_ok()).await {
             Ok(PersonalPage { xml, next }) => Ok(UserExport { xml, next }),
             Err(error) if error.is::<InvalidCursor>() => Err(Error::invalid(error)),
             Err(error) => Err(match error.downcast::<StorageError>() {

@@ -8,9 +8,10 @@ use schemars::SchemaGenerator;
 use althing_engine::core::context::NodeContext;
 use althing_plugins::api::{Api, ApiCall, Catalog, OperationName, RequestError, camel_case};
 
+use crate::operations::messages::find_by_key;
 use crate::operations::{Caller, Entry, Error, ErrorKind, Operations, Role, Scope, entries};
 
-pub(crate) const API: Api = Api { catalog, perform };
+pub(crate) const API: Api = Api { catalog, find_sent, perform };
 
 fn catalog() -> &'static Catalog {
     static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
@@ -30,6 +31,22 @@ fn catalog() -> &'static Catalog {
     &CATALOG
 }
 
+fn request_error(Error { kind, detail }: Error) -> RequestError {
+    RequestError { kind: kind.name(), message: detail }
+}
+
+fn find_sent(
+    node: Arc<NodeContext>,
+    key_id: u64,
+    key: String,
+) -> BoxFuture<'static, Result<String, RequestError>> {
+    let work = async move {
+        let sent = find_by_key(&node, key_id, &key).await?;
+        serde_json::to_string(&sent).map_err(|error| Error::new(ErrorKind::Internal, error))
+    };
+    Box::pin(async move { work.await.map_err(request_error) })
+}
+
 fn perform(node: Arc<NodeContext>, call: ApiCall) -> BoxFuture<'static, Result<String, RequestError>> {
     let ApiCall { key_id, key_name, scopes, domains, operation, input } = call;
     let scopes = scopes.iter().filter_map(|name| Scope::named(name)).collect();
@@ -43,7 +60,5 @@ fn perform(node: Arc<NodeContext>, call: ApiCall) -> BoxFuture<'static, Result<S
         let performed = (entry.perform)(&operations, &caller, input).await?;
         String::from_utf8(performed.json).map_err(|error| Error::new(ErrorKind::Internal, error))
     };
-    Box::pin(async move {
-        work.await.map_err(|Error { kind, detail }| RequestError { kind: kind.name(), message: detail })
-    })
+    Box::pin(async move { work.await.map_err(request_error) })
 }

@@ -2,7 +2,7 @@
 export const manifest = {
   api: 1,
   description: "Keeps new accounts from contacting strangers and from joining rooms on other servers",
-  scopes: ["users:read"],
+  scopes: ["users:read", "messages:read"],
   // The hooks see everybody's messages, so refusing during an outage would silence the whole server.
   outage: "pass",
   settings: {
@@ -27,7 +27,8 @@ export default function (plugin) {
     if (!entry || entry.expires < Date.now()) {
       entry = { ends: 0, expires: Date.now() + CACHE_MS };
       try {
-        entry.ends = Date.parse((await plugin.api.getUser({ user })).created) + duration;
+        const { created, imported } = await plugin.api.getUser({ user });
+        if (!imported) entry.ends = Date.parse(created) + duration;
       } catch (error) {
         // A free name is not cached, since it can be registered at any moment. The other types mean that it is not one of ours.
         if (error.type === "not-found") return false;
@@ -51,11 +52,19 @@ export default function (plugin) {
     return false;
   }
 
+  // No hook sees the messages of plug-ins and the operator, or the nickname under which a private message arrives.
+  async function hasReceivedFrom(user, address) {
+    const page = await plugin.api.listUserMessages({ user, with: address }).catch((error) => {
+      if (error.temporary) throw error;
+    });
+    return page?.items.some(({ from }) => from === address || from?.split("/")[0] === address);
+  }
+
   async function mayContact({ sender, to }, recipient) {
     if ([sender, sender.split("@")[1], ...allowed].includes(recipient)) return true;
     // A private message to an occupant is not addressed to the room itself.
-    if (to === recipient && (await isLocalRoom(recipient))) return true;
-    return (await plugin.store.user(sender).get(recipient)) || isContact(sender, recipient);
+    if (to?.split("/")[0] === recipient && (await isLocalRoom(recipient))) return to === recipient || hasReceivedFrom(sender, to);
+    return (await plugin.store.user(sender).get(recipient)) || (await isContact(sender, recipient)) || hasReceivedFrom(sender, recipient);
   }
 
   async function check(stanza) {

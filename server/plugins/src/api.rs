@@ -11,14 +11,18 @@ use althing_engine::core::context::NodeContext;
 #[doc(hidden)]
 pub const KEY_PREFIX: &str = "plugin:";
 
+type Output = BoxFuture<'static, Result<String, RequestError>>;
+
 /// The state by which plug-ins reach the operations.
 #[derive(Clone, Copy)]
 #[doc(hidden)]
 pub struct Api {
     /// Returns the names that plug-ins can use.
     pub catalog: fn() -> &'static Catalog,
+    /// Returns the output of the send with this idempotency key by the API key with this id, whatever its content was.
+    pub find_sent: fn(Arc<NodeContext>, u64, String) -> Output,
     /// Performs an operation, and returns its output as JSON.
-    pub perform: fn(Arc<NodeContext>, ApiCall) -> BoxFuture<'static, Result<String, RequestError>>,
+    pub perform: fn(Arc<NodeContext>, ApiCall) -> Output,
 }
 
 /// All operations and scopes.

@@ -11,6 +11,8 @@ use tracing::{info, warn};
 
 use althing_base::runtime::clock::{self, Stopwatch};
 use althing_base::runtime::rate_limit::{Bucket, Rate};
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
 use althing_services::values::Time;
 
 use crate::runtime::Failure;
@@ -65,6 +67,28 @@ pub(crate) enum Problem {
         count: u64,
         error: String,
     },
+    /// Messages to a bot are not being answered.
+    Backlog {
+        bot: BareJid,
+        reason: String,
+    },
+    /// The event that is being handled is from this time, which is long ago.
+    Behind {
+        since: Timestamp,
+    },
+    /// The plug-in replies in the name of an account whose inbox nobody empties.
+    Unread {
+        account: BareJid,
+        count: u32,
+    },
+}
+
+/// What an operator does about a restored plug-in that lacks these secret settings.
+#[must_use]
+#[doc(hidden)]
+pub fn missing_secrets_fix(plugin: &str, secrets: &[String]) -> String {
+    let options = String::from_iter(secrets.iter().map(|name| format!(" --secret {name}=VALUE")));
+    format!("Run `althing plugin set {plugin}{options}`, or `althing plugin disable {plugin}`.")
 }
 
 /// The log and the problems of one plug-in.
@@ -181,11 +205,16 @@ impl Diagnostics {
         self.state.lock().report(problem);
     }
 
+    /// Forgets the problems that are over.
+    pub(crate) fn withdraw(&self, is_over: fn(&Problem) -> bool) {
+        self.state.lock().problems.retain(|(problem, _)| !is_over(problem));
+    }
+
     /// Records that events are flowing again, so the failures of their handlers no longer matter.
     pub(crate) fn clear_stall(&self) {
         let mut state = self.state.lock();
         if state.problems.iter().any(|(problem, _)| matches!(problem, Problem::Stalled { .. })) {
-            state.problems.retain(|(problem, _)| matches!(problem, Problem::Looping | Problem::Gap));
+            state.problems.retain(|(it, _)| !matches!(it, Problem::Stalled { .. } | Problem::Failing { .. }));
             state.failures = Default::default();
         }
     }
@@ -195,10 +224,12 @@ impl Diagnostics {
         let state = self.state.lock();
         let recent = state.problems.iter().filter(|(_, at)| at.elapsed() < PROBLEM_LIFETIME);
         let rank = |problem: &&Problem| match problem {
-            Problem::Stalled { .. } => 0,
+            Problem::Stalled { .. } | Problem::Backlog { .. } => 0,
             Problem::Looping => 1,
             Problem::Gap => 2,
             Problem::Failing { .. } => 3,
+            Problem::Behind { .. } => 4,
+            Problem::Unread { .. } => 5,
         };
         recent.map(|(problem, _)| problem).min_by_key(rank).cloned()
     }

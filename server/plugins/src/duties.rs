@@ -20,12 +20,12 @@ use althing_cluster::backoff::Backoff;
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{self, BareJid};
 use althing_proto::time::Timestamp;
 use althing_services::events::{self, Batch, Event, Filter, ReadError};
 use althing_storage::{
-    DeleteOrphanedValues, EventCursor, EventKind, FindOrphanedValues, GetAccountStatus, GetPluginValue,
-    ListRemovedPlugins, StorageError, SwapPluginValue, ValueOwner,
+    DeleteOrphanedValues, EventCursor, EventKind, FindOrphanedValues, GetAccountStatus, GetInboxSummary,
+    GetPluginValue, ListRemovedPlugins, StorageError, SummarizeAccounts, SwapPluginValue, ValueOwner,
 };
 
 use crate::api::KEY_PREFIX;
@@ -37,6 +37,10 @@ use crate::registry::{self, Plugins};
 use crate::runtime::Failure;
 
 const CURSOR_KEY: &str = "cursor";
+/// The interval of each timer, in the order of their keys.
+const TIMERS_KEY: &str = "timers";
+/// The account whose inbox was last found to be filling up.
+const UNREAD_KEY: &str = "unread";
 const BATCH_EVENTS: usize = 100;
 /// How long one read waits for events.
 const POLL_TIME: Duration = Duration::from_secs(5);
@@ -45,6 +49,8 @@ const MAX_BATCH_TIME: Duration = Duration::from_secs(1);
 const EVENT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// After this many attempts, an event that keeps failing is a health condition.
 const MAX_QUIET_ATTEMPTS: u32 = 3;
+/// Handling an older event is a health condition.
+const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
 /// The rate at which handlers may react to what plug-ins have done, with further changes.
 const CHAIN_RATE: Rate = Rate::per_second(20, Duration::from_secs(10));
 /// A timer compares its stored time with the clock at least this often.
@@ -156,8 +162,15 @@ async fn serve(node: &Arc<NodeContext>, plugin: &Arc<Plugin>) {
     };
     let events = async {
         if !plugin.description.event_kinds().is_empty() {
-            let mut consumer =
-                Consumer { node, plugin, handling: &handling, attempts: 0, chain: Bucket::default() };
+            let mut consumer = Consumer {
+                node,
+                plugin,
+                handling: &handling,
+                attempts: 0,
+                chain: Bucket::default(),
+                sender: None,
+                next_inbox_check: Instant::now(),
+            };
             Job::new("plugin_events", POLL_TIME, Scope::OneNode)
                 .run(node, async || consumer.round().await)
                 .await;
@@ -184,18 +197,58 @@ fn accept_any(_: IgnoredAny) -> Result<((), &'static str), String> {
     Ok(((), "ok"))
 }
 
+/// PURE: gives each of `intervals` a slot. It keeps a slot with the same interval, or else takes one that no other timer has kept.
+fn assign_slots(mut slots: Vec<u64>, mut intervals: Vec<u64>) -> Vec<u64> {
+    let mut unused = Vec::new();
+    for slot in &mut slots {
+        match intervals.iter().position(|interval| interval == slot) {
+            Some(index) => drop(intervals.remove(index)),
+            None => unused.push(slot),
+        }
+    }
+    let mut intervals = intervals.into_iter();
+    for (slot, interval) in unused.into_iter().zip(&mut intervals) {
+        *slot = interval;
+    }
+    slots.extend(intervals);
+    slots
+}
+
+/// The key of a timer's last run. It stays the same if an update adds, removes or reorders other timers.
+async fn timer_key(
+    node: &NodeContext,
+    plugin: &Plugin,
+    position: usize,
+    seconds: u64,
+) -> anyhow::Result<String> {
+    let intervals = |count| {
+        plugin.handlers().take(count).filter_map(|(_, handler)| match handler {
+            Handler::Timer { seconds } => Some(*seconds),
+            _ => None,
+        })
+    };
+    let progress = Progress { node, plugin: plugin.head.id, key: TIMERS_KEY };
+    let stored = progress.read::<String>().await?;
+    let before: Vec<u64> = serde_json::from_str(stored.as_deref().unwrap_or("[]"))?;
+    let slots = assign_slots(before.clone(), intervals(usize::MAX).collect());
+    if slots != before {
+        // If this is too late, another timer of the plug-in has stored the same.
+        progress.swap(stored, serde_json::to_string(&slots)?).await?;
+    }
+    let earlier = intervals(position).filter(|other| *other == seconds).count();
+    let slot = slots.iter().enumerate().filter(|(_, other)| **other == seconds).nth(earlier);
+    Ok(format!("timer {}", slot.map_or(0, |(index, _)| index)))
+}
+
 /// Runs a timer if it is due. The run is recorded first, so it happens at most once for each interval, across restarts too.
-async fn tick(
+pub(crate) async fn tick(
     node: &Arc<NodeContext>,
     plugin: &Arc<Plugin>,
     position: usize,
     interval: Duration,
 ) -> anyhow::Result<Next> {
-    // Not the position, so that an update which adds other handlers keeps the schedule.
-    let earlier =
-        plugin.handlers().take(position).filter(|(_, handler)| matches!(handler, Handler::Timer { .. }));
-    let key = format!("timer {}", earlier.count());
-    let (progress, now) = (Progress { node, plugin: plugin.head.id, key: &key }, node.now());
+    let key = timer_key(node, plugin, position, interval.as_secs()).await?;
+    let (progress, now) = (Progress { node, plugin: plugin.head.id, key: &key }, crate::fixture::now(node));
     let stored = progress.read::<u64>().await?;
     // A time in the future is from a wrong clock, and would stop the timer.
     let last = stored.map(Timestamp::from_millis).filter(|last| !last.is_future(now));
@@ -221,6 +274,9 @@ struct Consumer<'a> {
     /// The failed attempts on the next event.
     attempts: u32,
     chain: Bucket,
+    /// The account in whose name the plug-in has last sent a message, until its inbox is checked.
+    sender: Option<BareJid>,
+    next_inbox_check: Instant,
 }
 
 impl Consumer<'_> {
@@ -231,6 +287,10 @@ impl Consumer<'_> {
             domains: plugin.domains.clone(),
             with_texts: true,
         };
+        if filter.kinds.contains(EventKind::MessageStored) && Instant::now() >= self.next_inbox_check {
+            self.next_inbox_check = Instant::now() + POLL_TIME;
+            self.check_inbox().await?;
+        }
         // Each time, because the operator can skip events.
         let stored = read_cursor(node, plugin.head.id).await?;
         let wait = if self.attempts > 0 { Duration::ZERO } else { POLL_TIME };
@@ -258,6 +318,42 @@ impl Consumer<'_> {
         Ok(Next::After(EVENT_BACKOFF.delay_after(self.attempts)))
     }
 
+    /// Reports an account that only the plug-in uses, once it has half of the messages that strangers can send it. The server cannot
+    /// empty that inbox, because a person may yet log in to read it.
+    async fn check_inbox(&mut self) -> Result<(), StorageError> {
+        let (node, config) = (self.node, Arc::clone(&self.node.config()));
+        let limit = config.offline.messages * config.offline.strangers_percent / 200;
+        // It is stored, because a full inbox causes no more events.
+        let progress = Progress { node, plugin: self.plugin.head.id, key: UNREAD_KEY };
+        let known = progress.read::<BareJid>().await?;
+        for account in known.clone().into_iter().chain(self.sender.take()) {
+            let users = vec![account.clone()];
+            let (inbox, summaries) = node
+                .storage
+                .ask((GetInboxSummary { user: account.clone() }, SummarizeAccounts { users }))
+                .await?;
+            let has_reader = summaries.iter().flatten().any(|summary| summary.last_login.is_some())
+                || !node.routes.locate_account(&account).is_empty();
+            if inbox.messages > limit && !has_reader {
+                if known.as_ref() != Some(&account) {
+                    progress.swap(known, account.clone()).await?;
+                }
+                self.plugin.diagnostics.report(Problem::Unread { account, count: inbox.messages });
+                return Ok(());
+            }
+        }
+        self.plugin.diagnostics.withdraw(|problem| matches!(problem, Problem::Unread { .. }));
+        Ok(())
+    }
+
+    /// Records the time of the oldest event that is not handled yet, if there is one.
+    fn note_lag(&self, oldest: Option<Timestamp>) {
+        match oldest.filter(|oldest| self.node.now().since(*oldest) >= MAX_HEALTHY_LAG) {
+            Some(since) => self.plugin.diagnostics.report(Problem::Behind { since }),
+            None => self.plugin.diagnostics.withdraw(|problem| matches!(problem, Problem::Behind { .. })),
+        }
+    }
+
     /// Where to continue after a restore, or after events have expired. A backup has the cursor that goes with its log.
     async fn bridge_gap(&self, filter: &Filter, cursor: EventCursor) -> Result<EventCursor, StorageError> {
         let events::Bounds { first, last } = events::bounds(self.node, filter.kinds).await?;
@@ -275,18 +371,26 @@ impl Consumer<'_> {
             if began.elapsed() >= MAX_BATCH_TIME || !is_current(self.node, self.plugin) {
                 return Ok((reached, None));
             }
+            self.note_lag(Some(event.time.0));
             if let Err(failure) = self.handle(event).await? {
                 let error = self.plugin.diagnostics.clean(&failure.to_string());
                 return Ok((reached, Some(Problem::Stalled { event: event.kind.clone(), error })));
             }
             reached = Some(event.cursor.parse()?);
         }
+        if batch.lag == 0 {
+            self.note_lag(None);
+        }
         Ok((Some(batch.next), None))
     }
 
     async fn handle(&mut self, event: &Event) -> serde_json::Result<Result<(), Failure>> {
         let (node, plugin, kind) = (self.node, self.plugin, EventKind::named(&event.kind));
-        let is_chained = event.apikey.as_deref().is_some_and(|key| key.starts_with(KEY_PREFIX));
+        let cause = event.apikey.as_deref().and_then(|key| key.strip_prefix(KEY_PREFIX));
+        let is_chained = cause.is_some();
+        if cause == Some(plugin.head.name.as_str()) && kind == Some(EventKind::MessageStored) {
+            self.sender = self.account_in(event, "from").or(self.sender.take());
+        }
         let handlers = plugin
             .handlers()
             .filter(|(_, handler)| kind.is_some_and(|kind| handler.event_kinds().contains(kind)));
@@ -304,7 +408,7 @@ impl Consumer<'_> {
                     return Ok(Err(failure));
                 }
                 let text = format!(
-                    "an event of the type {} is not retried: its account is deleted or disabled",
+                    "an event of the type {} is not retried: one of its accounts is deleted or disabled",
                     event.kind
                 );
                 plugin.diagnostics.log(false, &text);
@@ -320,12 +424,19 @@ impl Consumer<'_> {
         Ok(Ok(()))
     }
 
-    /// Whether the account of an event is deleted or disabled. Retrying what it cannot get would hold up everybody else's events.
+    /// The local account in a field of an event.
+    fn account_in(&self, event: &Event, field: &str) -> Option<BareJid> {
+        let user = jid::parse(event.data.get(field)?.as_str()?).ok()?.into_bare();
+        (user.node().is_some() && self.node.serves(user.domain().as_str())).then_some(user)
+    }
+
+    /// Whether an account of an event is deleted or disabled. Retrying what it cannot get would hold up everybody else's events.
     async fn is_account_gone(&self, event: &Event) -> bool {
-        let user = event.data.get("user").and_then(|user| BareJid::new(user.as_str()?).ok());
-        let Some(user) = user.filter(|user| self.node.serves(user.domain().as_str())) else { return false };
-        let status = self.node.storage.ask(GetAccountStatus { user }).await;
-        status.is_ok_and(|status| status.is_none_or(|status| status.disabled.is_some()))
+        let users =
+            ["user", "from", "to", "reporter"].into_iter().filter_map(|field| self.account_in(event, field));
+        let statuses =
+            self.node.storage.ask(Vec::from_iter(users.map(|user| GetAccountStatus { user }))).await;
+        statuses.into_iter().flatten().any(|status| status.is_none_or(|status| status.disabled.is_some()))
     }
 }
 
@@ -367,6 +478,21 @@ mod tests {
     use althing_storage::ListPluginValues;
 
     use super::*;
+
+    #[test]
+    fn a_timer_keeps_its_slot_across_updates() {
+        let cases: [(&str, &[u64], &[u64], &[u64]); 6] = [
+            ("installed", &[], &[60, 5], &[60, 5]),
+            ("reordered", &[60, 5], &[5, 60], &[60, 5]),
+            ("inserted", &[60], &[5, 60], &[60, 5]),
+            ("removed", &[60, 5], &[5], &[60, 5]),
+            ("changed", &[60, 5], &[5, 90], &[90, 5]),
+            ("doubled", &[5], &[5, 5], &[5, 5]),
+        ];
+        for (case, slots, intervals, expected) in cases {
+            assert_eq!(assign_slots(slots.to_vec(), intervals.to_vec()), expected, "{case}");
+        }
+    }
 
     #[tokio::test]
     async fn only_the_values_of_the_removed_plugin_are_deleted() {

@@ -126,7 +126,7 @@ impl Question {
 
 impl PluginSet {
     fn has_veto(&self, veto: Veto) -> bool {
-        self.active().any(|plugin| plugin.description.handlers.contains(&Handler::Veto(veto)))
+        self.enabled().any(|plugin| plugin.description.handlers.contains(&Handler::Veto(veto)))
     }
 
     /// Asks the hooks in order, until one refuses.
@@ -146,7 +146,7 @@ impl PluginSet {
         };
         let mut decision = Decision::Allow;
         for plugin in &self.0 {
-            if !plugin.is_active() || !plugin.covers(&node.config(), &subject) {
+            if !plugin.head.is_enabled || !plugin.covers(&node.config(), &subject) {
                 continue;
             }
             for (position, handler) in plugin.handlers() {
@@ -189,7 +189,7 @@ impl PluginSet {
                     || stanza.to().is_some_and(is_reached)
                     || recipients(&config, stanza).iter().any(is_reached)
             };
-            if !plugin.is_active() || !is_visible() {
+            if !plugin.head.is_enabled || !is_visible() {
                 continue;
             }
             for (position, handler) in plugin.handlers() {
@@ -294,7 +294,7 @@ fn describe_upload(user: &BareJid, name: &str, size: u64, content_type: Option<&
 
 impl Hooks for PluginSet {
     fn wants(&self, element: &Element) -> bool {
-        self.active().flat_map(|plugin| &plugin.description.handlers).any(|handler| match handler {
+        self.enabled().flat_map(|plugin| &plugin.description.handlers).any(|handler| match handler {
             Handler::Stanza(interest) => interest.matches(element),
             Handler::Veto(veto) => Purpose::of(element).is_some_and(|purpose| purpose.may_need(*veto)),
             _ => false,

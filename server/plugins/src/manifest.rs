@@ -184,6 +184,13 @@ impl Description {
         self.manifest.outage
     }
 
+    /// Whether stanzas or actions are refused while the plug-in cannot run.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn refuses_in_outage(&self) -> bool {
+        self.outage() == Outage::Refuse && self.handlers.iter().any(Handler::is_hook)
+    }
+
     /// Its handlers for an operator, such as `before message`.
     #[must_use]
     #[doc(hidden)]

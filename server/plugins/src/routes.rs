@@ -133,7 +133,7 @@ pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Rou
     let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (path, mut allowed) = (format!("/{path}"), Vec::new());
     let wanted = if method == Method::HEAD { "GET" } else { method.as_str() };
-    for plugin in plugins.active().filter(|plugin| plugin.head.name == name) {
+    for plugin in plugins.enabled().filter(|plugin| plugin.head.name == name) {
         for (position, handler) in plugin.handlers() {
             let Handler::Route { method, path: pattern, scope } = handler else { continue };
             match parameters(pattern, &path) {

@@ -13,8 +13,10 @@ use serde::Serialize;
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::Request;
 use althing_admin::operations::keys::ListKeys;
+use althing_admin::operations::plugins::ListPlugins;
 use althing_admin::operations::values::Limit;
 use althing_base::config::{Config, read_text};
+use althing_plugins::missing_secrets_fix;
 use althing_proto::jid::BareJid;
 use althing_services::backup::destination::{Input, newest_backup, open_backup};
 use althing_services::backup::encryption::{self, Keys};
@@ -175,6 +177,7 @@ impl Verified {
         self.input.rewind()?;
         let file = encryption::plaintext(&mut self.input, &self.keys)?;
         take_in(node, file, self.totals, no_files).context("the backup was not restored")?;
+        name_stopped_plugins(node);
         let keys = node.list(&ListKeys { after: None, limit: Limit::default() });
         let names = keys.map(|keys| Vec::from_iter(keys.into_iter().map(|key| key.name)));
         match &names {
@@ -186,6 +189,19 @@ impl Verified {
             Err(error) => note(format_args!("the restored API keys cannot be listed: {error:#}")),
         }
         Ok(names.ok())
+    }
+}
+
+/// Tells the operator which of the restored plug-ins need their secrets.
+fn name_stopped_plugins(node: &mut Connection) {
+    let plugins = node.list(&ListPlugins::default()).unwrap_or_else(|error| {
+        note(format_args!("the restored plug-ins cannot be listed: {error:#}"));
+        Vec::new()
+    });
+    for plugin in plugins.iter().filter(|plugin| !plugin.secrets.is_empty()) {
+        let effect = if plugin.refusing { ", so everything that it hooks is refused" } else { "" };
+        let fix = missing_secrets_fix(&plugin.name, &plugin.secrets);
+        note(format_args!("the plug-in {} cannot run without its secrets{effect}. {fix}", plugin.name));
     }
 }
 

@@ -121,6 +121,31 @@ def test_quarantine_lets_a_new_account_reach_only_those_who_want_it(node, api):
     assert gateway.wait_for("{*}body").findtext("{*}body") == "Hi, Eve"
 
 
+def test_quarantine_lets_a_new_account_reply_and_spares_imported_ones(node, api, tmp_path):
+    old, helper = Account.unique("old"), node.add_user("helper")
+    user = f"<user name='{old.jid.split('@')[0]}' password='{old.password}'/>"
+    file = tmp_path / "old.xml"
+    file.write_text(f"<server-data xmlns='urn:xmpp:pie:0'><host jid='{DOMAIN}'>{user}</host></server-data>")
+    node.run("import", file)
+    install(api, "welcome", text="Hello", sender=helper.jid)
+    install(api, "quarantine", hours="1")
+    veteran, new, bystander = online(node, old), online(node, node.add_user()), online(node, helper)
+    assert next_text(new) == "Hello"
+    new.chat(helper.jid, "Thanks")
+    assert next_text(bystander) == "Thanks"
+
+    api.put(f"/v1/rooms/{ROOM}", {"options": {"members_only": False}})
+    for nick, client in (("old", veteran), ("new", new), ("other", bystander)):
+        client.send(f"<presence to='{ROOM}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        client.wait_for(".//{*}status[@code='110']")
+    veteran.chat(f"{ROOM}/new", "In private")
+    assert next_text(new) == "In private"
+    new.chat(f"{ROOM}/old", "A reply")
+    assert next_text(veteran) == "A reply"
+    new.chat(f"{ROOM}/other", "Buy")
+    assert outcome(new.wait_for("{jabber:client}error")) == "policy-violation"
+
+
 def test_quarantine_ends(node, api):
     ann, ben = node.add_user("ann"), node.add_user("ben")
     install(api, "quarantine", hours="0.0000001")

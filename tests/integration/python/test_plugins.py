@@ -476,7 +476,7 @@ def test_a_backup_has_everything_but_the_secrets(own_server, tmp_path):
         node.run("restore", tmp_path / "backup")
         new = Server(node)
         assert note(Client(node).open().log_in(ann.account)).findtext("{*}note") == "kept"
-        assert new.request("GET", "/").status == 404
+        assert new.request("GET", "/").status == 503
         assert "--secret" in until_condition(node, "plugin", "warning")["fix"]
         node.run("plugin", "set", "test", "--secret", "token=new")
         assert new.json("/") == {"a": "1", "token": "new"}

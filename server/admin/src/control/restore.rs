@@ -59,7 +59,12 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
         node.storage.engine.backup_source()?;
     }
     let can_discard = node.storage.engine.supports(Feature::UnusedAccounts);
-    match run(node, BeginRestore { id }).await {
+    let begun = run(node, BeginRestore { id }).await;
+    if matches!(begun, Ok(true)) {
+        // Each node finds that its plug-ins are being replaced.
+        reload_plugins(node).await;
+    }
+    match begun {
         Err(error)
             if can_discard
                 && matches!(error.downcast_ref::<StorageError>(), Some(StorageError::Backup { .. })) =>
@@ -116,10 +121,14 @@ pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<bool> 
     if althing_services::domains::is_supported(node) {
         althing_services::domains::reload_everywhere(node).await;
     }
+    reload_plugins(node).await;
+    althing_services::webhooks::reload_everywhere(node).await;
+    Ok(done)
+}
+
+async fn reload_plugins(node: &NodeContext) {
     // A stopped server has neither operations nor plug-ins.
     if crate::operations::Operations::of(node).is_ok() && node.storage.engine.supports(Feature::Plugins) {
         althing_plugins::reload_everywhere(node).await;
     }
-    althing_services::webhooks::reload_everywhere(node).await;
-    Ok(done)
 }

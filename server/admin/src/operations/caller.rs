@@ -145,11 +145,15 @@ impl Caller {
         matches!(self.role, Role::Key { .. }).then(|| self.name.clone())
     }
 
+    pub(crate) fn is_plugin(&self) -> bool {
+        matches!(self.role, Role::Key { .. }) && self.name.starts_with(KEY_PREFIX)
+    }
+
     /// Whether the hooks of plug-ins skip what the caller does. So a plug-in can neither lock the operator out nor hook itself.
     pub(crate) fn is_exempt_from_hooks(&self) -> bool {
         match self.role {
             Role::Operator | Role::Administrator => true,
-            Role::Key { .. } => self.console_key.is_some() || self.name.starts_with(KEY_PREFIX),
+            Role::Key { .. } => self.console_key.is_some() || self.is_plugin(),
             Role::Component { .. } => false,
         }
     }

@@ -46,8 +46,11 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Markup {
             .hidden("name", name)
             .command(format!("althing plugin {action} {{name}}"))
     };
-    let state =
-        if plugin.enabled { ui::badge(Tone::Good, "enabled") } else { ui::badge(Tone::Plain, "disabled") };
+    let state = match (plugin.enabled, plugin.refusing) {
+        (true, _) => ui::badge(Tone::Good, "enabled"),
+        (false, true) => ui::badge(Tone::Bad, "secrets missing"),
+        (false, false) => ui::badge(Tone::Plain, "disabled"),
+    };
     let handlers = html! {
         (plugin.handlers.join(", "))
         @if !plugin.events_off.is_empty() { " " (ui::badge(Tone::Warning, "disabled event types")) " " (plugin.events_off.join(", ")) }
@@ -67,7 +70,7 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Markup {
         ]))
         (ui::table(&["Node", "State", "Calls", "Failures"], nodes, Markup::default()))
         .actions {
-            @if plugin.enabled {
+            @if plugin.enabled || plugin.refusing {
                 (form("disable", "Disable").confirm(format!("Disable {name}? Its hooks will stop checking stanzas and actions.")).dialog(visit))
             } @else {
                 (form("enable", "Enable").button(visit))

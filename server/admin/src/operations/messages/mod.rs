@@ -5,13 +5,14 @@ mod send;
 
 use serde_json::Value;
 
+use althing_engine::core::context::NodeContext;
 use althing_engine::routing::messages::stored_messages::random_id;
 use althing_engine::routing::messages::submission::{SendError, Sent};
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::SendKey;
+use althing_storage::{GetSend, SendKey};
 
 use super::parse_address;
 use crate::operations::prelude::*;
@@ -121,9 +122,25 @@ fn send_key(call: &Call<'_>, text: Option<&str>, content: &Value) -> Result<Opti
         )));
     }
     Ok(Some(SendKey {
-        name: StanzaId::derived(text, &[b"name", &application(call).to_be_bytes()]),
+        name: send_name(application(call), text),
         content: StanzaId::derived(text, &[b"content", content.to_string().as_bytes()]),
     }))
+}
+
+fn send_name(application: u64, idempotency_key: &[u8]) -> StanzaId {
+    StanzaId::derived(idempotency_key, &[b"name", &application.to_be_bytes()])
+}
+
+/// The message that an application has sent with this `Idempotency-Key`, whatever its content.
+pub(crate) async fn find_by_key(
+    node: &NodeContext,
+    application: u64,
+    key: &str,
+) -> Result<SentMessage, Error> {
+    let record = node.storage.ask(GetSend { name: send_name(application, key.as_bytes()) }).await?;
+    let record =
+        record.ok_or_else(|| Error::unavailable("the record of the earlier send has just expired"))?;
+    Ok(Sent { id: record.id, stamp: record.stamp, is_repeated: true }.into())
 }
 
 fn new_id(call: &Call<'_>) -> Result<StanzaId, Error> {

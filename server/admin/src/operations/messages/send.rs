@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use althing_base::rules::delivery_rules::is_chat_state;
 use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
-use althing_engine::routing::messages::submission::{Submission, max_message_bytes, submit};
+use althing_engine::routing::messages::submission::{SendError, Sent, Submission, max_message_bytes, submit};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, is_reserved_for_server};
 use althing_proto::xml::build::ElementExt;
@@ -117,6 +118,8 @@ impl Operation for SendMessage {
         }
         message.set(name!("type"), kind.name());
         let message = Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message);
+        // As a client's would be. An error would make an event handler retry, and hold up all other users.
+        let may_be_discarded = call.caller.is_plugin() && is_chat_state(&message);
         let submission = Submission {
             stanza: message,
             id,
@@ -124,7 +127,12 @@ impl Operation for SendMessage {
             key,
             is_delivered: self.is_delivered,
         };
-        Ok(submit(call.node, submission).await?.into())
+        match submit(call.node, submission).await {
+            Err(SendError::Offline | SendError::Full) if may_be_discarded => {
+                Ok(Sent { id, stamp: call.node.now(), is_repeated: false }.into())
+            }
+            sent => Ok(sent?.into()),
+        }
     }
 }
 

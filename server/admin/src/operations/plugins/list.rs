@@ -33,6 +33,9 @@ pub struct PluginStatus {
     pub description: Option<String>,
     /// Whether it runs. False if it is disabled, or lacks its secrets after a restore.
     pub enabled: bool,
+    /// Whether everything that it hooks is refused, because it lacks its secrets and has not been disabled.
+    #[serde(default)]
+    pub refusing: bool,
     /// The number of its version. Each change of the source, settings or domains adds one.
     pub version: u64,
     /// The version that a rollback restores.
@@ -119,6 +122,7 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
     Ok(PluginStatus {
         description: description.summary().map(str::to_owned),
         enabled,
+        refusing: head.is_enabled && !enabled && description.refuses_in_outage(),
         version: head.version,
         previous_version: head.previous,
         installed: Time(installed),

@@ -1,7 +1,7 @@
 //! Describes an account together with the person to whom it is bound.
 
 use althing_cluster::feature::Feature;
-use althing_storage::{Binding, GetBindings, Person, SuspensionReason};
+use althing_storage::{Binding, GetBindings, GetImportState, ImportState, Person, SuspensionReason};
 
 use super::{GetUser, User};
 use crate::operations::prelude::*;
@@ -27,6 +27,10 @@ pub struct BoundUser {
     pub sign_on: Option<UserBinding>,
     /// The person whose tokens `sources.jwt` accepts for this account.
     pub token_holder: Option<BoundPerson>,
+    /// Whether the account was imported, or restored with `althing restore --user`. If its source had no date, `created` is
+    /// the time of the import.
+    #[serde(default)]
+    pub imported: bool,
 }
 
 /// A person at an identity provider.
@@ -107,6 +111,7 @@ impl Operation for GetBoundUser {
     async fn run(self, call: &Call<'_>) -> Result<BoundUser, Error> {
         let user = call.account(&self.user)?;
         let account = GetUser { user: self.user }.run(call).await?;
+        let origin = call.node.storage.ask(GetImportState { owner: user.clone(), is_room: false }).await?;
         let bindings = match need_bindings(call) {
             Ok(()) => call.node.storage.ask(GetBindings { user }).await?,
             Err(_) => Box::default(),
@@ -115,6 +120,7 @@ impl Operation for GetBoundUser {
             account,
             sign_on: bindings.oidc.map(Into::into),
             token_holder: bindings.jwt.map(Into::into),
+            imported: origin == ImportState::Imported,
         })
     }
 }

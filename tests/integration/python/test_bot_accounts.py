@@ -370,7 +370,17 @@ def test_a_restore_brings_back_the_account_its_rooms_and_its_queue(tmp_path):
         until(lambda: ann.text(old.bot) == "re undeleted")
 
 
-@pytest.mark.gate
+def test_an_adopted_account_does_not_answer_its_old_messages(tmp_path):
+    with Node(tmp_path, API) as node:
+        server, ann = Server(node), User(node)
+        server.bot = node.add_user().jid
+        ann.chat(server.bot, "old")
+        until(lambda: server.api.items(f"/v1/users/{server.bot}/messages"), "the message is stored")
+        server.install(adopt=[server.bot])
+        assert ann.answer(server.bot, "new") == "re new"
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("store", both_stores())
 def test_another_node_takes_over_the_bot_and_its_rooms(tmp_path, store):
     with store_config(store) as settings, Cluster(tmp_path, CONFIG + settings) as cluster:

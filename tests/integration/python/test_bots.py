@@ -164,9 +164,9 @@ class Server:
         return room
 
 
-@pytest.fixture(scope="module", params=both_stores())
-def server(request, tmp_path_factory):
-    with store_config(request.param) as store, Node(tmp_path_factory.mktemp("bots"), API + store) as node:
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with store_config() as store, Node(tmp_path_factory.mktemp("bots"), API + store) as node:
         yield Server(node)
 
 

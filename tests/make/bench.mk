@@ -50,6 +50,9 @@ bench-pods: bench-binary $(VENV)/.installed ## measure the work per pod for the 
 		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,quota,QUOTA) \
 		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
+bench-plugins: bench-binary $(VENV)/.installed ## compare the CPU time of a plug-in's start and of its hooks with BASELINE=FILE
+	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/plugins.py $(call option,baseline,BASELINE) $(OPTIONS)
+
 bench-events: bench-binary $(VENV)/.installed ## compare the CPU time of a message without events, and with a webhook, filters or a plug-in (root); SECONDS, BASELINE
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/events.py \
 		$(call option,baseline,BASELINE) $(call option,seconds,SECONDS) $(OPTIONS)

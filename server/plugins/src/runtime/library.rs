@@ -20,9 +20,11 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("encoding", include_str!("web/encoding.js")),
     ("events", include_str!("web/events.js")),
     ("fetch", include_str!("web/fetch.js")),
+    ("store", include_str!("store.js")),
     ("streams", include_str!("web/streams.js")),
     ("timers", include_str!("web/timers.js")),
     ("url", include_str!("web/url.js")),
+    ("xml", include_str!("xml.js")),
 ];
 
 /// Evaluates one of the server's scripts. Stack traces omit its frames.

@@ -7,7 +7,7 @@
 //! | `engine.rs` | one QuickJS runtime with the plug-in loaded |
 //! | `budget.rs` | the limit on CPU time |
 //! | `prelude.js` | the object `plugin`, and which call the running code belongs to |
-//! | `library.rs`, `web/` | the scripts that are loaded at first use, such as the web standards |
+//! | `library.rs`, `web/` | the scripts that are loaded at first use: the web standards, and the other `.js` files |
 
 mod budget;
 mod engine;

@@ -1,11 +1,7 @@
 // The object `plugin`, and the calls between it and Rust (engine.rs). docs/developers/plugins.md describes the interface.
 // This script evaluates to a function, so that a plug-in cannot reach `host`.
 (host, shared) => {
-  // Enough to keep markup out of a name. The parser checks the rest.
-  const NAME = /^[^\s<>&"'=/:!?]+$/;
   const TEMPORARY = ["internal", "network", "outcome-unknown", "too-many-requests", "unavailable"];
-  const escapeText = (text) => String(text).replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll("]]>", "]]&gt;").replaceAll("\r", "&#13;");
-  const escapeValue = (text) => escapeText(text).replaceAll('"', "&quot;").replaceAll("\n", "&#10;").replaceAll("\t", "&#9;");
   const isMissing = (value) => value === undefined || value === null;
 
   /** JSON that Rust accepts: cutting a string can leave half of a surrogate pair. */
@@ -15,70 +11,8 @@
     return JSON.stringify(value, (_, item) => (typeof item === "string" ? item.toWellFormed() : item));
   }
 
-  function checkName(name) {
-    if (typeof name !== "string" || !NAME.test(name)) throw new TypeError(`${JSON.stringify(name)} is not an XML name`);
-    return name;
-  }
-
-  class Element {
-    constructor(name, attrs, children) {
-      this.name = name;
-      this.attrs = attrs;
-      this.children = children;
-    }
-    static from([name, attrs, ...children]) {
-      return new Element(name, attrs, children.map((child) => (typeof child === "string" ? child : Element.from(child))));
-    }
-    get namespace() {
-      return this.attrs.xmlns;
-    }
-    get text() {
-      return this.children.filter((child) => typeof child === "string").join("");
-    }
-    set text(text) {
-      this.children = [String(text)];
-    }
-    all(name, namespace) {
-      const matches = (child) => (isMissing(name) || child.name === name) && (isMissing(namespace) || child.namespace === namespace);
-      return this.children.filter((child) => child instanceof Element && matches(child));
-    }
-    child(name, namespace) {
-      return this.all(name, namespace)[0];
-    }
-    append(...children) {
-      for (const child of children.flat(Infinity)) {
-        if (child instanceof Element) this.children.push(child);
-        else if (typeof child === "object" && child !== null) throw new TypeError("a child must be an element or a string");
-        else if (!isMissing(child) && child !== false) this.children.push(String(child));
-      }
-      return this;
-    }
-    remove(name, namespace) {
-      const removed = new Set(this.all(name, namespace));
-      this.children = this.children.filter((child) => !removed.has(child));
-      return this;
-    }
-    toString(inherited) {
-      let xml = `<${checkName(this.name)}`;
-      Object.entries(this.attrs).forEach(([key, value], index) => {
-        if (isMissing(value) || (key === "xmlns" && value === inherited)) return;
-        // An attribute in a namespace is named "{namespace}name".
-        const end = key.startsWith("{") ? key.lastIndexOf("}") : -1;
-        const prefix = end >= 0 ? `n${index}:` : key.startsWith("xml:") ? "xml:" : "";
-        if (end >= 0) xml += ` xmlns:n${index}="${escapeValue(key.slice(1, end))}"`;
-        xml += ` ${prefix}${checkName(key.slice(end >= 0 ? end + 1 : prefix.length))}="${escapeValue(value)}"`;
-      });
-      if (this.children.length === 0) return `${xml}/>`;
-      const write = (child) => (child instanceof Element ? child.toString(this.namespace ?? inherited) : escapeText(child));
-      return `${xml}>${this.children.map(write).join("")}</${this.name}>`;
-    }
-  }
-
-  function xml(name, attrs, ...children) {
-    if (isMissing(attrs)) attrs = {};
-    if (Object.getPrototypeOf(attrs) !== Object.prototype) throw new TypeError("the second argument of xml() must be an object of attributes");
-    return new Element(checkName(name), { ...attrs }, []).append(children);
-  }
+  const isElement = (value) => value instanceof shared.load("xml").Element;
+  const xml = (...values) => shared.load("xml").xml(...values);
 
   /** The tree of a stanza is only built if a handler needs it. */
   class Stanza {
@@ -93,7 +27,7 @@
     }
     get element() {
       if (!this.#element) {
-        this.#element = Element.from(JSON.parse(this.#tree));
+        this.#element = shared.load("xml").Element.from(JSON.parse(this.#tree));
         this.#original = this.#element.toString();
         Object.freeze(this.#element.attrs);
       }
@@ -235,55 +169,6 @@
     return new Verdict(...fields);
   }
 
-  const parseValue = (json) => (json === null ? undefined : JSON.parse(json));
-
-  class Store {
-    #user;
-    constructor(user) {
-      this.#user = user;
-    }
-    #request(kind, key, more) {
-      if (typeof key !== "string") throw new TypeError("a key must be a string");
-      return request(kind, { user: this.#user, key, ...more });
-    }
-    user(address) {
-      if (typeof address !== "string") throw new TypeError("store.user() needs the address of a user");
-      return new Store(address);
-    }
-    async get(key) {
-      return parseValue(await this.#request("get", key));
-    }
-    async set(key, value) {
-      await this.#request("put", key, { value: encode(value) });
-    }
-    async delete(key) {
-      await this.#request("put", key);
-    }
-    async compareAndSet(key, expected, value) {
-      return this.#request("swap", key, { expected: encode(expected), value: encode(value) });
-    }
-    async update(key, change) {
-      for (;;) {
-        // The updates of a key take turns on each node, so only those of other nodes cause a retry.
-        const expected = await this.#request("lock", key);
-        try {
-          const value = change(parseValue(expected));
-          if (value instanceof Promise) throw new TypeError("the function of update() must not be async");
-          if (await this.#request("swap", key, { expected, value: encode(value) })) return value;
-        } finally {
-          await this.#request("unlock", key);
-        }
-      }
-    }
-    async *entries(prefix = "") {
-      for (let after, more = true; more; ) {
-        const page = await this.#request("list", prefix, { after });
-        for (const [key, json] of page.rows) yield [(after = key), JSON.parse(json)];
-        more = page.more;
-      }
-    }
-  }
-
   /** The body and the headers of a request or a response. */
   function content({ json, text, html, body, headers = {} }) {
     const lower = Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), String(value)]));
@@ -319,11 +204,15 @@
     return host.signJwt(key, encode(header), encode(claims));
   }
 
+  // Most hooks end with this, so it is encoded only once.
+  const PASS = Object.freeze({ verdict: "pass" });
+  const PASS_JSON = encode(PASS);
+
   function hookResult(result) {
     if (result instanceof Verdict) return result;
     // `return false` would look like a refusal, and do nothing.
     if (result !== undefined && typeof result !== "object") throw new TypeError("a hook must return plugin.refuse(), plugin.drop() or nothing");
-    return { verdict: "pass" };
+    return PASS;
   }
 
   // For each method of `plugin`: the argument of its handlers, and their result for Rust.
@@ -331,13 +220,16 @@
   const ADAPTERS = {
     before: {
       argument: (input, tree) => (tree ? new Stanza(input, tree) : Object.freeze(input)),
-      result: (result, argument) => ({ ...hookResult(result), xml: argument instanceof Stanza ? Stanza.changes(argument) : undefined }),
+      result(result, argument) {
+        const xml = argument instanceof Stanza ? Stanza.changes(argument) : undefined;
+        return xml ? { ...hookResult(result), xml } : hookResult(result);
+      },
     },
     handle: {
       argument: (input, tree) => new Stanza(input, tree),
       result(result) {
         if (result instanceof Verdict) return result;
-        if (isMissing(result) || result instanceof Element) return { verdict: "pass", xml: result?.toString() };
+        if (isMissing(result) || isElement(result)) return { verdict: "pass", xml: result?.toString() };
         throw new TypeError("an IQ handler must return plugin.xml(), plugin.refuse() or nothing");
       },
     },
@@ -399,7 +291,8 @@
       running.delete(id);
       call.hasPassed = !(result instanceof Verdict);
       if (call.hasPassed && call.unreturned) warn(host.describe(call.unreturned));
-      host.finish(id, encode(adapter.result(result, argument, call)));
+      const value = adapter.result(result, argument, call);
+      host.finish(id, value === PASS ? PASS_JSON : encode(value));
     };
     const fail = (error) => {
       running.delete(id);
@@ -420,7 +313,7 @@
 
   function show(value) {
     if (value instanceof Error) return host.describe(value);
-    if (typeof value !== "object" || value instanceof Element) return String(value);
+    if (typeof value !== "object" || isElement(value)) return String(value);
     try {
       return JSON.stringify(value);
     } catch {
@@ -430,7 +323,7 @@
 
   const log = (isWarning) => (...values) => host.log(isWarning, values.map(show).join(" ").toWellFormed());
   globalThis.console = { debug: log(false), log: log(false), info: log(false), warn: log(true), error: log(true) };
-  Object.assign(shared, { register, request, send, cancel, currentCall: () => current, warn, checkKeys, encode, hookResult, isMissing, Verdict });
+  Object.assign(shared, { register, request, send, cancel, currentCall: () => current, warn, checkKeys, encode, hookResult, isMissing, NativePromise, Verdict });
   shared.define("fetch", "fetch", "Headers", "Request", "Response");
   shared.define("timers", "setTimeout", "setInterval", "clearTimeout", "clearInterval");
 
@@ -455,7 +348,9 @@
       drop: () => verdict("drop", "drop"),
       startDisabled: () => verdict("startDisabled", "disable"),
       api: new Proxy({}, { get: operation }),
-      store: new Store(),
+      get store() {
+        return shared.load("store");
+      },
       locate: (address) => request("locate", String(address)),
       fetch,
       xml,

@@ -33,8 +33,15 @@ fn start(body: &str) -> Runtime {
         }}"
     );
     let (settings, domains) = Default::default();
-    let program =
-        Program { name: "test".to_owned(), source, settings, domains, catalog: &CATALOG, expected: None };
+    let program = Program {
+        name: "test".to_owned(),
+        source,
+        settings,
+        domains,
+        catalog: &CATALOG,
+        expected: None,
+        fixture: None,
+    };
     let priority = WorkPriority::of(&Config::default());
     Runtime::start(program, Arc::new(Diagnostics::new("test")), tokio::runtime::Handle::current(), priority)
 }
@@ -86,6 +93,30 @@ async fn a_promise_that_never_settles_frees_its_host() {
         }
     };
     timeout(Duration::from_secs(30), is_freed).await.unwrap();
+}
+
+#[tokio::test]
+async fn long_calls_run_concurrently_and_end_when_they_are_dropped() {
+    const CALLS: usize = 500;
+    // Each timer holds the host, like the call and its request.
+    let runtime = start("setTimeout(() => {}, 500000); await plugin.store.get('a');");
+    let host = Arc::new(SlowHost::default());
+    let long = |handler| {
+        let (input, tree, host) = ("{}".to_owned(), String::new(), Arc::clone(&host));
+        let deadline = Instant::now() + Duration::from_secs(600);
+        runtime.call_long(Call { handler, input, tree, host, deadline, cpu_limit: Duration::MAX })
+    };
+    let until_held = async |count: usize| {
+        while Arc::strong_count(&host) != 1 + count {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        _ = futures_util::future::join_all((0..CALLS).map(|_| long(0))) => panic!("the calls have ended"),
+        waited = timeout(Duration::from_secs(60), until_held(3 * CALLS)) => waited.unwrap(),
+    }
+    timeout(Duration::from_secs(60), until_held(0)).await.unwrap();
+    assert_eq!(long(2).await.result.unwrap(), r#"{"verdict":"drop"}"#);
 }
 
 #[tokio::test]

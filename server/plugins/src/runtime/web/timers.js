@@ -36,6 +36,11 @@
   const starter = (kind, repeats) => (callback, delay, ...values) => {
     if (typeof callback !== "function") throw new TypeError("a timer needs a function");
     const id = ++lastId;
+    // Packages start timers for their housekeeping, which must not keep a plug-in from loading.
+    if (!currentCall()) {
+      warn("a timer was dropped, because it was started while the plug-in loads: use plugin.every()");
+      return id;
+    }
     // Unlike in a browser, a delay of more than 24 days does not overflow.
     arm({ id, kind, repeats, delay: Math.min(Math.ceil(Math.max(delay, 0)) || 0, 2 ** 31), run: () => callback(...values) });
     return id;
